@@ -7,8 +7,8 @@ pub(crate) mod workflow;
 use std::time::Duration;
 
 use laneway_wire::workflows::{
-    AddJobsRequest, AddJobsResponse, Job, JobPage, JobState, Workflow, WorkflowPage, WorkflowRequest,
-    WorkflowState,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobPage, JobState, Workflow, WorkflowPage,
+    WorkflowRequest, WorkflowState,
 };
 use serde::de::DeserializeOwned;
 
@@ -18,6 +18,41 @@ use crate::{Client, ClientError};
 
 const JOBS: &str = "/v1/jobs";
 const WORKFLOWS: &str = "/v1/workflows";
+
+/// Which finished jobs or workflows to delete.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct DeleteRecordsQuery {
+    /// Only those that used this queue, which may have been deleted.
+    pub queue: Option<String>,
+    /// Only those that ended at least this long ago.
+    pub older_than: Duration,
+    /// Only counts.
+    pub dry_run: bool,
+    /// The `next_cursor` of the previous batch.
+    pub cursor: Option<String>,
+}
+
+impl DeleteRecordsQuery {
+    fn path(&self, base: &str) -> String {
+        let mut path = base.to_owned();
+        push_query(
+            &mut path,
+            "olderThan",
+            &whole_seconds(self.older_than).to_string(),
+        );
+        for (name, value) in [
+            ("queue", self.queue.as_deref()),
+            ("dryRun", self.dry_run.then_some("true")),
+            ("cursor", self.cursor.as_deref()),
+        ] {
+            if let Some(value) = value {
+                push_query(&mut path, name, value);
+            }
+        }
+        path
+    }
+}
 
 impl Client {
     /// Reads a job. It first waits for the job's end, for up to `wait`, which is at most a minute.
@@ -82,6 +117,16 @@ impl Client {
     ) -> Result<AddJobsResponse, ClientError> {
         self.post(&path(WORKFLOWS, &[workflow, "steps", step, "jobs"]), jobs)
             .await
+    }
+
+    /// Deletes one batch of finished jobs that are in no workflow.
+    pub async fn delete_jobs(&self, query: &DeleteRecordsQuery) -> Result<DeletedRecords, ClientError> {
+        self.delete(&query.path(JOBS)).await
+    }
+
+    /// Deletes one batch of finished workflows with their jobs.
+    pub async fn delete_workflows(&self, query: &DeleteRecordsQuery) -> Result<DeletedRecords, ClientError> {
+        self.delete(&query.path(WORKFLOWS)).await
     }
 
     async fn get_record<T: DeserializeOwned>(

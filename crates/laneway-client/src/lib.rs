@@ -62,6 +62,7 @@ pub use error::{ClientError, Refusal};
 pub use failover::{Cluster, LanewayError};
 pub use fetch::Fetched;
 pub use handle::Queue;
+pub use jobs::DeleteRecordsQuery;
 pub use jobs::handle::{JobError, JobHandle, WorkflowHandle};
 pub use jobs::named::{Call, NamedJob};
 pub use jobs::workflow::{Step, Workflow};

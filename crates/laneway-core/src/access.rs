@@ -91,6 +91,9 @@ pub enum AuditAction {
     ResetStream,
     /// Deleting or overwriting a permit as a key, instead of releasing it.
     FreeLock,
+    /// Since feature level 5, like the following one.
+    CancelJob,
+    CancelWorkflow,
 }
 
 impl AuditAction {
@@ -114,6 +117,8 @@ impl AuditAction {
         Self::Seek,
         Self::ResetStream,
         Self::FreeLock,
+        Self::CancelJob,
+        Self::CancelWorkflow,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -137,6 +142,8 @@ impl AuditAction {
             Self::Seek => "seek",
             Self::ResetStream => "stream.reset",
             Self::FreeLock => "lock.free",
+            Self::CancelJob => "job.cancel",
+            Self::CancelWorkflow => "workflow.cancel",
         }
     }
 
@@ -161,7 +168,9 @@ impl AuditAction {
             | Self::ChangeSubscription
             | Self::Seek
             | Self::ResetStream
-            | Self::FreeLock => AuditClass::Changes,
+            | Self::FreeLock
+            | Self::CancelJob
+            | Self::CancelWorkflow => AuditClass::Changes,
             Self::CreateKey | Self::RevokeKey => AuditClass::Keys,
         }
     }

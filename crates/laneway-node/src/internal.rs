@@ -79,14 +79,15 @@ pub mod state {
 /// Jobs with records, and workflows.
 pub mod workflows {
     pub use laneway_core::internal::workflows::{
-        JobEnd, JobId, JobRecord, JobState, JobView, Member, Plan, StepCounts, StepPlan, StepState, When,
-        Workflow, WorkflowId, WorkflowState,
+        JobEnd, JobId, JobRecord, JobState, JobView, Member, Plan, RecordFilter, RecordKind, StepCounts,
+        StepPlan, StepState, When, Workflow, WorkflowId, WorkflowState,
     };
 
     pub use crate::messages::records::{
         Delivered, JobContext, JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX,
     };
     pub use crate::messages::workflows::create::{StepJob, StepRequest, WorkflowRequest};
+    pub use crate::messages::workflows::delete::DeletedBatch;
     pub use crate::messages::workflows::read::WorkflowStatus;
 }
 

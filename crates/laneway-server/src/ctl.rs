@@ -116,10 +116,10 @@ enum CtlCommand {
     /// Manage schedules, which send a message at set times.
     #[command(subcommand, alias = "schedule")]
     Schedules(schedules::ScheduleCommand),
-    /// Show, wait for or cancel a job.
+    /// Show, wait for or cancel a job, or delete finished ones.
     #[command(subcommand, alias = "jobs")]
     Job(jobs::JobCommand),
-    /// List, show, wait for or cancel workflows.
+    /// List, show, wait for, cancel or delete workflows.
     #[command(subcommand, alias = "workflows")]
     Workflow(jobs::WorkflowCommand),
     /// Manage topics, and publish to them.
@@ -345,8 +345,8 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Overview(command) => command.run(&client, json).await,
         CtlCommand::Queues(command) => command.run(&client, json).await,
         CtlCommand::Schedules(command) => command.run(&client, json).await,
-        CtlCommand::Job(command) => command.run(&client, json).await,
-        CtlCommand::Workflow(command) => command.run(&client, json).await,
+        CtlCommand::Job(command) => command.run(&client, json, args.yes).await,
+        CtlCommand::Workflow(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Topics(command) => command.run(&client, json).await,
         CtlCommand::Apply(command) => Box::pin(command.run(&client, json, args.yes)).await,
         CtlCommand::Export(command) => command.run(&client, json).await,

@@ -58,9 +58,9 @@ pub struct AuditEvent {
     pub actor: String,
     pub project: String,
     /// peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, subscription.change, configure, seek, stream.reset,
-    /// lock.free, schedule, key.create, key.revoke, quota.set, rate.change or cluster.change.
+    /// lock.free, job.cancel, workflow.cancel, schedule, key.create, key.revoke, quota.set, rate.change or cluster.change.
     pub action: String,
-    /// A queue, topic or lock name, a key id or a project. Empty if the action spans queues.
+    /// A queue, topic or lock name, a key id, a workflow id or a project. Empty if the action spans queues.
     pub target: String,
     /// The response status and the request line, the key's name and roles, or the new limits.
     pub detail: String,

@@ -287,3 +287,15 @@ pub struct AddedJob {
     /// Whether the step already had this key.
     pub duplicate: bool,
 }
+
+/// One batch of a deletion of finished jobs or workflows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct DeletedRecords {
+    /// The jobs or workflows that were deleted, or in a dry run would be. It can be 0 before the last batch.
+    pub deleted: u64,
+    pub dry_run: bool,
+    /// The `cursor` of the next batch; null after the last.
+    pub next_cursor: Option<String>,
+}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::jobs::JobOperation;
-use super::workflows::WorkflowCommand;
+use super::workflows::{DeleteRecords, WorkflowCommand};
 use super::{
     Age, DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, Idempotency, Position, Queue, Receipt, ResourceId,
     Sent,
@@ -31,6 +31,9 @@ pub enum MessageCommand {
     /// Needs feature level 4.
     #[doc(hidden)]
     Workflow(WorkflowCommand),
+    /// Needs feature level 5.
+    #[doc(hidden)]
+    DeleteRecords(DeleteRecords),
 }
 
 impl MessageCommand {
@@ -46,7 +49,7 @@ impl MessageCommand {
     /// The ranges of the entry's blob that the command stores.
     pub fn blocks_mut(&mut self) -> Vec<&mut Block> {
         let operation = match self {
-            Self::PutQueue(_) | Self::Trim => return Vec::new(),
+            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) => return Vec::new(),
             Self::Workflow(command) => {
                 return command.jobs_mut().iter_mut().map(|job| &mut job.block).collect();
             }

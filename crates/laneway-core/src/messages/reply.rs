@@ -60,7 +60,9 @@ pub enum Rejection {
     #[error("the queue has {JOBS_MAX} scheduled, unique, expiring or retried messages in one partition")]
     JobsFull,
     #[doc(hidden)]
-    #[error("the partition has {RECORDS_MAX} records of jobs and workflows; keep them for a shorter time")]
+    #[error(
+        "the partition has {RECORDS_MAX} records of jobs and workflows; delete finished ones with laneway ctl job delete or workflow delete, or keep them for a shorter time"
+    )]
     RecordsFull,
 }
 

@@ -1,4 +1,4 @@
-//! Commands and rows of jobs that keep a record, and of workflows. All need feature level 4.
+//! Commands and rows of jobs that keep a record, and of workflows. They need feature level 4 unless noted.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,6 +17,15 @@ pub const WORKFLOW_QUEUES_MAX: usize = 100;
 
 /// Records of jobs and workflows per partition at which new ones are rejected.
 pub const RECORDS_MAX: usize = 2_000_000;
+
+/// What a job's record counts towards its project's stored bytes, beside its error and values. It is about its memory.
+pub const JOB_RECORD_BYTES: u64 = 512;
+
+/// The same for a job of a workflow, which has more index entries.
+pub const MEMBER_RECORD_BYTES: u64 = 768;
+
+const WORKFLOW_RECORD_BYTES: u64 = 1_024;
+const STEP_RECORD_BYTES: u64 = 512;
 
 /// Declares an id whose lowest bits are its slot. Its text form is 32 hexadecimal digits.
 macro_rules! slot_id {
@@ -90,6 +99,49 @@ impl WorkflowCommand {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecordKind {
+    /// A job outside any workflow.
+    Job,
+    /// A workflow with its jobs.
+    Workflow,
+}
+
+impl RecordKind {
+    pub fn slot(self, id: u128) -> Slot {
+        match self {
+            Self::Job => JobId(id).slot(),
+            Self::Workflow => WorkflowId(id).slot(),
+        }
+    }
+}
+
+/// Selects finished records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordFilter {
+    pub kind: RecordKind,
+    pub project: String,
+    /// The name of a job's queue, or of one of a workflow's queues. The queue need not exist any more.
+    pub queue: Option<String>,
+    /// The least time since the end.
+    pub age_seconds: u32,
+}
+
+/// Deletes those of these records that ended at least `age_seconds` ago, as if their `keep` had passed.
+/// Needs feature level 5.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteRecords {
+    pub kind: RecordKind,
+    pub age_seconds: u32,
+    pub ids: Vec<u128>,
+}
+
+impl DeleteRecords {
+    pub fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.ids.iter().map(|id| self.kind.slot(*id))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewWorkflow {
     pub id: WorkflowId,
@@ -125,6 +177,11 @@ pub enum When {
 }
 
 impl Plan {
+    /// What its workflow counts towards the project's stored bytes, without the jobs.
+    pub fn stored_bytes(&self) -> u64 {
+        WORKFLOW_RECORD_BYTES + STEP_RECORD_BYTES * self.steps.len() as u64
+    }
+
     /// Whether `step` waits for `other`, directly or through further steps. A step in a cycle waits for itself.
     pub fn waits_for(&self, step: u8, other: u8) -> bool {
         let (mut seen, mut pending) = ([false; 256], vec![step]);
@@ -227,6 +284,17 @@ pub struct JobRecord {
 }
 
 impl JobRecord {
+    /// The size of its result and progress.
+    pub(crate) fn values_size(&self) -> u64 {
+        self.value_bytes.into_iter().map(u64::from).sum()
+    }
+
+    /// What it counts towards its project's stored bytes.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        let fixed = self.member.map_or(JOB_RECORD_BYTES, |_| MEMBER_RECORD_BYTES);
+        fixed + self.error.as_deref().map_or(0, str::len) as u64 + self.values_size()
+    }
+
     /// Counts the receives of a message that is in the job's own queue.
     pub(crate) fn add_attempts(&mut self, last: Option<&Delivery>) {
         let Some(last) = last else { return };

@@ -172,6 +172,7 @@ impl Engine<'_> {
         match command {
             MessageCommand::PutQueue(queue) => self.put_queue(queue),
             MessageCommand::Trim => self.trim(),
+            MessageCommand::DeleteRecords(command) => self.delete_records(&command),
             MessageCommand::Workflow(command) => return Ok(self.run_workflow(command)),
             MessageCommand::Queue {
                 queue,

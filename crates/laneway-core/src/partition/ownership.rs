@@ -35,6 +35,7 @@ impl PartitionMachine {
             | Command::PrepareBundleV2(WithNacks { command: prepare, .. }) => owns_bundle(&prepare.bundle),
             Command::Messages(MessageCommand::Queue { operation, .. }) => owns_operation(operation, owns),
             Command::Messages(MessageCommand::Workflow(command)) => owns(command.slot()),
+            Command::Messages(MessageCommand::DeleteRecords(command)) => command.slots().all(owns),
             Command::Controls(ControlCommand::Intervene(intervention)) => owns(intervention.lane.slot()),
             Command::State(StateCommand::Transact(transaction)) => owns_transaction(transaction),
             Command::State(StateCommand::TransactMessages(transaction, parts)) => {

@@ -21,6 +21,10 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
     match route.permission {
         // Its queues are in the body, so its handler records it.
         Permission::Peek if path == "/api/v1/fetch" => None,
+        // It shows no payloads or results.
+        Permission::Peek if path == "/v1/workflows" => None,
+        Permission::Send if path == "/v1/jobs/{id}/cancel" => Some(AuditAction::CancelJob),
+        Permission::Send if path == "/v1/workflows/{id}/cancel" => Some(AuditAction::CancelWorkflow),
         // Without a caller to name, reads of lane queues stay free of writes.
         Permission::Peek => {
             (path.starts_with("/v1/") || gateway.requires_credentials()).then_some(AuditAction::Peek)

@@ -9,6 +9,7 @@ use laneway_wire::workflows as wire;
 
 use super::{params, view};
 use crate::access::reads::record_job_read;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -18,7 +19,7 @@ const NOT_FOUND: &str = "job_not_found";
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &["waitTime"]).await?;
-    let (id, wait_seconds) = (params::id(&call, NOT_FOUND)?, params::wait_seconds(&call)?);
+    let (id, wait_seconds) = (params::id(&call, NOT_FOUND)?, params::seconds(&call, "waitTime")?);
     if wait_seconds > 0 {
         authorize(&call, id).await?;
     }
@@ -35,8 +36,12 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
     if record.end.is_some() && record.position.is_some() {
         call.caller().check(Permission::Purge)?;
     }
-    let status = Box::pin(call.messages().cancel_job(call.caller().project(), id)).await?;
-    Ok(json::response(StatusCode::OK, &disclose(&call, status)))
+    let status = Box::pin(call.messages().cancel_job(call.caller().project(), id)).await;
+    let note = AuditNote::Changed {
+        queue: record.queue_name.into(),
+        detail: String::new(),
+    };
+    Ok(note.on_result(status.map(|status| json::response(StatusCode::OK, &disclose(&call, status)))))
 }
 
 /// The job for a response. A result or progress is the user's data, so reading one is audited.

@@ -22,13 +22,14 @@ pub(super) fn id<T: FromStr>(call: &Call, missing: &'static str) -> Result<T, Ap
     })
 }
 
-pub(super) fn wait_seconds(call: &Call) -> Result<u32, ApiError> {
-    let Some(text) = call.query.text("waitTime") else {
+/// A duration in the query, by default 0.
+pub(super) fn seconds(call: &Call, name: &str) -> Result<u32, ApiError> {
+    let Some(text) = call.query.text(name) else {
         return Ok(0);
     };
     duration(text, Duration::from_secs(1))
         .and_then(|seconds| u32::try_from(seconds).ok())
-        .ok_or_else(|| ApiError::bad_request(format!("waitTime {} is not a number of seconds", quoted(text))))
+        .ok_or_else(|| ApiError::bad_request(format!("{name} {} is not a number of seconds", quoted(text))))
 }
 
 /// The state that `?state=` names. `word` gives a state's form on the wire.

@@ -12,6 +12,7 @@ use laneway_wire::queues::JobMessage;
 use laneway_wire::workflows::{self as wire, JOBS_PER_REQUEST_MAX, STEPS_MAX};
 
 use super::{job, params, view};
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -78,7 +79,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &["waitTime"]).await?;
-    let (id, wait_seconds) = (params::id(&call, NOT_FOUND)?, params::wait_seconds(&call)?);
+    let (id, wait_seconds) = (params::id(&call, NOT_FOUND)?, params::seconds(&call, "waitTime")?);
     if wait_seconds > 0 {
         authorize(&call, id).await?;
     }
@@ -91,8 +92,13 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
     let NoFields {} = call.body()?;
     let id = params::id(&call, NOT_FOUND)?;
     authorize(&call, id).await?;
-    let status = Box::pin(call.messages().cancel_workflow(call.caller().project(), id)).await?;
-    Ok(json::response(StatusCode::OK, &view::workflow(status)))
+    let status = Box::pin(call.messages().cancel_workflow(call.caller().project(), id)).await;
+    // A workflow spans queues, so the event's target is its id.
+    let note = AuditNote::Changed {
+        queue: id.to_string(),
+        detail: String::new(),
+    };
+    Ok(note.on_result(status.map(|status| json::response(StatusCode::OK, &view::workflow(status)))))
 }
 
 pub(crate) async fn list_jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

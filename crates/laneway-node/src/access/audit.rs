@@ -147,7 +147,8 @@ impl Access {
         let level = self.router.feature_level();
         action <= AuditAction::RevokeKey
             || (action <= AuditAction::ChangeRate && level >= FeatureLevel::RELEASE_0_3)
-            || level >= FeatureLevel::RELEASE_0_4
+            || (action <= AuditAction::FreeLock && level >= FeatureLevel::RELEASE_0_4)
+            || level >= FeatureLevel::RELEASE_0_5
     }
 }
 

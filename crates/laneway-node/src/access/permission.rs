@@ -56,7 +56,7 @@ pub enum Permission {
     SchedulesList,
     /// Change, delete and run schedules. Changing and running also need [`Self::Send`].
     SchedulesManage,
-    /// Read jobs and workflows. Whoever has [`Self::Peek`] or [`Self::Send`] has this too.
+    /// Read a job or workflow by its id. Whoever has [`Self::Peek`] or [`Self::Send`] has this too.
     #[doc(hidden)]
     JobsRead,
 }

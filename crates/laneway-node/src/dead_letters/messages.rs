@@ -191,7 +191,7 @@ impl DeadLetters {
                     _reserved = self
                         .lanes
                         .quotas
-                        .admit_send(&source, [(lane, growth)].into_iter())
+                        .admit_send(&source, [(lane, growth as u64)].into_iter())
                         .await?;
                 }
                 let id_key = indexes_ids.then(|| stored.id_key(receipt.position));

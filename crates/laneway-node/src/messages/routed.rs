@@ -7,6 +7,7 @@ use laneway_core::ids::Slot;
 use laneway_core::internal::jobs::{
     Flag, JobItem, JobOperation, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
 };
+use laneway_core::internal::workflows::JOB_RECORD_BYTES;
 use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
@@ -166,13 +167,14 @@ pub(super) fn envelope(message: &NewMessage, job: &Job, is_keyed: bool, is_job: 
 /// The lane and size of each message.
 pub(super) fn sizes<'a>(
     parts: &'a BTreeMap<Route, Vec<Routed<'a>>>,
-) -> impl Iterator<Item = ((Slot, &'a str), usize)> + Send {
+) -> impl Iterator<Item = ((Slot, &'a str), u64)> + Send {
     parts.values().flatten().map(|routed| {
         // The quota on lanes never rejects a dead letter.
         let is_dead_letter = routed.envelope.dead_letter.is_some();
+        let record_bytes = routed.keep_seconds.map_or(0, |_| JOB_RECORD_BYTES);
         (
             (routed.lane.0, if is_dead_letter { "" } else { &*routed.lane.1 }),
-            validate::message_bytes(&routed.body, &routed.envelope.attributes),
+            validate::message_bytes(&routed.body, &routed.envelope.attributes) as u64 + record_bytes,
         )
     })
 }

@@ -127,6 +127,8 @@ verbs! {
         123: messages::workflows::read::ReadWorkflow => replicas,
         124: messages::workflows::read::ReadStep => replicas,
         125: messages::workflows::list::ListWorkflows => replicas,
+        126: messages::workflows::delete::FindFinished => replicas,
+        127: messages::workflows::delete::DeleteFinished => replicas,
         130: routing::catalog::AwaitCatalog => replicas,
         131: waiting::Subscribe => waiters,
         132: cluster::placement::ChangeLayout => cluster,

@@ -26,7 +26,7 @@ impl Quotas {
     pub(crate) async fn admit_send<'a>(
         &self,
         queue: &Queue,
-        messages: impl Iterator<Item = ((Slot, &'a str), usize)>,
+        messages: impl Iterator<Item = ((Slot, &'a str), u64)>,
     ) -> Admitted {
         let limits = self.limits(&queue.project);
         if limits[Quota::Lanes].or(limits[Quota::StoredBytes]).is_none() {
@@ -34,7 +34,7 @@ impl Quotas {
         }
         let (mut wanted, mut lanes) = (Amounts::default(), Vec::new());
         for (lane, bytes) in messages {
-            wanted[Quota::StoredBytes] += bytes as u64;
+            wanted[Quota::StoredBytes] += bytes;
             // The few lanes that a standard queue spreads its messages over are not the sender's choice.
             let is_chosen = !lane.1.is_empty();
             if is_chosen && lanes.last() != Some(&lane) {

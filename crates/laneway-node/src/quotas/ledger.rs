@@ -244,8 +244,14 @@ impl Ledger {
         let Excess {
             quota, limit, used, ..
         } = excess;
+        let has_records = *quota == Quota::StoredBytes && !self.project.starts_with(TOPICS_PROJECT_PREFIX);
+        let about_records = if has_records {
+            ". Finished jobs and workflows count until their keep has passed: laneway ctl job delete and workflow delete remove them"
+        } else {
+            ""
+        };
         limit_reached(format!(
-            "project {} is at its {} quota: the limit is {limit}, {used} are in use and the request needs {wanted} more; free some, or have an admin raise the quota",
+            "project {} is at its {} quota: the limit is {limit}, {used} are in use and the request needs {wanted} more; free some, or have an admin raise the quota{about_records}",
             self.project
                 .strip_prefix(TOPICS_PROJECT_PREFIX)
                 .unwrap_or(&self.project),

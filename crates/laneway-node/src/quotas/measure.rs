@@ -101,9 +101,8 @@ impl AtLeader for Measure {
         }
         if self.with_bytes {
             let project = self.project.clone();
-            let results =
-                partition.look(move |running| running.machine.messages().job_value_bytes(Some(&project)));
-            scan.share.bytes += results.await?;
+            let records = partition.look(move |running| running.machine.messages().record_bytes(&project));
+            scan.share.bytes += records.await?;
         }
         if self.with_bytes && self.project == DEFAULT_PROJECT {
             scan.share.bytes += state_bytes(partition).await?;
@@ -122,7 +121,7 @@ async fn state_bytes(partition: &PartitionHandle) -> Result<u64, RequestError> {
         .look(|running| {
             (
                 running.machine.state_counts().bytes,
-                running.machine.messages().job_value_bytes(None),
+                running.machine.messages().job_value_bytes(),
             )
         })
         .await?;

@@ -177,6 +177,7 @@ fn listed_bytes(command: &MessageCommand) -> usize {
         MessageCommand::Queue { operation, .. } => operation
             .as_settle()
             .map_or(0, |settle| settle.receipts.iter().map(settle_bytes).sum()),
+        MessageCommand::DeleteRecords(command) => size_of_val(command.ids.as_slice()),
         MessageCommand::Workflow(WorkflowCommand::Create(new)) => {
             let steps = new.plan.steps.iter();
             steps

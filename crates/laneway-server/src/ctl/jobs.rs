@@ -1,5 +1,7 @@
 //! `laneway ctl job` and `laneway ctl workflow`
 
+mod delete;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -8,6 +10,7 @@ use laneway_client::wire::workflows::{Job, JobPage, JobState, Workflow, Workflow
 use laneway_client::{Client, ClientError};
 use serde_json::value::RawValue;
 
+use self::delete::{DeleteArgs, Kind};
 use super::facts::add_facts;
 use super::retry::{POLL_INTERVAL, retrying};
 use super::table::Table;
@@ -26,6 +29,8 @@ pub(super) enum JobCommand {
     Wait(WaitArgs),
     /// Cancel a job, also a running one. If it is a dead letter, that is deleted.
     Cancel { id: String },
+    /// Delete finished jobs with their results, to free memory and quota. A workflow's jobs go only with it.
+    Delete(DeleteArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -55,6 +60,8 @@ pub(super) enum WorkflowCommand {
     Wait(WaitArgs),
     /// Cancel a workflow and all its jobs that have not ended.
     Cancel { id: String },
+    /// Delete finished workflows with their jobs and results, to free memory and quota.
+    Delete(DeleteArgs),
 }
 
 #[derive(Debug, Args)]
@@ -77,13 +84,17 @@ pub(super) struct Paging {
 
 impl JobCommand {
     pub(super) fn changes(&self) -> bool {
-        matches!(self, Self::Cancel { .. })
+        matches!(
+            self,
+            Self::Cancel { .. } | Self::Delete(DeleteArgs { dry_run: false, .. })
+        )
     }
 
-    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+    pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
         let job = match self {
             Self::Get { id } => client.job(id, Duration::ZERO).await?,
             Self::Cancel { id } => client.cancel_job(id).await?,
+            Self::Delete(args) => return args.run(Kind::Jobs, client, json, yes).await,
             Self::Wait(args) => {
                 let read = |wait| client.job(&args.id, wait);
                 let job = args.poll(read, |job| job.state.has_ended()).await?;
@@ -101,10 +112,13 @@ impl JobCommand {
 
 impl WorkflowCommand {
     pub(super) fn changes(&self) -> bool {
-        matches!(self, Self::Cancel { .. })
+        matches!(
+            self,
+            Self::Cancel { .. } | Self::Delete(DeleteArgs { dry_run: false, .. })
+        )
     }
 
-    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+    pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
         let workflow = match self {
             Self::List { state, paging } => {
                 let page = client
@@ -125,6 +139,7 @@ impl WorkflowCommand {
             }
             Self::Get { id } => client.workflow(id, Duration::ZERO).await?,
             Self::Cancel { id } => client.cancel_workflow(id).await?,
+            Self::Delete(args) => return args.run(Kind::Workflows, client, json, yes).await,
             Self::Wait(args) => {
                 let read = |wait| client.workflow(&args.id, wait);
                 let workflow = args

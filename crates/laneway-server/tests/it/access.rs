@@ -8,6 +8,7 @@ mod lanes;
 mod permissions;
 mod queues;
 mod quotas;
+mod records;
 mod revocation;
 mod transactions;
 

@@ -100,6 +100,7 @@ impl MessageModel {
                     self.sweep(id);
                 }
             }
+            MessageCommand::DeleteRecords(command) => self.delete_records(&command),
             MessageCommand::Workflow(command) => reply = self.run_workflow(command),
             MessageCommand::Queue { queue, operation, .. } if self.must_wait(queue, &operation) => {
                 return MessageReply::Rejected(Rejection::KeyPending);

@@ -110,6 +110,7 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             of_parts.chain(of_transaction(transaction)).collect()
         }
         Command::Messages(MessageCommand::Workflow(command)) => vec![command.slot()],
+        Command::Messages(MessageCommand::DeleteRecords(command)) => command.slots().collect(),
         Command::Messages(MessageCommand::Queue { operation, .. }) => match operation {
             Operation::Send(send)
             | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)) => {

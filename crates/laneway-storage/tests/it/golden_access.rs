@@ -45,6 +45,11 @@ fn access_commands_and_rows_of_level_4_are_golden() {
     check(records(&AuditAction::ALL[14..19]).collect(), 4);
 }
 
+#[test]
+fn access_commands_and_rows_of_level_5_are_golden() {
+    check(records(&AuditAction::ALL[19..21]).collect(), 5);
+}
+
 fn records(actions: &[AuditAction]) -> impl Iterator<Item = AccessCommand> {
     let text = str::to_owned;
     actions.iter().map(move |&action| {

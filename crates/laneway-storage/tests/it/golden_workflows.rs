@@ -114,6 +114,19 @@ fn workflow_commands_are_golden() {
 }
 
 #[test]
+fn deleting_records_is_golden() {
+    let entry = entry([RecordKind::Job, RecordKind::Workflow].map(|kind| {
+        MessageCommand::DeleteRecords(DeleteRecords {
+            kind,
+            age_seconds: 35,
+            ids: vec![36, u128::MAX],
+        })
+    }));
+    let stored = golden("delete-records-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
 fn workflow_command_with_a_frame_outside_its_entry_is_refused() {
     for command in storing(Block { at: 1, ..FRAME }) {
         let entry = entry([command]);

@@ -1,10 +1,10 @@
 //! Routes of jobs and workflows. Their handlers check the permission on every queue involved.
 
-use super::Kind::{Number, Text};
+use super::Kind::{Boolean, Number, Text};
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, Job, JobPage, Workflow, WorkflowPage, WorkflowRequest,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobPage, Workflow, WorkflowPage, WorkflowRequest,
 };
 
 const WAIT: Parameter = (
@@ -13,10 +13,26 @@ const WAIT: Parameter = (
     "Seconds to wait for its end, 0 to 60. Default 0.",
 );
 const STATE: Parameter = ("state", Text, "Only those in this state.");
+const DELETION: &[Parameter] = &[
+    (
+        "queue",
+        Text,
+        "Only those that used this queue, which may have been deleted.",
+    ),
+    (
+        "olderThan",
+        Number,
+        "Only those that ended at least this many seconds ago. Default 0.",
+    ),
+    ("dryRun", Boolean, "Only counts."),
+    CURSOR,
+];
 
 #[doc(hidden)]
 #[macro_export]
 macro_rules! workflows_routes { ($expand:ident) => { $expand! {
+    delete "/v1/jobs" => workflows::delete::jobs, Purge, "jobs",
+        doc("Delete a batch of finished jobs that are in no workflow").query(DELETION).json::<DeletedRecords>();
     get "/v1/jobs/{id}" => workflows::job::get, JobsRead, "jobs",
         doc("Get a job, or wait for its end").query(&[WAIT]).json::<Job>();
     post "/v1/jobs/{id}/cancel" => workflows::job::cancel, Send, "jobs",
@@ -24,8 +40,10 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
 
     post "/v1/workflows" => workflows::workflow::create, Send, "workflows",
         doc("Create a workflow; 200 if its key exists").body::<WorkflowRequest>().created_or_existing::<Workflow>();
-    get "/v1/workflows" => workflows::workflow::list, JobsRead, "workflows",
+    get "/v1/workflows" => workflows::workflow::list, Peek, "workflows",
         doc("List workflows, newest first").query(&[LIMIT, CURSOR, STATE]).json::<WorkflowPage>();
+    delete "/v1/workflows" => workflows::delete::workflows, Purge, "workflows",
+        doc("Delete a batch of finished workflows with their jobs").query(DELETION).json::<DeletedRecords>();
     get "/v1/workflows/{id}" => workflows::workflow::get, JobsRead, "workflows",
         doc("Get a workflow, or wait until it ends or parks").query(&[WAIT]).json::<Workflow>();
     post "/v1/workflows/{id}/cancel" => workflows::workflow::cancel, Send, "workflows",

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 68] = [
+const FILES: [&str; 71] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -80,6 +80,9 @@ const FILES: [&str; 68] = [
     "rows-addressee-v1.bin",
     "workflows-entry-1.bin",
     "workflows-rows-1.bin",
+    "delete-records-entry-1.bin",
+    "catalog-access-entry-5.bin",
+    "catalog-access-rows-5.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {

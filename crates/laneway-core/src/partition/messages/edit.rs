@@ -56,6 +56,7 @@ impl Engine<'_> {
     pub(super) fn edit_page(&mut self, page: Position, edit: impl FnOnce(&mut Vec<Delivery>)) {
         self.touch(MessageKey::Page(page));
         self.touch(MessageKey::Lane(page.lane));
+        let activity = self.tables.page_activity(page);
         let lane = self
             .tables
             .lanes
@@ -96,6 +97,9 @@ impl Engine<'_> {
             self.remove_row(MessageKey::Page(page));
         } else if records.len() * 2 < records.capacity() {
             records.shrink_to_fit();
+        }
+        if let Some(old) = &activity {
+            self.tables.recount_page(page, old);
         }
         for record in gone {
             let position = Position {

@@ -93,7 +93,7 @@ impl MessageCommand {
     /// Every operation is listed, so that a new one has to say whether it adds.
     pub(in crate::partition) fn growth(&self) -> Growth {
         let operation = match self {
-            Self::PutQueue(_) | Self::Trim => return Growth::None,
+            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) => return Growth::None,
             Self::Workflow(command) => return workflow_growth(command),
             Self::Queue { operation, .. } => operation,
         };

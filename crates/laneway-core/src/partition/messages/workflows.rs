@@ -5,10 +5,12 @@
 //! command that ends their last job, and what that means for their messages is done in bounded rounds.
 
 mod commands;
+mod delete;
 pub(super) mod index;
 mod query;
 mod records;
 mod rounds;
+mod started;
 mod steps;
 
 use super::Engine;
@@ -18,7 +20,10 @@ use crate::messages::workflows::{JobId, JobRecord, Phase, Workflow, WorkflowId};
 impl Engine<'_> {
     fn insert_record(&mut self, id: JobId, record: JobRecord) {
         self.touch(MessageKey::JobRecord(id));
-        self.tables.index.records.set_job(id, &record, true);
+        self.tables
+            .index
+            .records
+            .set_job(id, &record, &self.tables.pages, true);
         let member = record.member;
         self.tables.records.insert(id, Box::new(record));
         if let Some(member) = member {
@@ -32,9 +37,9 @@ impl Engine<'_> {
         let (record, index) = (self.tables.records.get_mut(&id), &mut self.tables.index.records);
         let record = record.expect("the caller checked the record");
         let old = record.member;
-        index.set_job(id, record, false);
+        index.set_job(id, record, &self.tables.pages, false);
         edit(record);
-        index.set_job(id, record, true);
+        index.set_job(id, record, &self.tables.pages, true);
         if let Some((old, new)) = old.zip(record.member).filter(|(old, new)| old != new) {
             let may_decide =
                 [old.phase, new.phase].contains(&Phase::Parked) || !index.has_open(new.workflow, new.step);
@@ -48,7 +53,10 @@ impl Engine<'_> {
     /// Its message, if it still has one, stays as a plain message.
     fn remove_record(&mut self, id: JobId) {
         let record = &self.tables.records[&id];
-        self.tables.index.records.set_job(id, record, false);
+        self.tables
+            .index
+            .records
+            .set_job(id, record, &self.tables.pages, false);
         for offset in [record.progress, record.result].into_iter().flatten() {
             self.values().release(id.slot(), offset);
         }

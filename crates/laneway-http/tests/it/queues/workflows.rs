@@ -481,7 +481,7 @@ async fn every_route_holds_a_key_to_its_project_and_to_all_queues_involved() {
     request(limited, "POST", "/v1/workflows", &same_key)
         .await
         .expect(403);
-    for (key, count) in [(producer, 1), (limited, 0), (foreign, 0)] {
+    for (key, count) in [(reader, 1), (limited, 0), (foreign, 0)] {
         let page = request(key, "GET", "/v1/workflows", none)
             .await
             .expect(200)

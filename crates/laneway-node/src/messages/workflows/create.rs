@@ -1,14 +1,13 @@
 //! Creating a workflow and adding jobs to it: validation, and the stored form of its jobs.
 
-use std::iter::once;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use laneway_core::ids::{CatalogVersion, Slot};
+use laneway_core::ids::CatalogVersion;
 use laneway_core::internal::jobs::{Due, Flag};
 use laneway_core::internal::workflows::{
-    JobId, NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When, WorkflowCommand, WorkflowId,
-    WorkflowReply,
+    JobId, MEMBER_RECORD_BYTES, NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When,
+    WorkflowCommand, WorkflowId, WorkflowReply,
 };
 use laneway_core::messages::{MessageReply, Rejection};
 
@@ -116,7 +115,10 @@ impl Messages {
                     jobs,
                 }))
             };
-            let duplicate = match self.store_jobs(id.slot(), &jobs, &create).await? {
+            let duplicate = match self
+                .store_jobs(project, plan.stored_bytes(), &jobs, &create)
+                .await?
+            {
                 // A random id can only meet this request's own earlier attempt.
                 WorkflowReply::Created { duplicate } => duplicate && named.is_some(),
                 other => return Err(unexpected(&other)),
@@ -154,7 +156,7 @@ impl Messages {
                 return Err(keyless.naming(&Error::invalid("key is required, so that a retry adds nothing")));
             }
             let add = |jobs| WorkflowCommand::Add(id, receipt, jobs);
-            match self.store_jobs(id.slot(), &jobs, &add).await? {
+            match self.store_jobs(project, 0, &jobs, &add).await? {
                 WorkflowReply::Added(added) => {
                     let stored = added.iter().filter(|(_, duplicate)| !duplicate).count();
                     self.traffic.sent.fetch_add(stored as u64, Relaxed);
@@ -167,9 +169,11 @@ impl Messages {
 }
 
 impl Messages {
+    /// `plan_bytes` is what the command adds to the project's stored bytes beside its jobs.
     async fn store_jobs(
         &self,
-        slot: Slot,
+        project: &str,
+        plan_bytes: u64,
         jobs: &[Placed<'_>],
         command: &(dyn Fn(NewJobs) -> WorkflowCommand + Sync),
     ) -> Result<WorkflowReply, RequestError> {
@@ -180,15 +184,8 @@ impl Messages {
                 continue;
             };
             let (new, blob) = self.frames(jobs, &queues)?;
-            // All the queues are of one project.
-            let _reserved = match queues.first() {
-                Some(queue) => {
-                    self.quotas
-                        .admit_send(queue, once(((slot, ""), blob.len())))
-                        .await?
-                }
-                None => None,
-            };
+            let bytes = plan_bytes + MEMBER_RECORD_BYTES * jobs.len() as u64 + blob.len() as u64;
+            let _reserved = self.quotas.admit_definition(project, bytes).await?;
             let change = ChangeWorkflow {
                 version: new.version,
                 command: command(new),

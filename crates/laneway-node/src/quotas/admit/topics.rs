@@ -41,6 +41,7 @@ impl Quotas {
     }
 
     /// Admits a definition in the catalog that grows by `bytes`: a topic, a subscription, a schedule or a stream's query.
+    /// A workflow with its jobs is admitted the same way.
     pub(crate) async fn admit_definition(&self, project: &str, bytes: u64) -> Admitted {
         reserve(self.ledger(project), self.limits(project), bytes).await
     }

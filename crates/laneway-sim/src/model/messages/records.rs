@@ -4,7 +4,8 @@ use laneway_core::command::Block;
 use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::internal::MessageAction;
 use laneway_core::internal::workflows::{
-    JobEnd, JobId, JobRecord, JobState, Phase, WorkflowRefusal, WorkflowReply,
+    DeleteRecords, JobEnd, JobId, JobRecord, JobState, Phase, RecordKind, WorkflowId, WorkflowRefusal,
+    WorkflowReply,
 };
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
 use laneway_core::messages::{MessageReply, Position, Queue, Rejection, Settle, SettleAction, uuid_v7};
@@ -209,6 +210,40 @@ impl MessageModel {
             self.record_mut(id).row.end = Some((self.now.wall, JobEnd::Cancelled));
         }
         Ok(WorkflowReply::Cancelled)
+    }
+
+    /// Deletes what a reader sees as having ended long enough ago. A workflow's jobs go only with it.
+    pub(super) fn delete_records(&mut self, command: &DeleteRecords) {
+        let now = self.now.wall;
+        let is_old = |ended: WallTime| ended.plus_seconds(command.age_seconds.into()) <= now;
+        for &id in &command.ids {
+            let (job, workflow) = (JobId(id), WorkflowId(id));
+            match command.kind {
+                RecordKind::Job => {
+                    let row = self
+                        .view(job)
+                        .map(|(_, row)| row)
+                        .filter(|row| row.member.is_none());
+                    if row
+                        .and_then(|row| row.end)
+                        .is_some_and(|(ended, _)| is_old(ended))
+                    {
+                        self.records.remove(&job);
+                    }
+                }
+                RecordKind::Workflow => {
+                    if self
+                        .workflow(workflow)
+                        .and_then(|it| it.ended)
+                        .is_some_and(is_old)
+                    {
+                        self.workflows.remove(&workflow);
+                        self.records
+                            .retain(|_, it| it.row.member.is_none_or(|member| member.workflow != workflow));
+                    }
+                }
+            }
+        }
     }
 
     /// The record, unless it has expired.

@@ -17,7 +17,8 @@ impl Generator {
     pub(super) fn draw_workflow(&mut self, row: &Queue) -> Option<MessageCommand> {
         let mut queue = row.queue_id();
         let operation = match self.rng.random_range(0..100) {
-            0..30 => return self.workflow_command().map(MessageCommand::Workflow),
+            0..3 => return Some(MessageCommand::DeleteRecords(self.delete_records())),
+            3..30 => return self.workflow_command().map(MessageCommand::Workflow),
             30..50 => self.receive(),
             50..72 => Operation::Settle(self.finish_attempts(row)?),
             72..84 => Operation::Job(self.release_due(row)),
@@ -32,6 +33,24 @@ impl Generator {
             _ => return Some(MessageCommand::Trim),
         };
         Some(MessageCommand::on(queue, self.add_controls(queue, operation)))
+    }
+
+    /// Also names records that are missing, open, too young or in a workflow.
+    fn delete_records(&mut self) -> DeleteRecords {
+        let kind = self.pick(&[RecordKind::Job, RecordKind::Workflow]);
+        let ids = match kind {
+            RecordKind::Job => self.jobs.iter().map(|id| id.0).choose_multiple(&mut self.rng, 12),
+            RecordKind::Workflow => {
+                let slot = self.pick(&self.slots.clone());
+                (0..WORKFLOW_IDS).map(|n| n << 64 | u128::from(slot.0)).collect()
+            }
+        };
+        let age_seconds = self.pick(&[0, 0, 2]);
+        DeleteRecords {
+            kind,
+            age_seconds,
+            ids,
+        }
     }
 
     fn workflow_command(&mut self) -> Option<WorkflowCommand> {

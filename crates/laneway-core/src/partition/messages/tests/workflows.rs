@@ -147,6 +147,25 @@ impl Driver {
         self.dead_letter();
     }
 
+    fn finished(&self, kind: RecordKind, age_seconds: u32) -> Vec<u128> {
+        let filter = RecordFilter {
+            kind,
+            project: "default".into(),
+            queue: Some("q1".into()),
+            age_seconds,
+        };
+        self.tables().finished_records(&filter, 0, 100, self.wall()).0
+    }
+
+    fn delete_records(&mut self, kind: RecordKind, age_seconds: u32, ids: Vec<u128>) {
+        self.apply(MessageCommand::DeleteRecords(DeleteRecords {
+            kind,
+            age_seconds,
+            ids,
+        }));
+        self.machine.check_gauge();
+    }
+
     fn replay(&mut self) {
         self.start_redrive();
         let import = self.hold(1);
@@ -199,11 +218,15 @@ fn a_request_that_acks_a_job_twice_keeps_the_first_result() {
     let record = driver.view(id).record;
     assert_eq!(record.result, Some(Offset(0)));
 
-    let bytes = [None, Some(&*record.project), Some("other")].map(|it| driver.tables().job_value_bytes(it));
-    assert_eq!(bytes, [9, 9, 0]);
+    let bytes = [&*record.project, "other"].map(|it| driver.tables().record_bytes(it));
+    assert_eq!(
+        (driver.tables().job_value_bytes(), bytes),
+        (9, [JOB_RECORD_BYTES + 9, 0])
+    );
     driver.pass(KEEP.into());
     driver.apply(MessageCommand::Trim);
-    assert_eq!(driver.tables().job_value_bytes(None), 0);
+    assert_eq!(driver.tables().job_value_bytes(), 0);
+    assert_eq!(driver.tables().record_bytes("default"), 0);
 }
 
 #[test]
@@ -412,4 +435,87 @@ fn a_replacement_is_the_same_job() {
         (driver.view(id).state, driver.tables().record_count()),
         (JobState::Ready, 1)
     );
+}
+
+#[test]
+fn a_job_that_was_replayed_since_it_was_chosen_is_not_deleted() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let id = driver.send_kept(JobItem::default());
+    driver.fail_ready();
+    let chosen = driver.finished(RecordKind::Job, 0);
+    assert_eq!(chosen, [id.0]);
+    driver.replay();
+    driver.delete_records(RecordKind::Job, 0, chosen.clone());
+    assert_eq!(driver.view(id).state, JobState::Ready);
+
+    let leased = driver.take_ready()[0];
+    assert!(driver.report(leased, SettleAction::Ack));
+    driver.pass(9);
+    driver.delete_records(RecordKind::Job, 10, chosen.clone());
+    assert_eq!(driver.view(id).state, JobState::Succeeded);
+    driver.pass(1);
+    driver.delete_records(RecordKind::Job, 10, chosen);
+    assert!(!driver.tables().has_records());
+    let span = driver.machine.payload_span(value_lane(Slot(7)));
+    assert_eq!(span, Some((Offset(1), Offset(1))));
+}
+
+#[test]
+fn a_job_of_a_deleted_queue_can_be_deleted_before_the_trim() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let id = driver.send_kept(JobItem::default());
+    assert_eq!(driver.finished(RecordKind::Job, 0), []);
+    driver.delete(SOURCE);
+    assert_eq!(driver.finished(RecordKind::Job, 0), [id.0]);
+    driver.delete_records(RecordKind::Job, 0, vec![id.0]);
+    assert!(!driver.tables().has_records());
+    driver.apply(MessageCommand::Trim);
+    assert!(!driver.tables().needs_trim());
+}
+
+#[test]
+fn an_ended_workflow_is_deleted_at_once_and_freed_in_bounded_rounds() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.create(branches(), &[ROUND_JOBS_MAX + 5]);
+    driver.delete_records(RecordKind::Workflow, 0, vec![FLOW.0]);
+    assert_eq!(driver.states().0, WorkflowState::Running);
+    driver.flow(WorkflowCommand::Cancel(FLOW));
+    let job = driver.jobs_of(0)[0].id;
+    driver.delete_records(RecordKind::Job, 0, vec![job.0]);
+    assert_eq!(driver.view(job).state, JobState::Cancelled);
+    let jobs = MEMBER_RECORD_BYTES * (ROUND_JOBS_MAX as u64 + 5);
+    assert_eq!(driver.tables().record_bytes("default"), 1_024 + 3 * 512 + jobs);
+
+    assert_eq!(driver.finished(RecordKind::Workflow, 0), [FLOW.0]);
+    driver.delete_records(RecordKind::Workflow, 0, vec![FLOW.0]);
+    assert_eq!(driver.tables().workflow(FLOW, driver.wall()), None);
+    assert_eq!(driver.finished(RecordKind::Workflow, 0), []);
+    assert_eq!(driver.tables().record_count(), 6);
+    driver.apply(MessageCommand::Trim);
+    assert_eq!(driver.tables().record_bytes("default"), 0);
+}
+
+#[test]
+fn a_step_is_counted_without_reading_its_jobs() {
+    fn counts(driver: &mut Driver) -> StepCounts {
+        let records = std::mem::take(&mut driver.machine.tables.messages.records);
+        let counts = driver.tables().step_counts(FLOW, 0, driver.wall());
+        driver.machine.tables.messages.records = records;
+        counts
+    }
+    let mut driver = Driver::new(QueueType::Standard);
+    let delayed = |seed| NewJob {
+        delay_seconds: Some(if seed < 3 { 5 } else { 0 }),
+        ..new_job(0, seed)
+    };
+    let jobs = driver.new_jobs((0..10).map(delayed).collect());
+    let (id, plan) = (FLOW, branches());
+    driver.flow(WorkflowCommand::Create(Box::new(NewWorkflow { id, plan, jobs })));
+    let leased = driver.receive(SOURCE, 3);
+    driver.settle(&leased[..1], SettleAction::Ack).unwrap();
+    assert_eq!(counts(&mut driver), [3, 4, 2, 1, 0, 0, 0]);
+    driver.pass(5);
+    assert_eq!(counts(&mut driver), [0, 7, 2, 1, 0, 0, 0]);
+    driver.run(SOURCE, Operation::Purge);
+    assert_eq!(counts(&mut driver), [0, 0, 0, 1, 9, 0, 0]);
 }

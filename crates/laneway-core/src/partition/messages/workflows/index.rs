@@ -1,8 +1,10 @@
 //! The indexes of job records and workflows. They also hold the steps' counters, so an ack changes no workflow row.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use super::started::{Pages, StartedJobs};
 use crate::messages::workflows::{
     JobId, JobRecord, Member, Phase, StepCounts, StepState, Workflow, WorkflowId, WorkflowState,
 };
@@ -13,14 +15,12 @@ use crate::partition::messages::index::set_member;
 use crate::rows::RowKey;
 use crate::time::WallTime;
 
-/// Why a job of a workflow may still change. The first three hold its step open.
+/// How a job holds its step open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pending {
     Held,
     Parked,
     Started,
-    /// It was replayed after its step had counted it.
-    Replayed,
 }
 
 pub(super) const OPEN: RangeInclusive<Pending> = Pending::Held..=Pending::Started;
@@ -38,13 +38,16 @@ pub(in crate::partition::messages) struct RecordIndex {
     pub(in crate::partition::messages) by_position: BTreeMap<Position, JobId>,
     /// Ended jobs outside workflows.
     pub(super) expiring: BTreeSet<(WallTime, JobId)>,
-    /// The size of results and progress, by project.
-    pub(super) value_bytes: BTreeMap<Box<str>, u64>,
+    /// The size of all results and progress.
+    pub(super) value_bytes: u64,
+    /// What the records and their values count towards each project's quota.
+    pub(super) stored_bytes: BTreeMap<Box<str>, u64>,
     /// By workflow, step and number.
     pub(super) members: BTreeMap<(WorkflowId, u8, u32), JobId>,
     pub(super) keys: BTreeMap<(WorkflowId, u8, u128), JobId>,
     pending: BTreeMap<(WorkflowId, u8, Pending, u32), JobId>,
     tallies: BTreeMap<(WorkflowId, u8), Tally>,
+    pub(super) started: StartedJobs,
     pub(super) deadlines: BTreeSet<(WallTime, WorkflowId)>,
     /// With the time of creation.
     pub(super) by_state: BTreeSet<(WorkflowState, WallTime, WorkflowId)>,
@@ -60,15 +63,31 @@ fn set_entry<K: Ord>(map: &mut BTreeMap<K, JobId>, key: K, id: JobId, exists: bo
     }
 }
 
+/// Adds to a counter or subtracts from it. A counter of 0 has no entry.
+pub(super) fn adjust<K: Ord>(counters: &mut BTreeMap<K, u64>, key: K, amount: u64, adds: bool) {
+    match counters.entry(key) {
+        entry if adds => *entry.or_default() += amount,
+        Entry::Occupied(mut entry) if *entry.get() > amount => *entry.get_mut() -= amount,
+        Entry::Occupied(entry) => assert_eq!(entry.remove(), amount, "a counter fell below 0"),
+        Entry::Vacant(_) => panic!("a counter fell below 0"),
+    }
+}
+
 impl RecordIndex {
-    pub(super) fn set_job(&mut self, id: JobId, record: &JobRecord, exists: bool) {
+    pub(super) fn set_job(&mut self, id: JobId, record: &JobRecord, pages: &Pages, exists: bool) {
         if let Some(position) = record.position {
             set_entry(&mut self.by_position, position, id, exists);
         }
         if let Some(expires) = record.expires() {
             set_member(&mut self.expiring, (expires, id), exists);
         }
-        self.count_values(record, exists);
+        if exists {
+            self.value_bytes += record.values_size();
+        } else {
+            self.value_bytes -= record.values_size();
+        }
+        self.count_stored(&record.project, record.stored_bytes(), exists);
+        self.started.set_job(record, pages, exists);
         let Some(Member {
             workflow,
             step,
@@ -87,7 +106,7 @@ impl RecordIndex {
             Phase::Held(_) => Some(Pending::Held),
             Phase::Parked => Some(Pending::Parked),
             Phase::Started => Some(Pending::Started),
-            Phase::Succeeded | Phase::Failed => record.end.is_none().then_some(Pending::Replayed),
+            Phase::Succeeded | Phase::Failed => None,
         };
         if let Some(pending) = pending {
             set_entry(&mut self.pending, (workflow, step, pending, number), id, exists);
@@ -105,19 +124,17 @@ impl RecordIndex {
         }
     }
 
-    fn count_values(&mut self, record: &JobRecord, exists: bool) {
-        let bytes: u64 = record.value_bytes.into_iter().map(u64::from).sum();
-        if bytes == 0 {
-            return;
-        }
-        let total = self.value_bytes.entry(record.project.clone()).or_default();
-        *total = if exists { *total + bytes } else { *total - bytes };
-        if *total == 0 {
-            self.value_bytes.remove(&record.project);
+    fn count_stored(&mut self, project: &str, bytes: u64, exists: bool) {
+        match self.stored_bytes.get_mut(project) {
+            // The usual case needs no copy of the name.
+            Some(total) if exists => *total += bytes,
+            Some(total) if *total > bytes => *total -= bytes,
+            Some(_) | None => adjust(&mut self.stored_bytes, project.into(), bytes, exists),
         }
     }
 
     pub(super) fn set_workflow(&mut self, id: WorkflowId, workflow: &Workflow, exists: bool) {
+        self.count_stored(&workflow.plan.project, workflow.plan.stored_bytes(), exists);
         set_member(&mut self.deadlines, (workflow.deadline(), id), exists);
         set_member(&mut self.by_state, (workflow.state, workflow.created, id), exists);
     }
@@ -167,7 +184,7 @@ impl MessageTables {
                 let key = RowKey::Messages(MessageKey::JobRecord(*id));
                 return Err(LoadError::Misfit { key });
             }
-            self.index.records.set_job(*id, record, true);
+            self.index.records.set_job(*id, record, &self.pages, true);
         }
         let mut steps = Vec::new();
         for (id, workflow) in &self.workflows {

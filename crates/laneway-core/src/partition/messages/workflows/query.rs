@@ -2,12 +2,12 @@
 
 use std::ops::Bound;
 
-use super::index::Pending;
+use super::started::Activity;
 use crate::ids::{Offset, QueueId, Slot};
+use crate::messages::Position;
 use crate::messages::workflows::{
     JobEnd, JobId, JobRecord, JobState, JobView, Phase, StepCounts, Workflow, WorkflowId, WorkflowState,
 };
-use crate::messages::{DeliveryState, Position};
 use crate::partition::messages::MessageTables;
 use crate::time::WallTime;
 
@@ -46,13 +46,10 @@ impl MessageTables {
         (workflow.ended.is_none() || now < workflow.deadline()).then_some(workflow)
     }
 
-    /// Takes time only for the jobs that have started and not ended.
+    /// Reads counters, and none of the jobs.
     pub fn step_counts(&self, id: WorkflowId, step: u8, now: WallTime) -> StepCounts {
-        let index = &self.index.records;
-        let mut counts = index.tally(id, step).counts;
-        for job in index.pending(id, step, Pending::Started..=Pending::Replayed) {
-            counts[self.job_state(&self.records[&job], now) as usize] += 1;
-        }
+        let mut counts = self.index.records.tally(id, step).counts;
+        self.count_started(id, step, now, &mut counts);
         counts
     }
 
@@ -92,13 +89,14 @@ impl MessageTables {
             .count()
     }
 
-    /// The size of the results and progress of a project's jobs, or of all.
-    pub fn job_value_bytes(&self, project: Option<&str>) -> u64 {
-        let by_project = &self.index.records.value_bytes;
-        match project {
-            Some(project) => by_project.get(project).copied().unwrap_or(0),
-            None => by_project.values().sum(),
-        }
+    /// The size of the results and progress of all jobs.
+    pub fn job_value_bytes(&self) -> u64 {
+        self.index.records.value_bytes
+    }
+
+    /// What a project's jobs and workflows count towards its quota, with their results and progress.
+    pub fn record_bytes(&self, project: &str) -> u64 {
+        self.index.records.stored_bytes.get(project).copied().unwrap_or(0)
     }
 
     pub fn record_count(&self) -> usize {
@@ -163,13 +161,6 @@ impl MessageTables {
         let Some(message) = record.position.and_then(|at| self.message_at(record.queue, at)) else {
             return JobState::Failed;
         };
-        match message.state() {
-            DeliveryState::Delayed(_) if message.due().is_none_or(|due| now < due) => JobState::Waiting,
-            DeliveryState::Delayed(_) | DeliveryState::Visible => JobState::Ready,
-            DeliveryState::InFlight(_)
-            | DeliveryState::Exhausted
-            | DeliveryState::Held
-            | DeliveryState::Done => JobState::Running,
-        }
+        Activity::of(message.record).state(now)
     }
 }

@@ -1,0 +1,102 @@
+//! Finding finished records, and deleting them before their `keep` has passed.
+
+use crate::messages::workflows::{DeleteRecords, JobId, JobRecord, RecordFilter, RecordKind, WorkflowId};
+use crate::partition::messages::{Engine, MessageTables};
+use crate::time::WallTime;
+
+/// Records that one search visits.
+const SCAN_MAX: usize = 16_384;
+
+fn is_old_enough(ended: Option<WallTime>, age_seconds: u32, now: WallTime) -> bool {
+    ended.is_some_and(|ended| ended.plus_seconds(age_seconds.into()) <= now)
+}
+
+/// Takes up to `limit` ids that match, and says at which id the search stopped.
+fn first_matches(all: impl Iterator<Item = (u128, bool)>, limit: usize) -> (Vec<u128>, Option<u128>) {
+    let mut found = Vec::new();
+    for (scanned, (id, matches)) in all.enumerate() {
+        if scanned == SCAN_MAX || found.len() == limit {
+            return (found, Some(id));
+        }
+        found.extend(matches.then_some(id));
+    }
+    (found, None)
+}
+
+impl MessageTables {
+    /// The ids of up to `limit` matching records, ascending from `from`, and the first id that was not looked at.
+    #[doc(hidden)]
+    pub fn finished_records(
+        &self,
+        filter: &RecordFilter,
+        from: u128,
+        limit: usize,
+        now: WallTime,
+    ) -> (Vec<u128>, Option<u128>) {
+        let (project, queue) = (filter.project.as_str(), filter.queue.as_ref());
+        match filter.kind {
+            RecordKind::Job => {
+                let jobs = self.records.range(JobId(from)..).map(|(id, record)| {
+                    let matches = *record.project == *project
+                        && queue.is_none_or(|queue| *record.queue_name == **queue)
+                        && self.is_deletable(record, filter.age_seconds, now);
+                    (id.0, matches)
+                });
+                first_matches(jobs, limit)
+            }
+            RecordKind::Workflow => {
+                let workflows = self.workflows.range(WorkflowId(from)..).map(|(id, workflow)| {
+                    let matches = workflow.plan.project == project
+                        && queue.is_none_or(|queue| workflow.queues.contains(queue))
+                        && is_old_enough(workflow.ended, filter.age_seconds, now)
+                        && now < workflow.deadline();
+                    (id.0, matches)
+                });
+                first_matches(workflows, limit)
+            }
+        }
+    }
+
+    /// A job of a purged or deleted queue has ended, even if no trim has recorded that yet.
+    fn is_deletable(&self, record: &JobRecord, age_seconds: u32, now: WallTime) -> bool {
+        let is_retired = || {
+            record
+                .position
+                .is_some_and(|at| self.live_lane(at.lane).is_none())
+        };
+        let ended = record
+            .end
+            .map(|(at, _)| at)
+            .or_else(|| is_retired().then_some(now));
+        record.member.is_none()
+            && is_old_enough(ended, age_seconds, now)
+            && record.expires().is_none_or(|expires| now < expires)
+    }
+}
+
+impl Engine<'_> {
+    /// Checks each record again, because a job may have been replayed or replaced since the leader chose it.
+    pub(in crate::partition::messages) fn delete_records(&mut self, command: &DeleteRecords) {
+        for &id in &command.ids {
+            match command.kind {
+                RecordKind::Job => self.delete_job(JobId(id), command.age_seconds),
+                RecordKind::Workflow => self.delete_workflow(WorkflowId(id), command.age_seconds),
+            }
+        }
+    }
+
+    fn delete_job(&mut self, id: JobId, age_seconds: u32) {
+        let record = self.tables.records.get(&id);
+        if record.is_some_and(|record| self.tables.is_deletable(record, age_seconds, self.now.wall)) {
+            self.remove_record(id);
+        }
+    }
+
+    /// The workflow expires at once, and rounds remove its rows, of which there may be many.
+    fn delete_workflow(&mut self, id: WorkflowId, age_seconds: u32) {
+        let ended = self.tables.workflows.get(&id).and_then(|workflow| workflow.ended);
+        if is_old_enough(ended, age_seconds, self.now.wall) {
+            self.edit_workflow(id, |workflow| workflow.plan.keep_seconds = 0);
+        }
+    }
+}

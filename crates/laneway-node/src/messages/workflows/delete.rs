@@ -1,0 +1,156 @@
+//! Deleting finished records in batches. Nothing here reserves memory, so it works on a full node.
+//!
+//! A batch is a range of ids across all partitions, so a cursor stays valid through a split.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use laneway_core::ids::PartitionId;
+use laneway_core::internal::workflows::{DeleteRecords, RecordFilter};
+use laneway_core::messages::{MessageCommand, MessageReply};
+use laneway_raft::FeatureLevel;
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+
+use super::errors::failed;
+use super::read::Response;
+use crate::api::RequestError;
+use crate::messages::leader::Leader;
+use crate::messages::{Error, Messages};
+use crate::routing::{AtLeader, Route, RouteTable, unexpected};
+
+/// Jobs or workflows that one request deletes.
+const BATCH_MAX: usize = 4_096;
+
+#[derive(Clone, Debug)]
+pub struct DeletedBatch {
+    pub count: u64,
+    /// `None` after the last batch.
+    pub next_cursor: Option<String>,
+}
+
+#[doc(hidden)]
+impl Messages {
+    /// Deletes the next batch of matching records, or only counts it. Repeating a call is safe.
+    pub fn delete_records<'a>(
+        &'a self,
+        filter: RecordFilter,
+        cursor: Option<&'a str>,
+        dry_run: bool,
+    ) -> Response<'a, DeletedBatch> {
+        Box::pin(async move {
+            let from = cursor.map_or(Ok(0), |text| u128::from_str_radix(text, 16));
+            let from = from.map_err(|_| failed(Error::invalid_cursor()))?;
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_5, "deleting finished jobs or workflows")
+                .await?;
+            let find = FindFinished {
+                filter: filter.clone(),
+                from,
+                limit: BATCH_MAX / usize::from(self.router.slots().count()),
+            };
+            let (ids, next) = merge(self.router.ask_all(find).await?, from);
+            if !dry_run {
+                self.delete_ids(&filter, &ids).await?;
+            }
+            Ok(DeletedBatch {
+                count: ids.len() as u64,
+                next_cursor: next.map(|next| format!("{next:x}")),
+            })
+        })
+    }
+}
+
+impl Messages {
+    async fn delete_ids(&self, filter: &RecordFilter, ids: &[u128]) -> Result<(), RequestError> {
+        let (kind, age_seconds) = (filter.kind, filter.age_seconds);
+        let delete = |table: RouteTable| {
+            let mut parts: BTreeMap<Route, Vec<u128>> = BTreeMap::new();
+            for &id in ids {
+                parts.entry(table.route(kind.slot(id))).or_default().push(id);
+            }
+            try_join_all(parts.into_iter().map(|(route, ids)| {
+                let command = DeleteRecords {
+                    kind,
+                    age_seconds,
+                    ids,
+                };
+                self.router.at_route(route, DeleteFinished(command))
+            }))
+        };
+        self.router.routed(delete).await.map(drop)
+    }
+}
+
+/// Ids, and the one from which there may be more.
+type Found = (Vec<u128>, Option<u128>);
+
+/// Cuts the partitions' searches where the first of them stopped.
+fn merge(all: Vec<Found>, from: u128) -> Found {
+    // Whoever may send can read a record by its id, so a cursor reveals only half of one.
+    let blur = |id: u128| Some(id >> 64 << 64).filter(|half| *half > from).unwrap_or(id);
+    let next = all.iter().filter_map(|(_, next)| *next).min().map(blur);
+    let ids = all.into_iter().flat_map(|(ids, _)| ids);
+    (
+        ids.filter(|id| next.is_none_or(|next| *id < next)).collect(),
+        next,
+    )
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FindFinished {
+    filter: RecordFilter,
+    from: u128,
+    limit: usize,
+}
+
+impl AtLeader for FindFinished {
+    const WRITES: bool = false;
+    type Answer = Found;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Found, RequestError> {
+        let found = replicas.own_partition(group)?.look_linear(move |running| {
+            let tables = running.machine.messages();
+            tables.finished_records(&self.filter, self.from, self.limit, running.now().wall)
+        });
+        found.await
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DeleteFinished(DeleteRecords);
+
+impl AtLeader for DeleteFinished {
+    const WRITES: bool = true;
+    type Answer = ();
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<(), RequestError> {
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        match leader
+            .propose(MessageCommand::DeleteRecords(self.0), Bytes::new())
+            .await?
+        {
+            MessageReply::Done => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_ends_where_the_first_partition_stopped() {
+        let id = |high: u128| high << 64 | 7;
+        let all = vec![
+            (vec![id(1), id(6)], Some(id(8))),
+            (vec![id(2)], Some(id(4))),
+            (vec![id(3), id(9)], None),
+        ];
+        assert_eq!(merge(all, 0), (vec![id(1), id(2), id(3)], Some(4 << 64)));
+        // A cursor always advances.
+        assert_eq!(merge(vec![(vec![5], Some(6))], 5), (vec![5], Some(6)));
+    }
+}
