@@ -1,10 +1,13 @@
-//! The task that ships a serving cluster's log. It runs on every node: the catalog's leader archives, and the others copy its report.
+//! The task that ships a serving cluster's log. It runs on every node: the catalog's leader archives, the others copy its report,
+//! and all watch for a promotion.
 //!
 //! The archive is the only record of progress, so a new leader continues from what it finds there.
 
+mod audit;
 mod base;
 mod housekeeping;
 mod leader;
+mod monitor;
 mod point;
 mod series;
 
@@ -15,13 +18,17 @@ use laneway_node::background::Task;
 use laneway_node::internal::archive::{ArchiveState, Fence, Shipped};
 use laneway_node::{Node, RequestError};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use self::leader::Leader;
 use crate::{ArchiveSettings, Chain, Error, Head};
 
-/// How long a starting node waits for the archive to say whether a standby was promoted.
-const START_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A check for a promotion that takes longer counts as failed. A starting node waits this long for it.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// After this many failed uses of the store in a row, the leader makes way for a node that can use it. The others give up
+/// after one, so that an outage of the whole store moves no leadership.
+const LEADER_FAILURES_MAX: u32 = 3;
 
 /// How often a node that does not archive copies the report.
 const COPY_INTERVAL: Duration = Duration::from_millis(250);
@@ -74,22 +81,19 @@ impl Archiver {
 }
 
 async fn run(context: Arc<Context>) {
-    let archive = context.node.archive();
     context.wait_for_feature_level().await;
-    let mut checked = Instant::now();
-    loop {
-        if archive.leads() {
-            Leader::new(Arc::clone(&context)).run().await;
-        } else if archive.copy_report().await {
-            checked = Instant::now();
-        } else if checked.elapsed() >= context.settings.interval {
-            // Partitions serve without the catalog, so they must learn of a promotion without it.
-            let result = context.check_for_promotion().await;
-            context.node.background().record(Task::Archive, result);
-            checked = Instant::now();
+    let archive = context.node.archive();
+    let lead_or_copy = async {
+        loop {
+            if archive.leads() {
+                Box::pin(Leader::new(Arc::clone(&context)).run()).await;
+            } else {
+                archive.copy_report().await;
+            }
+            sleep(COPY_INTERVAL).await;
         }
-        sleep(COPY_INTERVAL).await;
-    }
+    };
+    futures_util::future::join(monitor::run(&context), lead_or_copy).await;
 }
 
 impl Context {
@@ -114,25 +118,44 @@ impl Context {
             return Ok(());
         }
         let check = async { self.fence_if_promoted(&self.chain.head().await?).await };
-        let checked = timeout(START_CHECK_TIMEOUT, check).await;
-        checked
-            .unwrap_or_else(|_| Err(Error::Store("the store did not respond in time".to_owned())))
-            .map(drop)
+        let checked = timeout(CHECK_TIMEOUT, check).await;
+        checked.unwrap_or_else(|_| Err(Error::Store("the store did not respond in time".to_owned())))
     }
 
-    /// Returns whether a promotion has ended this cluster.
-    async fn fence_if_promoted(&self, head: &Head) -> Result<bool, Error> {
+    async fn fence_if_promoted(&self, head: &Head) -> Result<(), Error> {
         let archive = self.node.archive();
         let cluster = archive.cluster_id();
         if head.owner().is_none_or(|owner| owner == cluster)
             || self.chain.promotion_ending(head, cluster).await?.is_none()
         {
-            return Ok(false);
+            return Ok(());
         }
         tracing::error!("a standby was promoted in place of this cluster, which serves no clients any more");
-        archive.supersede_locally();
+        archive.supersede().await;
         self.stop_shipping(ArchiveState::Superseded, None);
-        Ok(true)
+        Ok(())
+    }
+
+    /// A directory that is not mounted looks empty. A new archive there would fill the node's own disk, and hide a promotion.
+    fn check_not_missing(&self, head: &Head) -> Result<(), Error> {
+        let url = &self.settings.url;
+        if head.number() == 0 && self.node.archive().has_archived_at(url) {
+            return Err(Error::Store(format!(
+                "the archive is missing from {url}: mount it, or run `laneway ctl archive base --start-over` if it is gone for good"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Notes in the catalog that the directory holds this cluster's archive. A bucket that looks empty is empty.
+    async fn remember_directory(&self, head: &Head) -> Result<(), RequestError> {
+        let (archive, url) = (self.node.archive(), &self.settings.url);
+        let scheme = url.trim().split_once("://").map(|(scheme, _)| scheme);
+        let is_directory = scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("file"));
+        if is_directory && head.owner() == Some(archive.cluster_id()) {
+            archive.remember_archive(url).await?;
+        }
+        Ok(())
     }
 
     /// Reports a state in which nothing is written to the archive, and so no log is held.

@@ -1,6 +1,7 @@
 //! Reads the chain's records and follows its head.
 
 mod append;
+mod audit;
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ pub struct Head {
     record: Option<Arc<Record>>,
     point: Option<Arc<Record>>,
     base: Option<Arc<Record>>,
+    damage: Option<Error>,
 }
 
 /// The newest record that a reader had to step over, and why.
@@ -64,6 +66,11 @@ impl Head {
         Some((record, record.base()?))
     }
 
+    /// Set if the newest record is damaged. [`Self::record`] is then a placeholder, and there is no point or base to continue.
+    pub fn damage(&self) -> Option<&Error> {
+        self.damage.as_ref()
+    }
+
     pub(crate) fn links(&self) -> Links {
         self.record().map(Record::links).unwrap_or_default()
     }
@@ -75,7 +82,7 @@ impl Head {
             Body::Base(_) => self.base = Some(Arc::clone(&record)),
             _ => {}
         }
-        self.record = Some(record);
+        (self.record, self.damage) = (Some(record), None);
     }
 }
 
@@ -97,10 +104,17 @@ impl Chain {
         let Some(&number) = self.numbers_below(None, 1).await?.first() else {
             return Ok(std::mem::take(head).number() != 0);
         };
-        if number == head.number() {
+        if number == head.number() && head.damage.is_none() {
             return Ok(false);
         }
-        let record = self.read(number).await?;
+        let record = match self.read(number).await {
+            Err(Error::Damaged { .. }) if number == head.number() => return Ok(false),
+            Err(damage @ Error::Damaged { .. }) => {
+                *head = self.damaged_head(number, damage).await?;
+                return Ok(true);
+            }
+            result => result?,
+        };
         if head.number() + 1 == number && record.before.id == head.links().id {
             head.push(record);
             return Ok(true);
@@ -117,6 +131,29 @@ impl Chain {
         fresh.push(record);
         *head = fresh;
         Ok(true)
+    }
+
+    /// A head with the owner and links of the last readable record, so that the next record links past the damaged one.
+    async fn damaged_head(&self, number: u64, damage: Error) -> Result<Head, Error> {
+        let Some(readable) = self.at_or_before(number, &mut None).await? else {
+            return Err(damage);
+        };
+        let before = readable.links();
+        let placeholder = Record {
+            number,
+            body: if before.handed_over {
+                Body::HandOver
+            } else {
+                Body::Resume
+            },
+            before,
+            ..readable
+        };
+        Ok(Head {
+            record: Some(Arc::new(placeholder)),
+            damage: Some(damage),
+            ..Head::default()
+        })
     }
 
     pub async fn record(&self, number: u64) -> Result<Option<Record>, Error> {

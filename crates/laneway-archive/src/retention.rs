@@ -51,15 +51,15 @@ impl Retention {
         }
         let promotions = self.chain.promotions(&head).await?;
         let index = self.chain.index().await?;
-        if let Some(fault) = index.fault() {
-            return Err(fault.clone());
-        }
         let ended = promotions.iter().filter_map(|record| match record.body {
             Body::Promotion { ends } => Some(ends),
             _ => None,
         });
         let owners: Vec<_> = ended.chain([self.cluster]).collect();
         let floor = floor(&head, &index, minus(now, self.retain));
+        if let Some((_, fault)) = index.skipped.as_ref().filter(|(number, _)| *number >= floor) {
+            return Err(fault.clone());
+        }
 
         let (mut expired, kept): (Vec<_>, Vec<_>) = index.bases().partition(|base| base.number < floor);
         expired.sort_by_key(|base| base.number);

@@ -4,6 +4,7 @@
 
 mod follow;
 mod promote;
+mod rewind;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +84,7 @@ impl Standby {
             loading: None,
             retry_load: None,
             halted: None,
+            damage: None,
             status,
             inbox,
             request: None,
@@ -137,6 +139,8 @@ pub struct Runner {
     retry_load: Option<(Instant, String)>,
     /// Why this node can apply nothing more.
     halted: Option<String>,
+    /// What is damaged in the current state, until a base replaces that.
+    damage: Option<String>,
     status: watch::Sender<Status>,
     inbox: mpsc::Receiver<Request>,
     /// The request that interrupted a round.
@@ -159,7 +163,8 @@ impl Runner {
     }
 
     async fn follow(&mut self) -> Result<Ended, RestoreError> {
-        if self.follower.progress().is_some() {
+        self.detect_damage().await;
+        if self.follower.progress().is_some() && self.damage.is_none() {
             self.follower.check().await?;
         }
         loop {
@@ -231,7 +236,9 @@ impl Runner {
 
     /// A base is a restorable moment too.
     fn newest_point(&self) -> Option<WallTime> {
-        let point = self.head.point().map(|(record, _)| record.time);
+        // The links know the time even if the point's record is lost.
+        let links = self.head.links();
+        let point = links.point.map(|_| links.point_time);
         let applied = self.follower.progress().map(|progress| progress.at);
         point
             .or_else(|| self.head.base().map(|(record, _)| record.time))

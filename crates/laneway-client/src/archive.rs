@@ -1,6 +1,6 @@
 //! The archive and the standby.
 
-use laneway_wire::archive::{ArchiveStatus, PromoteRequest, PromoteResponse, StandbyStatus};
+use laneway_wire::archive::{ArchiveStatus, BaseRequest, PromoteRequest, PromoteResponse, StandbyStatus};
 use serde_json::json;
 
 use crate::{Client, ClientError};
@@ -9,6 +9,11 @@ impl Client {
     /// Whether the archive works, and what a disaster would lose now.
     pub async fn archive_status(&self) -> Result<ArchiveStatus, ClientError> {
         self.get("/admin/v1/archive").await
+    }
+
+    /// Asks for a new base, and returns before it is uploaded. The status has `base_requested` until then. Safe to retry.
+    pub async fn request_base(&self, request: &BaseRequest) -> Result<ArchiveStatus, ClientError> {
+        self.post("/admin/v1/archive/base", request).await
     }
 
     /// Stops serving and writes a last point, so that a promotion loses nothing. Safe to retry.

@@ -6,6 +6,7 @@
 //! Restore and recovery both leave one stopped node as the only voter of a cluster with a new id.
 
 pub(crate) mod archive;
+mod archive_table;
 pub(crate) mod create;
 pub(crate) mod cut;
 pub(crate) mod hand_over;

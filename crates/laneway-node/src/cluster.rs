@@ -21,6 +21,7 @@ pub(crate) mod restored;
 pub(crate) mod totals;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -80,6 +81,8 @@ pub(crate) struct Cluster {
     pub(crate) requests: requests::Requests,
     /// Why the data was marked as corrupt.
     pub(crate) corruption: OnceLock<String>,
+    /// Set by the archiver while this node cannot use the archive.
+    pub(crate) lacks_archive: AtomicBool,
 }
 
 impl Cluster {
@@ -103,6 +106,7 @@ impl Cluster {
             catch_up: CatchUp::default(),
             requests: requests::Requests::default(),
             corruption: OnceLock::new(),
+            lacks_archive: AtomicBool::new(false),
         }
     }
 

@@ -51,7 +51,9 @@ pub mod consumer {
 pub mod follower {
     pub use laneway_storage::wal::WalEntry;
 
-    pub use crate::node::follower::{Follower, Progress, Target, Unpacked, Unpacker, is_standby_dir};
+    pub use crate::node::follower::{
+        Defects, Follower, Progress, Target, Unpacked, Unpacker, is_standby_dir,
+    };
 }
 
 /// Finding a message by its id.

@@ -14,7 +14,8 @@ use crate::types::{EntryBody, Payload, Vote};
 pub fn rewind(wal: &Wal, group: PartitionId, index: u64) -> io::Result<()> {
     wait(wal, |done| wal.truncate_after(group, Some(index), done))?;
     let last = wal.last(group).filter(|last| last.0 == index);
-    let last = last.ok_or_else(|| io::Error::other(format!("the log of {group} lacks entry {index}")))?;
+    let lacking = || format!("the log of {group} lacks entry {index}");
+    let last = last.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, lacking()))?;
     wal.save_committed(group, format::encode_committed(&format::log_id(last)));
     let vote = format::encode_vote(&Vote::new_committed(last.1, last.2));
     wait(wal, |done| wal.save_vote(group, vote, done))

@@ -17,7 +17,7 @@ pub mod codes {
     pub const NO_ARCHIVE: &str = "no_archive";
     /// 409: the node serves, so it cannot be promoted.
     pub const NOT_STANDBY: &str = "not_standby";
-    /// 409: the standby has not applied a point yet.
+    /// 409: the standby has no point yet, lags behind the archive, has damaged data, or lacks an encryption key.
     pub const NO_POINT: &str = "no_point";
 }
 
@@ -37,6 +37,9 @@ pub struct ArchiveStatus {
     pub oldest_point_at: Option<String>,
     /// The time of the newest base.
     pub newest_base_at: Option<String>,
+    /// Whether a base was requested, and is not in the archive yet.
+    #[serde(default)]
+    pub base_requested: bool,
     /// The log that this node keeps because it is not in the archive yet.
     pub held_bytes: u64,
     /// What the next point waits for.
@@ -65,6 +68,16 @@ pub enum ArchiveState {
     Unsupported,
     /// A standby was promoted, and this cluster never serves again.
     Superseded,
+}
+
+/// Asks for a new base.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BaseRequest {
+    /// Begin a new archive if the directory of a `file://` archive is missing or empty.
+    #[serde(default)]
+    pub start_over: bool,
 }
 
 /// How far a standby has followed the archive.
@@ -104,7 +117,7 @@ pub struct PromoteRequest {
     /// Only check and report.
     #[serde(default)]
     pub dry_run: bool,
-    /// Promote although the old cluster still writes points.
+    /// Promote although the old cluster still writes points, or the standby lacks points or an encryption key.
     #[serde(default)]
     pub force: bool,
     /// Promote what the node has if the archive is unreachable. The old cluster is not fenced, and the new one needs a new prefix.
@@ -121,12 +134,15 @@ pub struct PromoteResponse {
     pub dry_run: bool,
     /// The time of the point that the new cluster starts from. Later writes are lost.
     pub last_point_at: Option<String>,
-    /// Whether that point is a hand-over, so that nothing is lost.
+    /// Whether that point is a hand-over and the standby's data was verified, so that nothing is lost.
     pub handed_over: bool,
     /// Whether the promotion is written to the archive, where it stops the old cluster.
     pub fenced: bool,
     /// The new cluster's id. Absent in a dry run.
     pub cluster_id: Option<String>,
+    /// What the standby lacks: points of the archive, intact files or encryption keys.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl ArchiveState {

@@ -16,6 +16,8 @@ pub(super) struct BaseUpload {
     progress: watch::Receiver<Progress>,
     /// The series that the base belongs to, which is chosen once its moment is known.
     pub(super) series: Option<u64>,
+    /// The revision of the operator's request that preceded it.
+    pub(super) request: Option<u64>,
     _task: JoinSet<()>,
 }
 
@@ -27,7 +29,7 @@ pub(super) struct Progress {
 }
 
 impl BaseUpload {
-    pub(super) fn start(context: &Arc<Context>, head: &Head) -> Self {
+    pub(super) fn start(context: &Arc<Context>, head: &Head, request: Option<u64>) -> Self {
         let (context, (sender, progress)) = (Arc::clone(context), watch::channel(Progress::default()));
         let archive = context.node.archive();
         let writer = context
@@ -41,6 +43,7 @@ impl BaseUpload {
         Self {
             progress,
             series: None,
+            request,
             _task: task,
         }
     }

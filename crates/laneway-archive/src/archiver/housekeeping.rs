@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use laneway_node::internal::archive::ArchiveState;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -65,7 +66,10 @@ async fn round(context: &Context, retention: Option<&mut Retention>) -> Result<(
     let index = context.chain.index().await?;
     archive.update(|report| {
         report.oldest_point_at = index.oldest().or(report.oldest_point_at);
-        report.newest_point_at = report.newest_point_at.max(index.newest());
+        // The index also lists points whose base has lost its data, and an alert relies on this time.
+        if report.state != ArchiveState::Failing || report.newest_point_at.is_none() {
+            report.newest_point_at = report.newest_point_at.max(index.newest());
+        }
         report.newest_base_at = report.newest_base_at.max(index.newest_base());
     });
     retained

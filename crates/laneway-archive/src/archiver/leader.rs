@@ -11,10 +11,11 @@ use laneway_node::background::Task;
 use laneway_node::internal::archive::{ArchiveState, Archiving, Fence, FenceRow, Moment, Shipped};
 use tokio::time::{Instant, sleep_until};
 
+use super::audit::Audit;
 use super::base::BaseUpload;
 use super::housekeeping::Housekeeping;
 use super::series::{self, Series};
-use super::{Context, Failure, point};
+use super::{Context, Failure, LEADER_FAILURES_MAX, point};
 use crate::{Appended, Base, Body, Error, Head, Point};
 
 /// The longest pause between rounds while a hand-over or a resume waits, or before the first base.
@@ -50,7 +51,10 @@ pub(super) struct Leader {
     broken: Option<u64>,
     base: Option<BaseUpload>,
     base_failure: Option<BaseFailure>,
+    /// The revision of the last request for a base that was fulfilled.
+    fulfilled_request: Option<u64>,
     housekeeping: Option<Housekeeping>,
+    audit: Option<Audit>,
 }
 
 #[derive(Debug)]
@@ -71,7 +75,9 @@ impl Leader {
             broken: None,
             base: None,
             base_failure: None,
+            fulfilled_request: None,
             housekeeping: None,
+            audit: None,
         }
     }
 
@@ -80,6 +86,7 @@ impl Leader {
         let context = Arc::clone(&self.context);
         let archive = context.node.archive();
         let mut fence = archive.watch_fence();
+        let mut store_failures = 0_u32;
         while archive.leads() {
             let started = Instant::now();
             let is_awaited = matches!(
@@ -89,6 +96,13 @@ impl Leader {
             let outcome = self.round().await;
             if matches!(outcome, Ok(Outcome::Again)) {
                 continue;
+            }
+            store_failures = match outcome {
+                Err(Failure::Archive(Error::Store(_))) => store_failures.saturating_add(1),
+                _ => 0,
+            };
+            if store_failures >= LEADER_FAILURES_MAX {
+                archive.set_reachable(false);
             }
             let is_starting = matches!(outcome, Ok(Outcome::WaitingFor(_))) && self.series().is_none();
             self.report(outcome);
@@ -121,13 +135,23 @@ impl Leader {
         }
         let row = archive.fence_row().await?;
         if archive.fence() == Some(Fence::Superseded) {
-            if row.fence != Some(Fence::Superseded) {
-                archive.set_fence(row, Some(Fence::Superseded)).await?;
-            }
+            archive.record_superseded().await?;
             return Ok(self.stop(ArchiveState::Superseded, None));
         }
         if let Some(owner) = self.head.owner().filter(|owner| *owner != archive.cluster_id()) {
             return Ok(self.stop(ArchiveState::Foreign, Some(Error::Foreign { owner })));
+        }
+        if let Err(missing) = context.check_not_missing(&self.head) {
+            self.base = None;
+            return Err(missing.into());
+        }
+        if let Some(damage) = self
+            .head
+            .damage()
+            .filter(|_| row.fence.is_some() || self.head.handed_over())
+        {
+            // After a hand-over, a promotion is the likeliest content of that record.
+            return Err(damage.clone().into());
         }
         if !self.is_probed {
             match context.chain.probe().await {
@@ -140,12 +164,28 @@ impl Leader {
         }
         self.housekeeping
             .get_or_insert_with(|| Housekeeping::start(&context));
+        self.audit.get_or_insert_with(|| Audit::start(&context));
+        if row.fence.is_none() {
+            self.update_catalog().await;
+        }
         match row.fence {
             None if self.head.handed_over() => self.resume(row).await,
             None => self.ship().await,
             Some(Fence::HandingOver) => self.hand_over(row).await,
             Some(Fence::Resuming) => self.resume(row).await,
             Some(Fence::HandedOver | Fence::Superseded) => Ok(Outcome::Done),
+        }
+    }
+
+    /// A failure must not delay the point, and the next round tries again.
+    async fn update_catalog(&self) {
+        let mut updated = self.context.remember_directory(&self.head).await;
+        let request = self.archive().base_request();
+        if let Some(revision) = request.filter(|_| request == self.fulfilled_request) {
+            updated = self.archive().finish_base_request(revision).await;
+        }
+        if let Err(error) = updated {
+            tracing::debug!(%error, "cannot update the archive's rows in the catalog");
         }
     }
 
@@ -245,23 +285,32 @@ impl Leader {
     /// The series that the next point continues; `None` if that needs a new base first.
     fn series(&self) -> Option<Series> {
         let recorded = Series::newest(&self.head, self.archive().cluster_id());
-        let series = match (&self.unrecorded, recorded) {
+        let mut series = match (&self.unrecorded, recorded) {
             (Some((_, began)), Some((series, number))) if number > *began => series,
             (Some((series, _)), _) => series.clone(),
             (None, recorded) => recorded?.0,
         };
+        series.base_at = series.base_at.filter(|_| self.fault().is_none());
         (Some(series.id) != self.broken).then_some(series)
+    }
+
+    /// Why the newest point cannot be restored, although it was written.
+    fn fault(&self) -> Option<Error> {
+        let of_audit = || self.audit.as_ref()?.fault(&self.head);
+        self.head.damage().cloned().or_else(of_audit)
     }
 
     fn start_base_if_due(&mut self, base_at: Option<WallTime>) {
         let age = |at: WallTime| Duration::from_micros(self.archive().now().0.saturating_sub(at.0));
-        let is_due = base_at.is_none_or(|at| age(at) >= self.context.settings.base_every);
+        let request = self.archive().base_request();
+        let is_requested = request.is_some() && request != self.fulfilled_request;
+        let is_due = is_requested || base_at.is_none_or(|at| age(at) >= self.context.settings.base_every);
         let failure = self.base_failure.as_ref();
         if self.base.is_none()
             && is_due
             && failure.is_none_or(|failure| failure.at.elapsed() >= failure.backoff)
         {
-            self.base = Some(BaseUpload::start(&self.context, &self.head));
+            self.base = Some(BaseUpload::start(&self.context, &self.head, request));
         }
     }
 
@@ -315,6 +364,7 @@ impl Leader {
         match appended {
             Ok(true) => {
                 tracing::info!(bytes, "a base is in the archive");
+                self.fulfilled_request = self.base.as_ref().and_then(|base| base.request);
                 (self.base, self.base_failure) = (None, None);
                 self.housekeeping.iter().for_each(Housekeeping::wake);
             }
@@ -339,7 +389,7 @@ impl Leader {
     }
 
     fn stop(&mut self, state: ArchiveState, error: Option<Error>) -> Outcome {
-        (self.base, self.housekeeping) = (None, None);
+        (self.base, self.housekeeping, self.audit) = (None, None, None);
         let error = error.map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| self.archive().report().state != state) {
             tracing::error!(error, "nothing is archived");
@@ -357,6 +407,7 @@ impl Leader {
         };
         let base_failure = self.base_failure.as_ref();
         let error = error.or_else(|| base_failure.map(|failure| format!("a base failed: {}", failure.error)));
+        let error = error.or_else(|| Some(format!("{}; a new base will replace it", self.fault()?)));
         let runner = self.context.node.background();
         runner.record(Task::Archive, error.as_ref().map_or(Ok(()), Err));
         let series = self.series();

@@ -1,17 +1,19 @@
-//! One round of a standby: read the head, apply the new points, and load a new base after a gap.
+//! One round of a standby: read the head, apply the new points, and load a new base after a gap or damage.
 
 use std::future::pending;
 use std::io;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use laneway_node::backup::OfflineError;
-use laneway_node::internal::follower::Unpacked;
-use tokio::sync::oneshot;
+use laneway_node::internal::follower::{Progress, Unpacked};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{Runner, receive};
+use super::{Request, Runner, receive, rewind};
 use crate::restore::{RestoreError, apply};
+use crate::time::next_ms;
 use crate::{Chain, Error, Head, Plan, format_time};
 
 /// Intervals between two attempts to load a base, each of which may download all of it.
@@ -55,7 +57,7 @@ pub(super) async fn loaded(loading: &mut Option<Loading>) {
 }
 
 /// The archive's newest record. Cancel safe.
-pub(super) async fn read_head(chain: &Chain, known: &Head) -> Result<Head, Error> {
+async fn read_head(chain: &Chain, known: &Head) -> Result<Head, Error> {
     let mut head = known.clone();
     chain.refresh(&mut head).await?;
     Ok(head)
@@ -64,6 +66,7 @@ pub(super) async fn read_head(chain: &Chain, known: &Head) -> Result<Head, Error
 impl Runner {
     pub(super) async fn round(&mut self) -> Result<Round, RestoreError> {
         self.adopt_loaded().await?;
+        self.detect_damage().await;
         let head = tokio::select! {
             biased;
             () = receive(&mut self.inbox, &mut self.request) => return Ok(Round::Interrupted),
@@ -71,6 +74,23 @@ impl Runner {
         };
         self.set_head(head);
         self.catch_up(self.interval, true).await
+    }
+
+    pub(super) async fn detect_damage(&mut self) {
+        if self.damage.is_none() && self.follower.progress().is_some() {
+            let damage = self.follower.damage().await;
+            self.set_damage(damage);
+        }
+    }
+
+    pub(super) fn set_damage(&mut self, damage: Option<String>) {
+        if let Some(damage) = damage.filter(|_| self.damage.is_none()) {
+            tracing::error!(
+                damage,
+                "the standby's data is damaged, so it loads the archive again"
+            );
+            self.damage = Some(format!("the standby's data is damaged ({damage})"));
+        }
     }
 
     pub(super) fn set_head(&mut self, head: Head) {
@@ -92,56 +112,66 @@ impl Runner {
         if self.loading.is_some() {
             return Ok(Round::Loading);
         }
-        let (chain, head, follower) = (&self.chain, &self.head, &mut self.follower);
-        let (inbox, request) = (&mut self.inbox, &mut self.request);
-        let mut fault = None;
-        let mut interrupt = Box::pin(async {
-            if is_interruptible {
-                receive(inbox, request).await
-            } else {
-                pending().await
-            }
-        });
-        if let Some(progress) = follower.progress() {
-            if head.number() < progress.record {
-                let why = "the archive lacks records that this standby has applied: check archive.url";
-                return Ok(Round::Stuck(why.to_owned()));
-            }
-            // A new series may have a base and no point yet.
-            let (series, record) = (progress.series, progress.record);
-            let new_base = head
-                .base()
-                .filter(|(at, base)| base.series != series && at.number > record);
-            match apply::apply_points(chain, follower, head.number(), time_max, &mut interrupt).await {
-                Ok(true) => match new_base {
-                    Some((at, _)) => fault = Some(Error::Gap { number: at.number }),
-                    None => return Ok(Round::Current),
-                },
-                Ok(false) => {
-                    drop(interrupt);
-                    return Ok(if self.request.is_some() {
-                        Round::Interrupted
-                    } else {
-                        Round::Lagging
-                    });
-                }
-                Err(RestoreError::Archive(error)) if !matches!(error, Error::Store(_)) => fault = Some(error),
-                Err(RestoreError::Node(OfflineError::Rejected(why))) => {
-                    drop(interrupt);
-                    self.halted = Some(why.clone());
-                    return Ok(Round::Stuck(why));
-                }
-                Err(error) => return Err(error),
+        let mut fault = self.damage.clone().map(Error::Invalid);
+        if fault.is_none() && self.follower.progress().is_some() {
+            match self.apply_or_rewind(time_max, is_interruptible).await? {
+                ControlFlow::Break(round) => return Ok(round),
+                ControlFlow::Continue(found) => fault = Some(found),
             }
         }
-        let own = follower.progress().map(|progress| progress.base.cluster_id);
+        let own = self.follower.progress().map(|progress| progress.base.cluster_id);
         let plan = tokio::select! {
             biased;
-            () = &mut interrupt => return Ok(Round::Interrupted),
-            plan = newest_plan(chain, head, own) => plan,
+            () = interrupted(&mut self.inbox, &mut self.request, is_interruptible) => return Ok(Round::Interrupted),
+            plan = newest_plan(&self.chain, &self.head, own) => plan,
         };
-        drop(interrupt);
         self.reload(plan, fault).await
+    }
+
+    /// Continues with the fault, if there is one that only a base can lead past.
+    async fn apply_or_rewind(
+        &mut self,
+        time_max: Duration,
+        is_interruptible: bool,
+    ) -> Result<ControlFlow<Round, Error>, RestoreError> {
+        loop {
+            let (chain, head) = (&self.chain, &self.head);
+            let interrupt = interrupted(&mut self.inbox, &mut self.request, is_interruptible);
+            let applied =
+                apply::apply_points(chain, &mut self.follower, head.number(), time_max, interrupt).await;
+            let Some(own) = self.follower.progress() else {
+                return Ok(ControlFlow::Break(Round::Empty));
+            };
+            let fault = match applied {
+                Ok(true) => match mismatch(head, own) {
+                    Some(fault) => fault,
+                    None => return Ok(ControlFlow::Break(Round::Current)),
+                },
+                Ok(false) if self.request.is_some() => return Ok(ControlFlow::Break(Round::Interrupted)),
+                Ok(false) => return Ok(ControlFlow::Break(Round::Lagging)),
+                Err(RestoreError::Archive(error)) if !matches!(error, Error::Store(_)) => error,
+                Err(RestoreError::Node(OfflineError::Rejected(why))) => {
+                    self.halted = Some(why.clone());
+                    return Ok(ControlFlow::Break(Round::Stuck(why)));
+                }
+                Err(error) => return Err(error),
+            };
+            let found = tokio::select! {
+                biased;
+                () = interrupted(&mut self.inbox, &mut self.request, is_interruptible) => {
+                    return Ok(ControlFlow::Break(Round::Interrupted));
+                }
+                found = rewind::find(chain, head, own) => found?,
+            };
+            let Some(record) = found else {
+                return Ok(ControlFlow::Continue(fault));
+            };
+            tracing::warn!(
+                record,
+                "applied records were deleted from the archive, so the standby reads on from an earlier one"
+            );
+            self.follower.rewind(record);
+        }
     }
 
     /// Starts to load the base of `plan`, if that leads past `fault`.
@@ -157,14 +187,26 @@ impl Runner {
             (Err(error), _) => return Err(error.into()),
         };
         let progress = self.follower.progress();
-        let plan = plan.filter(|plan| {
-            progress.is_none_or(|own| {
-                plan.last >= own.record && (plan.start.series != own.series || plan.start.time > own.at)
-            })
+        let has_later = plan
+            .as_ref()
+            .zip(progress)
+            .is_some_and(|(plan, own)| plan.time > own.at);
+        let plan = plan.filter(|plan| match progress {
+            None => true,
+            // Even a damaged state is not given up for an older one.
+            Some(own) if self.damage.is_some() => next_ms(plan.time) > own.at,
+            Some(own) => {
+                plan.start.time > own.at || (plan.start.series != own.series && plan.last >= own.record)
+            }
         });
         let Some(plan) = plan else {
             return Ok(match fault {
-                Some(gap @ Error::Gap { .. }) => Round::Gap(format!("{gap}; waiting for a new base")),
+                Some(damage) if self.damage.is_some() => {
+                    Round::Stuck(format!("{damage}, and the archive has no point to replace it"))
+                }
+                Some(gap @ Error::Gap { .. }) if !has_later => {
+                    Round::Gap(format!("{gap}; waiting for a new base"))
+                }
                 Some(fault) => Round::Stuck(fault.after(progress.map(|own| own.at)).to_string()),
                 None => Round::Empty,
             });
@@ -197,6 +239,7 @@ impl Runner {
         };
         let adopted = async { apply::adopt(&mut self.follower, &plan, outcome?).await }.await;
         self.retry_load = None;
+        self.damage.take_if(|_| adopted.is_ok());
         if let Err(error) = &adopted {
             // The first error is the one to report.
             drop(self.follower.delete_other_states().await);
@@ -224,6 +267,35 @@ impl Runner {
             drop(task.await);
         }
     }
+}
+
+/// Resolves when a request has arrived, if that may interrupt. Cancel safe.
+async fn interrupted(
+    inbox: &mut mpsc::Receiver<Request>,
+    slot: &mut Option<Request>,
+    is_interruptible: bool,
+) {
+    if !is_interruptible {
+        return pending().await;
+    }
+    receive(inbox, slot).await;
+}
+
+/// Why a standby that has read every record up to `head` is not at its newest point. Numbers alone do not tell, because those
+/// of deleted records are used again.
+fn mismatch(head: &Head, own: &Progress) -> Option<Error> {
+    if head.number() < own.record {
+        let why = "the archive lacks records that this standby has applied: check archive.url";
+        return Some(Error::Invalid(why.to_owned()));
+    }
+    let links = head.links();
+    let later_point = links.point.filter(|_| links.point_time > own.at);
+    // A new series may have a base and no point yet.
+    let later_base = head
+        .base()
+        .filter(|(at, base)| base.series != own.series && (at.number > own.record || at.time > own.at));
+    let number = later_point.or_else(|| Some(later_base?.0.number))?;
+    Some(Error::Gap { number })
 }
 
 /// The plan for the newest point, if that is of the cluster `own` or of a successor.

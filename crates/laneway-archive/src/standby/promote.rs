@@ -8,15 +8,15 @@ use laneway_wire::archive::{PromoteRequest, PromoteResponse, codes};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::follow::{Round, read_head};
+use super::follow::Round;
 use super::{Ended, Runner, refusal};
 use crate::restore::RestoreError;
-use crate::{Appended, Body, Error, format_time};
+use crate::{Appended, Body, Error, Head, format_time};
 
 /// A store that takes longer to give its head counts as unreachable.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long the checks may catch up. The rest is applied after the fence.
+/// How long the checks may catch up while the old cluster may still serve. The rest is applied after the fence.
 const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 
 /// A cluster that has written a record within this many intervals is alive.
@@ -31,41 +31,75 @@ impl Runner {
         &mut self,
         request: &PromoteRequest,
     ) -> Result<PromoteResponse, RequestError> {
-        let head = timeout(HEAD_TIMEOUT, read_head(&self.chain, &self.head)).await;
-        let mut is_lagging = false;
-        match head.unwrap_or_else(|_| Err(Error::Store("the store does not respond".to_owned()))) {
+        let unreachable = match self.read_current_head().await {
             Ok(head) => {
                 self.set_head(head);
                 self.check_source(request)?;
-                is_lagging = self.apply_for_promotion(request, CATCH_UP_TIME).await?;
+                None
             }
-            Err(_) if request.without_fence => {}
+            Err(error) if request.without_fence => Some(format!("the archive may have later data ({error})")),
             Err(error) => return Err(self.unreachable(&error)),
-        }
+        };
         let Some(old_cluster) = self.follower.progress().map(|progress| progress.base.cluster_id) else {
             return Err(no_point("the standby has not loaded a point yet"));
         };
+        let missing_key = self.verify_data(request).await?;
+        let mut lag = unreachable.clone();
+        if unreachable.is_none() {
+            let is_urgent = !request.dry_run && !self.is_handed_over();
+            let time_max = if is_urgent { CATCH_UP_TIME } else { Duration::MAX };
+            lag = self.apply_for_promotion(request, time_max).await?;
+        }
         self.follower.check().await.map_err(no_point)?;
+        let key_problem = |runner: &Self| runner.follower.key_problem().or_else(|| missing_key.clone());
+        if let Some(problem) = key_problem(self).filter(|_| !request.force && !request.without_fence) {
+            return Err(no_point(format!(
+                "{problem}, and send SIGHUP; or pass --force, and the messages that need it cannot be read"
+            )));
+        }
         let mut response = PromoteResponse::default();
         response.dry_run = request.dry_run;
         response.fenced = !request.without_fence || self.has_fenced();
-        response.handed_over = self.is_handed_over();
-        if request.dry_run {
-            let newest = self.newest_point().filter(|_| is_lagging);
-            response.last_point_at = newest.or_else(|| self.applied_point()).map(format_time);
-            return Ok(response);
-        }
-        let cluster = self.follower.begin_promotion().await.map_err(internal)?;
-        if !request.without_fence {
-            self.fence(request, old_cluster, cluster).await?;
-            response.handed_over = self.is_handed_over();
-        }
-        if is_lagging || !request.without_fence {
-            self.apply_for_promotion(request, Duration::MAX).await?;
+        if !request.dry_run {
+            let cluster = self.follower.begin_promotion().await.map_err(internal)?;
+            if !request.without_fence {
+                self.fence(request, old_cluster, cluster).await?;
+            }
+            if unreachable.is_none() {
+                lag = self.apply_for_promotion(request, Duration::MAX).await?;
+            }
+            response.cluster_id = Some(format!("{cluster:016x}"));
         }
         response.last_point_at = self.applied_point().map(format_time);
-        response.cluster_id = Some(format!("{cluster:016x}"));
+        response.warnings = [lag, self.damage.clone(), key_problem(self)]
+            .into_iter()
+            .flatten()
+            .collect();
+        response.handed_over = self.is_handed_over() && response.warnings.is_empty();
         Ok(response)
+    }
+
+    /// Ignores the known head, whose record may have been deleted and replaced.
+    async fn read_current_head(&self) -> Result<Head, Error> {
+        let head = timeout(HEAD_TIMEOUT, self.chain.head()).await;
+        let head = head.unwrap_or_else(|_| Err(Error::Store("the store does not respond".to_owned())))?;
+        if head.number() == 0 && self.follower.progress().is_some() {
+            // A promotion that is written to a missing mount would fence nothing.
+            return Err(Error::Store("it is missing from archive.url".to_owned()));
+        }
+        Ok(head)
+    }
+
+    /// Reads all the standby's files, and fails if one is damaged. Returns the problem with a key that they need.
+    async fn verify_data(&mut self, request: &PromoteRequest) -> Result<Option<String>, RequestError> {
+        let defects = self.follower.verify().await.map_err(no_point)?;
+        self.set_damage(defects.damage);
+        match &self.damage {
+            Some(damage) if !(request.force && request.without_fence) => Err(no_point(format!(
+                "{damage}: repeat when it has loaded the archive again; if that is lost, --force with --without-fence promotes what is left"
+            ))),
+            _ => Ok(defects.missing_key),
+        }
     }
 
     /// An error ends the standby, because the directory must be opened again.
@@ -146,31 +180,36 @@ impl Runner {
         !self.head.handed_over() && seen.elapsed() < window && (saw_arrival || age < window)
     }
 
-    /// Returns whether more points can be applied. Fails if the archive has data that this promotion would lose.
+    /// Returns why the standby is not at the archive's newest point. Fails if the request does not allow losing that.
     async fn apply_for_promotion(
         &mut self,
         request: &PromoteRequest,
         time_max: Duration,
-    ) -> Result<bool, RequestError> {
+    ) -> Result<Option<String>, RequestError> {
         let round = self.catch_up(time_max, false).await;
         self.report_points();
         let why = match round {
-            Ok(Round::Lagging | Round::Interrupted) => return Ok(true),
-            Ok(Round::Gap(why)) if self.head.handed_over() => why,
-            Ok(Round::Current | Round::Empty | Round::Gap(_)) => return Ok(false),
+            Ok(Round::Current) => return Ok(None),
+            Ok(Round::Lagging | Round::Interrupted) => {
+                return Ok(Some("the standby is catching up".to_owned()));
+            }
+            // Nothing after the gap can be restored, so waiting would not help.
+            Ok(Round::Gap(why)) if !self.is_handed_over() => return Ok(Some(why)),
+            Ok(Round::Gap(why) | Round::Stuck(why)) => why,
+            Ok(Round::Empty) => Error::Empty.to_string(),
             Ok(Round::Loading) => "a newer base is loading".to_owned(),
-            Ok(Round::Stuck(why)) => why,
             Err(RestoreError::Archive(error @ Error::Store(_))) if !request.without_fence => {
                 return Err(self.unreachable(&error));
             }
             Err(error) => error.to_string(),
         };
+        let lag = format!("the archive has later data than this standby ({why})");
         match self.applied_point() {
             Some(at) if !request.force && !request.without_fence => Err(no_point(format!(
-                "the archive has later data than this standby ({why}): repeat when it follows, or pass --force to lose all after {}",
+                "{lag}: repeat when it follows, or pass --force to lose all after {}",
                 format_time(at)
             ))),
-            _ => Ok(false),
+            _ => Ok(Some(lag)),
         }
     }
 

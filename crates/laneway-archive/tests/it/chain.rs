@@ -241,6 +241,22 @@ async fn any_lost_or_damaged_object_is_reported_with_a_point_that_restores() {
 }
 
 #[tokio::test]
+async fn retention_goes_on_once_a_damaged_base_is_no_longer_needed() {
+    let (store, mut writer) = in_memory();
+    writer.base(0).await.unwrap();
+    let record = names(&store, "chain/").await.remove(0);
+    store.delete(&record).await.unwrap();
+    store.create(&record, "damaged".into()).await.unwrap();
+    writer.points([10, 20]).await.unwrap();
+    assert!(writer.retain(20, 1).await.is_err());
+    writer.base(25).await.unwrap();
+    writer.points([30, 40]).await.unwrap();
+    writer.retain(40, 1).await.unwrap();
+    assert_eq!(writer.chain.index().await.unwrap().fault(), None);
+    assert_eq!(ranges(&writer.chain).await, [(at(25), at(40))]);
+}
+
+#[tokio::test]
 async fn verify_finds_a_missing_index() {
     let (_, mut writer) = in_memory();
     writer.base(0).await.unwrap();

@@ -33,6 +33,8 @@ tables! {
     FENCED = 85,
     /// Why a cluster serves no clients, by its id: it was handed over or superseded.
     ARCHIVE_FENCE = 86,
+    /// The directories in which the cluster has an archive, and an operator's request for a base.
+    ARCHIVE = 87,
     /// What cancelling a change of the placement must put back.
     PLACEMENT_UNDO = 95,
     /// How far a growth's splits have been sent.

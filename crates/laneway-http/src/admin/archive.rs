@@ -1,12 +1,13 @@
-//! `/admin/v1/archive`: the status, hand-over and resume, and the archive's metrics.
+//! `/admin/v1/archive`: the status, requests for a base, hand-over and resume, and the archive's metrics.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::time::WallTime;
 use laneway_node::internal::archive::{self as node, Archiving, Fence, HandOverError};
-use laneway_wire::archive::{ArchiveState, ArchiveStatus, codes};
+use laneway_wire::archive::{ArchiveState, ArchiveStatus, BaseRequest, codes};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::error::ApiError;
 use crate::exposition::Page;
@@ -23,7 +24,7 @@ const STATES: [(ArchiveState, &str); 6] = [
 ];
 
 /// A field such as `dryRun` must not be ignored by a request that stops the cluster.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NoOptions {}
 
@@ -35,14 +36,29 @@ pub(crate) async fn status(gateway: Gateway, _: Request) -> Result<Response, Api
     Ok(json::response(StatusCode::OK, &describe(archive)))
 }
 
+pub(crate) async fn request_base(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let options: BaseRequest = admit(&gateway, request).await?;
+    let archive = gateway.node.archive();
+    archive.copy_report().await;
+    let report = archive.report();
+    if let node::ArchiveState::Foreign | node::ArchiveState::Unsupported = report.state {
+        let why = report.last_error.unwrap_or_default();
+        return Err(to_api_error(HandOverError::NotWorking(why)));
+    }
+    archive.request_base(options.start_over).await?;
+    Ok(json::response(StatusCode::OK, &describe(archive)))
+}
+
 pub(crate) async fn hand_over(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let archive = admit(&gateway, request).await?;
+    let NoOptions {} = admit(&gateway, request).await?;
+    let archive = gateway.node.archive();
     archive.hand_over().await.map_err(to_api_error)?;
     Ok(json::response(StatusCode::OK, &describe(archive)))
 }
 
 pub(crate) async fn resume(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let archive = admit(&gateway, request).await?;
+    let NoOptions {} = admit(&gateway, request).await?;
+    let archive = gateway.node.archive();
     archive.resume().await.map_err(to_api_error)?;
     Ok(json::response(StatusCode::OK, &describe(archive)))
 }
@@ -76,13 +92,14 @@ pub(super) fn series(page: &mut Page, archive: &Archiving) {
     }
 }
 
-async fn admit(gateway: &Gateway, request: Request) -> Result<&Archiving, ApiError> {
+/// Returns the request's options, and rejects it on a node without an archive.
+async fn admit<T: Default + DeserializeOwned>(gateway: &Gateway, request: Request) -> Result<T, ApiError> {
     let (_, received) = gateway.receive(request).await?;
+    let mut options = T::default();
     if !received.bytes.trim_ascii().is_empty() {
-        let NoOptions {} = json::parse(&received.bytes)?;
+        options = json::parse(&received.bytes)?;
     }
-    let archive = gateway.node.archive();
-    if !archive.is_configured() {
+    if !gateway.node.archive().is_configured() {
         let message = "this node has no [archive] settings";
         return Err(ApiError::with_code(
             StatusCode::CONFLICT,
@@ -90,7 +107,7 @@ async fn admit(gateway: &Gateway, request: Request) -> Result<&Archiving, ApiErr
             message,
         ));
     }
-    Ok(archive)
+    Ok(options)
 }
 
 fn to_api_error(error: HandOverError) -> ApiError {
@@ -121,6 +138,7 @@ fn describe(archive: &Archiving) -> ArchiveStatus {
     status.newest_point_at = report.newest_point_at.map(stamp::millis);
     status.oldest_point_at = report.oldest_point_at.map(stamp::millis);
     status.newest_base_at = report.newest_base_at.map(stamp::millis);
+    status.base_requested = archive.base_request().is_some();
     status.held_bytes = archive.held_bytes();
     status.waiting_for = report.waiting_for.or_else(|| match fence? {
         Fence::HandingOver => Some("the last point of a hand-over".to_owned()),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -60,11 +61,13 @@ pub struct Archiving {
 
 impl Archiving {
     pub(crate) fn new(router: Arc<Router>, cluster: Arc<Cluster>) -> Self {
-        Self {
+        let archiving = Self {
             router,
             cluster,
             report: Mutex::default(),
-        }
+        };
+        archiving.load_fence_file();
+        archiving
     }
 
     pub fn is_configured(&self) -> bool {
@@ -90,6 +93,16 @@ impl Archiving {
         let mut leadership = self.router.replicas.catalog.leadership.subscribe();
         // The sender outlives this node.
         let _ = leadership.wait_for(|now| !now.is_self).await;
+    }
+
+    /// Whether this node can use the archive, as last set.
+    pub fn is_reachable(&self) -> bool {
+        !self.cluster.lacks_archive.load(Ordering::Relaxed)
+    }
+
+    /// A node that cannot use the archive passes the catalog's leadership to one that can.
+    pub fn set_reachable(&self, is_reachable: bool) {
+        self.cluster.lacks_archive.store(!is_reachable, Ordering::Relaxed);
     }
 
     pub fn has_feature_level(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Hand-over and resume. Any node changes the fence's row, and then waits for the archiver to act on it.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,9 @@ use futures_util::future::BoxFuture;
 use laneway_core::catalog::CatalogCommand;
 use laneway_core::ids::{CatalogVersion, QueueId};
 use laneway_core::registry::{Write, tables};
-use laneway_raft::FeatureLevel;
+use laneway_raft::{FeatureLevel, run_blocking};
 use laneway_replica::internal::Fence;
+use laneway_storage::failpoint;
 use tokio::sync::watch;
 
 use super::archive::{ArchiveState, Archiving};
@@ -50,9 +52,41 @@ impl Archiving {
         self.router.replicas.catalog.watch_fence()
     }
 
-    /// Fences this node at once, because it has seen a promotion.
-    pub fn supersede_locally(&self) {
-        self.router.replicas.catalog.supersede_locally();
+    /// Fences this node for good, because it has seen a promotion. A file keeps that, since the catalog may have no quorum.
+    pub fn supersede(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (local, file) = (Arc::clone(&self.router.local), self.fence_file());
+            let write = move || local.write_beside(&file, &[], failpoint::VOTERS);
+            let written = run_blocking(&**self.router.local.vfs(), write).await;
+            self.router.replicas.catalog.supersede_locally();
+            if let Err(error) = written.map_err(io::Error::other).and_then(|written| written) {
+                tracing::error!(%error, "cannot store the fence on this node's disk");
+            }
+        })
+    }
+
+    /// Fences the other nodes through the catalog, after this one has seen a promotion. It can be repeated.
+    pub fn record_superseded(&self) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move {
+            let row = self.fence_row().await?;
+            if row.fence == Some(Fence::Superseded) {
+                return Ok(());
+            }
+            self.set_fence(row, Some(Fence::Superseded)).await
+        })
+    }
+
+    pub(super) fn load_fence_file(&self) {
+        let replicas = &self.router.replicas;
+        let exists = replicas.vfs.exists(&replicas.data_dir.join(self.fence_file()));
+        if exists.is_ok_and(|exists| exists) {
+            replicas.catalog.supersede_locally();
+        }
+    }
+
+    /// The name has the cluster's id, so that a recovered copy is not fenced.
+    fn fence_file(&self) -> String {
+        format!("superseded-{:016x}", self.cluster_id())
     }
 
     /// The newest committed row.
@@ -174,7 +208,7 @@ impl Archiving {
         }
     }
 
-    fn registry(&self) -> Registry {
+    pub(super) fn registry(&self) -> Registry {
         Registry {
             router: Arc::clone(&self.router),
         }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
@@ -160,7 +161,15 @@ impl Maintenance {
             Some(_) => Ok(()),
             None => self.replace(id, &group).await,
         };
-        if outcome.is_ok() && health != Health::Healthy {
+        let must_move = match health {
+            Health::Healthy => false,
+            Health::NoArchive => {
+                let voters = group.members().voters;
+                id == PartitionId::CATALOG && voters.iter().any(|voter| self.can_archive(*voter))
+            }
+            Health::Impaired | Health::Slow => true,
+        };
+        if outcome.is_ok() && must_move {
             outcome = self.transfer_to_healthier(id, &group, health).await;
         } else if outcome.is_ok() {
             outcome = self.rebalance(id, &group).await;
@@ -219,14 +228,32 @@ impl Maintenance {
     }
 
     fn is_healthy(&self, voter: u64) -> bool {
-        self.cluster.router.liveness.health(node_number(voter)) == Some(Health::Healthy)
+        let health = self.cluster.router.liveness.health(node_number(voter));
+        matches!(health, Some(Health::Healthy | Health::NoArchive))
             && self.cluster.may_lead(node_number(voter))
+    }
+
+    fn can_archive(&self, voter: u64) -> bool {
+        let health = self.cluster.router.liveness.health(node_number(voter));
+        health == Some(Health::Healthy) && self.cluster.may_lead(node_number(voter))
+    }
+
+    /// Whether moving the group's leadership to `voter` would stop an archive that works. A drain may do that.
+    fn would_stop_archive(&self, id: PartitionId, voter: u64) -> bool {
+        let us = self.cluster.router.local.identity().node;
+        id == PartitionId::CATALOG
+            && !self.can_archive(voter)
+            && self.cluster.health() == Health::Healthy
+            && self.cluster.may_lead(us)
     }
 
     /// Transfers leadership to a healthy voter, if there is one.
     async fn transfer_to_healthier(&self, id: PartitionId, group: &Group, why: Health) -> Result<(), String> {
         let mut voters = group.members().voters;
-        voters.retain(|voter| self.is_healthy(*voter));
+        voters.retain(|voter| match why {
+            Health::NoArchive => self.can_archive(*voter),
+            _ => self.is_healthy(*voter),
+        });
         // Votes are synced to disk, so a majority of slow disks could not elect a successor.
         let too_few = why == Health::Slow && voters.len() * 2 <= group.members().voters.len();
         if voters.is_empty() || too_few {
@@ -281,7 +308,8 @@ impl Maintenance {
             id,
             group,
         };
-        if !is_stable || !self.is_healthy(*wanted) || members.joint || !change.is_caught_up(*wanted) {
+        let is_fit = self.is_healthy(*wanted) && !self.would_stop_archive(id, *wanted);
+        if !is_stable || !is_fit || members.joint || !change.is_caught_up(*wanted) {
             return Ok(());
         }
         tracing::info!(partition = %id, to = node_number(*wanted), "rebalancing leadership");
@@ -317,6 +345,8 @@ impl Cluster {
             Health::Impaired
         } else if self.disk_latency.is_slow() {
             Health::Slow
+        } else if self.lacks_archive.load(Ordering::Relaxed) {
+            Health::NoArchive
         } else {
             Health::Healthy
         }

@@ -140,9 +140,9 @@ mod tests {
 
     #[test]
     fn health_is_read_back_and_unknown_values_are_impaired() {
-        for health in [Health::Healthy, Health::Impaired, Health::Slow] {
+        for health in [Health::Healthy, Health::Impaired, Health::Slow, Health::NoArchive] {
             assert_eq!(Health::of(health as u8), health);
         }
-        assert_eq!(Health::of(3), Health::Impaired);
+        assert_eq!(Health::of(4), Health::Impaired);
     }
 }

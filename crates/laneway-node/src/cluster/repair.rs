@@ -52,7 +52,7 @@ impl Cluster {
                     || self.router.raft_id_of(node) == Some(id)
                         && matches!(
                             self.router.liveness.health(node),
-                            Some(Health::Healthy | Health::Slow)
+                            Some(Health::Healthy | Health::Slow | Health::NoArchive)
                         )
             };
             members.voters.len() >= VOTERS_MIN

@@ -6,6 +6,7 @@
 mod base;
 mod feed;
 mod folder;
+mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,6 +28,7 @@ pub use self::base::{Unpacked, Unpacker};
 use self::feed::Feed;
 pub use self::folder::is_standby_dir;
 use self::folder::{Folder, PROGRESS_FILE, PROMOTION_FILE};
+pub use self::verify::Defects;
 use crate::backup::OfflineError;
 use crate::backup::offline::DataDir;
 use crate::backup::restore::check_header;
@@ -70,7 +72,7 @@ pub struct Progress {
     /// The moment that the state shows.
     pub at: WallTime,
     pub last_indexes: Vec<(PartitionId, u64)>,
-    /// The encryption keys of the newest point that used any.
+    /// The encryption keys of the newest point that used any, and earlier ones that this node lacked then.
     pub keys: BTreeSet<u32>,
 }
 
@@ -149,6 +151,13 @@ impl Follower {
     /// `None` until a base is adopted.
     pub fn progress(&self) -> Option<&Progress> {
         self.state.as_ref().map(|state| &state.progress)
+    }
+
+    /// Makes the archive's records after `record` count as unread. Reading one twice is harmless.
+    pub fn rewind(&mut self, record: u64) {
+        if let Some(state) = &mut self.state {
+            state.progress.record = record;
+        }
     }
 
     /// Deletes what an earlier unpacker has left, which must have ended.
@@ -250,6 +259,8 @@ impl Follower {
             let earlier = std::mem::replace(&mut progress.keys, keys);
             let missing = self.lacks(self.missing_keys.iter().chain(&earlier));
             self.missing_keys = missing.into_iter().take(feed::KEYS_MAX).collect();
+            // So that a restart does not forget them.
+            progress.keys.extend(&self.missing_keys);
         }
         let number = self.state.as_ref().map_or(0, |state| state.number);
         self.save(number, progress.clone()).await?;

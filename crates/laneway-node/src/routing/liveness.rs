@@ -22,6 +22,8 @@ pub(crate) enum Health {
     Impaired = 1,
     /// Its disk is slow.
     Slow = 2,
+    /// It can lead partitions, but cannot use the archive, which the catalog's leader writes.
+    NoArchive = 3,
 }
 
 impl Health {
@@ -30,6 +32,7 @@ impl Health {
         match byte {
             0 => Self::Healthy,
             2 => Self::Slow,
+            3 => Self::NoArchive,
             _ => Self::Impaired,
         }
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use clap::Subcommand;
 use laneway_client::Client;
-use laneway_client::wire::archive::{ArchiveState, ArchiveStatus};
+use laneway_client::wire::archive::{ArchiveState, ArchiveStatus, BaseRequest};
 
 use super::facts::add_facts;
 use super::{fail_after_printing, shown};
@@ -17,6 +17,12 @@ pub(super) const RESPONSE_WAIT: Duration = Duration::from_secs(3600);
 pub(super) enum ArchiveCommand {
     /// Show whether the archive works, and what a disaster would lose now. Exits 1 unless its state is ok.
     Status,
+    /// Start a new base now, as after `laneway archive verify` has found damage. Returns before it is uploaded.
+    Base {
+        /// Begin a new archive if the directory of a file:// archive is missing or empty. Check first that it is mounted.
+        #[arg(long)]
+        start_over: bool,
+    },
     /// Stop serving and write a last point, so that promoting a standby loses nothing. Safe to retry.
     HandOver,
     /// Serve again after a hand-over. Rejected if a standby was promoted.
@@ -29,8 +35,14 @@ impl ArchiveCommand {
     }
 
     pub(super) fn question(&self) -> Option<String> {
-        matches!(self, Self::HandOver)
-            .then(|| "Hand over? Clients get 503 until you promote a standby or resume.".to_owned())
+        let question = match self {
+            Self::HandOver => "Hand over? Clients get 503 until you promote a standby or resume.",
+            Self::Base { start_over: true } => {
+                "Start over? If the archive is only unmounted, the new one is on a node's own disk, and no promotion reaches it."
+            }
+            _ => return None,
+        };
+        Some(question.to_owned())
     }
 
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
@@ -43,6 +55,13 @@ impl ArchiveCommand {
                     Some(problem) => fail_after_printing(&text, problem),
                     None => Ok(text),
                 }
+            }
+            Self::Base { start_over } => {
+                let mut request = BaseRequest::default();
+                request.start_over = *start_over;
+                shown(json, &client.request_base(&request).await?, |_| {
+                    "A new base was requested. laneway ctl archive status shows the request until the base is in the archive.\n".to_owned()
+                })
             }
             Self::HandOver => shown(json, &waiting.hand_over().await?, |status| {
                 format!(
@@ -74,6 +93,9 @@ fn report(status: &ArchiveStatus) -> String {
     let mut state = status.state.as_str().to_owned();
     if status.handed_over {
         state += ", handed over";
+    }
+    if status.base_requested {
+        state += ", base requested";
     }
     let mut text = String::new();
     add_facts(&mut text, &[("state", Some(&state))]);

@@ -24,7 +24,7 @@ pub(super) struct PromoteArgs {
     /// Report what would be lost, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Promote although the old cluster still writes points.
+    /// Promote although the old cluster still writes points, or the standby lacks points or an encryption key.
     #[arg(long)]
     force: bool,
     /// Promote what the node has without writing to the archive, for when that is unreachable. Nothing stops the old cluster then, and the new one needs a new prefix.
@@ -98,6 +98,9 @@ fn report(promotion: &PromoteResponse) -> String {
         "The last point is {}.\n",
         with_age(promotion.last_point_at.as_deref())
     );
+    for warning in &promotion.warnings {
+        text += &format!("Warning: {warning}.\n");
+    }
     if promotion.handed_over && promotion.fenced {
         return text + "The old cluster handed over at that point, so nothing is lost.\n";
     }

@@ -3,8 +3,10 @@
 //! The loss of a site is tested on MinIO if that is installed, and the rest on `file://`. `ARCHIVE_TEST_STORE=s3` moves all that can to MinIO.
 
 mod bucket;
+mod damage;
 mod failover;
 mod load;
+mod reach;
 mod restore;
 mod secured;
 mod serving;

@@ -1,5 +1,7 @@
 //! Reading every backlog file once, and what was found damaged.
 
+use bytes::Bytes;
+
 use super::index::PlaceKind;
 use super::{PayloadError, PayloadStore};
 use crate::backlog::BacklogFile;
@@ -66,6 +68,34 @@ impl PayloadStore {
             }
         }
         Ok(read)
+    }
+
+    /// Passes every payload in the backlog files in use to `visit`, also those of deleted messages. Blocking.
+    #[doc(hidden)]
+    pub fn visit_backlog(&self, visit: &mut dyn FnMut(&Bytes)) -> Result<(), FileError> {
+        for number in self.begin_scrub().files {
+            match self.visit_file(number, visit) {
+                // Compaction may have removed it in the meantime.
+                Err(error) if self.in_use(number) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_file(&self, number: u64, visit: &mut dyn FnMut(&Bytes)) -> Result<(), FileError> {
+        let shared = &self.shared;
+        let file = BacklogFile::open(&*shared.vfs, &self.path_of(number), &shared.lineage, number)?;
+        let mut index = file.index();
+        while let Some(entries) = index.next_section()? {
+            for entry in entries {
+                let block = file.block(entry.at, entry.bytes)?;
+                for (_, _, frame) in block.messages().map_while(Result::ok) {
+                    visit(&frame.payload);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn in_use(&self, number: u64) -> bool {

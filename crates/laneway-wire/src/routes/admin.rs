@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::Kind::Number;
 use super::{Operation, describe, doc};
-use crate::archive::{ArchiveStatus, PromoteRequest, PromoteResponse, StandbyStatus};
+use crate::archive::{ArchiveStatus, BaseRequest, PromoteRequest, PromoteResponse, StandbyStatus};
 use crate::cluster_operations::{CancelRequest, ClusterOperation, ClusterOperations};
 use crate::growth::{GrowRequest, GrowthResponse};
 use crate::placement::{PlacementRequest, PlacementResponse};
@@ -48,6 +48,9 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
             .query(&[("id", Number, "Names it among the cluster's operations. Default: a random one.")]).binary();
     get "/admin/v1/archive" => admin::archive::status, Monitor, "cluster",
         doc("Get the state of the archive and its newest point").json::<ArchiveStatus>();
+    post "/admin/v1/archive/base" => admin::archive::request_base, Cluster, "cluster",
+        doc("Ask for a new base; `baseRequested` is true until it is in the archive")
+            .body::<BaseRequest>().json::<ArchiveStatus>();
     post "/admin/v1/archive/hand-over" => admin::archive::hand_over, Cluster, "cluster",
         doc("Stop serving and write a last point, so that a promotion loses nothing").json::<ArchiveStatus>();
     post "/admin/v1/archive/resume" => admin::archive::resume, Cluster, "cluster",

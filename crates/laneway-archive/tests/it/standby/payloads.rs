@@ -14,8 +14,8 @@ use laneway_node::internal::test_util::eventually;
 use laneway_storage::vfs::{SimVfs, Vfs};
 use tokio::sync::Notify;
 
-use super::UNFENCED;
 use super::site::{Source, applied, chain, follow, process, promotion, push, rounds_of, serve, target};
+use super::{FORCE, UNFENCED};
 
 /// Pauses a snapshot between its checkpoint and its payloads, and says when.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ fn base_loads_if_messages_were_deleted_while_it_was_taken() {
 }
 
 #[test]
-fn standby_does_not_start_without_a_backlog_file() {
+fn standby_without_a_backlog_file_is_not_promoted_until_it_has_reloaded() {
     process(async {
         let (store, disk) = (MemoryStore::default(), SimVfs::new());
         let fill = async |node: &Node| push(node, "q", 0..1).await;
@@ -80,12 +80,24 @@ fn standby_does_not_start_without_a_backlog_file() {
         running.await.unwrap().unwrap();
 
         disk.remove(&file).unwrap();
-        let (_standby, running) = follow(&store, target(&disk)).await;
-        let error = running.await.unwrap().unwrap_err().to_string();
+        let (standby, running) = follow(&store, target(&disk)).await;
+        // A restore reports the same text, so it must not advise emptying the directory.
+        let error = standby.promote(promotion(FORCE)).await.unwrap_err().message;
         assert!(
-            error.contains("are missing") && error.contains("empty the data directory"),
+            error.contains("are missing") && !error.contains("data directory"),
             "{error}"
         );
+        applied(&standby, source.push(1..2).await).await;
+        assert!(
+            standby
+                .promote(promotion(FORCE))
+                .await
+                .unwrap()
+                .warnings
+                .is_empty()
+        );
+        running.await.unwrap().unwrap();
+        assert_eq!(rounds_of(&serve(target(&disk)).await).await, 2);
     });
 }
 

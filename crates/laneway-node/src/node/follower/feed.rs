@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use laneway_core::catalog::CatalogCommand;
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::tables;
 use laneway_raft::internal::{proposal_in, rewind};
 use laneway_raft::{FeatureLevel, GENERATION_MAX, Group, GroupState, node_id};
 use laneway_replica::seams::Seams;
-use laneway_replica::{Replicas, Setup, StartError};
+use laneway_replica::{Replicas, Setup};
 use laneway_storage::codec::{self, Envelope};
 use laneway_storage::wal::WalEntry;
 use tokio::time::{Instant, sleep};
@@ -23,7 +24,7 @@ use crate::backup::OfflineError;
 use crate::encryption::key_id_of;
 use crate::messages::sealed_part;
 use crate::node::close_wal;
-use crate::node::start::{open_wal, replica_error};
+use crate::node::start::{StartError, aside, open_wal, replica_error};
 use crate::options::{NodeOptions, NodeSettings};
 use crate::waiting::Feed as ReadyFeed;
 
@@ -51,7 +52,8 @@ impl Feed {
     ) -> Result<Self, OfflineError> {
         let (given, storage, path) = (seams.clone(), options.storage.clone(), dir.clone());
         let (wal, rows) = blocking(&*seams.vfs, move || {
-            let (wal, _) = open_wal(&given, path.join("wal"), &storage).map_err(io::Error::other)?;
+            let (wal, _) =
+                open_wal(&given, path.join("wal"), &storage).map_err(|error| start_error(&error.into()))?;
             let rewound = (last_indexes.iter()).try_for_each(|(group, index)| rewind(&wal, *group, *index));
             let rows = rewound.and_then(|()| (given.rows)(&path.join("rows")).map_err(io::Error::other));
             let rows = rows.inspect_err(|_| wal.close())?;
@@ -83,7 +85,7 @@ impl Feed {
             }),
             Err(error) => {
                 close_wal(&*seams.vfs, &wal).await;
-                Err(start_error(error).into())
+                Err(start_error(&replica_error(error)).into())
             }
         }
     }
@@ -198,15 +200,13 @@ impl Feed {
     }
 }
 
-/// A serving node's advice for missing messages is a backup, but here the archive still has them.
-fn start_error(error: StartError) -> io::Error {
-    let StartError::MessagesMissing { dir, partition, .. } = error else {
-        return io::Error::other(replica_error(error));
-    };
-    io::Error::other(format!(
-        "messages of partition {partition} are missing from {}: empty the data directory to load the archive again",
-        dir.display()
-    ))
+/// Damage is `InvalidData`, and loses the advice that is meant for a serving node.
+fn start_error(error: &StartError) -> io::Error {
+    let text = error.to_string();
+    if aside::is_damage(error) {
+        return io::Error::new(io::ErrorKind::InvalidData, aside::without_advice(&text));
+    }
+    io::Error::other(text)
 }
 
 pub(super) fn missing(group: PartitionId, index: u64) -> io::Error {
@@ -247,9 +247,14 @@ pub(super) fn inspect(
     }
     let (_, decoded, _) = codec::decode_entry(&body).map_err(|error| too_new(&error))?;
     for frame in codec::frames(&decoded.blob).map_while(Result::ok) {
-        let in_body = || key_id_of(sealed_part(&Envelope::decode(frame.payload.clone()).ok()?.1)?);
-        let key = key_id_of(&frame.payload).or_else(in_body);
-        keys.extend(key.filter(|_| keys.len() < KEYS_MAX));
+        add_key_of(&frame.payload, keys);
     }
     Ok(())
+}
+
+/// Adds the id of the key that `payload` needs, if it is encrypted.
+pub(super) fn add_key_of(payload: &Bytes, keys: &mut BTreeSet<u32>) {
+    let in_body = || key_id_of(sealed_part(&Envelope::decode(payload.clone()).ok()?.1)?);
+    let key = key_id_of(payload).or_else(in_body);
+    keys.extend(key.filter(|_| keys.len() < KEYS_MAX));
 }

@@ -52,7 +52,7 @@ pub(super) fn can_be_replaced(vfs: &dyn Vfs, options: &NodeOptions, error: &Star
     voters.is_some_and(|voters: usize| voters >= VOTERS_MIN)
 }
 
-fn is_damage(error: &StartError) -> bool {
+pub(in crate::node) fn is_damage(error: &StartError) -> bool {
     match error {
         StartError::Damaged { .. }
         | StartError::NoIdentity { .. }
@@ -113,7 +113,7 @@ pub(super) fn is_there(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
 }
 
 /// What is damaged, without what else could be done about it: errors say that behind a semicolon.
-pub(super) fn without_advice(error: &str) -> &str {
+pub(in crate::node) fn without_advice(error: &str) -> &str {
     error.split_once("; ").map_or(error, |(what, _)| what)
 }
 

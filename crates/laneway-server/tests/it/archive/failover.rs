@@ -13,7 +13,7 @@ use super::state::State;
 
 const APPLIED_METRIC: &str = "laneway_standby_applied_point_timestamp_seconds";
 
-async fn push(node: &Node, payload: u32) {
+pub(super) async fn push(node: &Node, payload: u32) {
     let body = format!(r#"{{"items":[{{"queue":"q","transactionId":"{payload}","payload":{payload}}}]}}"#);
     node.http
         .until(201, "\"offset\"", &format!("POST /api/v1/push {body}"))
