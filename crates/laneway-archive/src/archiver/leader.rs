@@ -130,7 +130,10 @@ impl Leader {
         let context = Arc::clone(&self.context);
         let archive = context.node.archive();
         if archive.fence() != Some(Fence::Superseded) {
-            context.chain.refresh(&mut self.head).await?;
+            let has_changed = context.chain.refresh(&mut self.head).await?;
+            if let Some(error) = self.head.damage().filter(|_| has_changed) {
+                tracing::error!(%error, "the archive's newest record is damaged");
+            }
             context.fence_if_promoted(&self.head).await?;
         }
         let row = archive.fence_row().await?;
@@ -177,7 +180,7 @@ impl Leader {
         }
     }
 
-    /// A failure must not delay the point, and the next round tries again.
+    /// Notes the archive's directory, and deletes a fulfilled request. After a failure the next round tries again.
     async fn update_catalog(&self) {
         let mut updated = self.context.remember_directory(&self.head).await;
         let request = self.archive().base_request();
