@@ -1,5 +1,7 @@
 //! Bodies of `/v1/topics`. A topic copies each message to the queues and URLs that subscribe to it.
 
+mod number;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -9,6 +11,8 @@ use serde_json::{Map, Value};
 
 use crate::queues::{Attributes, QueueType};
 use crate::{Given, input};
+
+pub use number::{AttributeNumber, NotANumber};
 
 /// A filter policy, as in Amazon SNS.
 pub type Filter = Map<String, Value>;
@@ -144,6 +148,10 @@ pub struct PublishMessage {
     /// At most 100, of which a raw copy in a queue can carry 10. Filters see them as strings.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
+    /// Attributes that filters see as numbers. They count towards the same limits, and no name may be in both objects.
+    /// Each is 0, or has at most 38 significant digits and a magnitude from 1e-128 to 1e126.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub number_attributes: BTreeMap<String, AttributeNumber>,
     /// Required on FIFO topics. It is the lane in a lane queue. A standard topic passes it on to message queues as the tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
@@ -161,6 +169,13 @@ impl PublishMessage {
             body: body.into(),
             ..Self::default()
         }
+    }
+
+    /// Adds an attribute that a filter can compare as a number.
+    #[must_use]
+    pub fn number_attribute(mut self, name: impl Into<String>, number: impl Into<AttributeNumber>) -> Self {
+        self.number_attributes.insert(name.into(), number.into());
+        self
     }
 }
 

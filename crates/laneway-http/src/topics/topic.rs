@@ -4,15 +4,19 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_node::messages::Attribute;
-use laneway_topics::internal::{Publish, TopicDetails, TopicRef, TopicSettings};
+use laneway_topics::internal::{Error, Publish, TopicDetails, TopicRef, TopicSettings};
 use laneway_wire::queues::{QueueType, SendResponse, SendResult};
 use laneway_wire::topics as wire;
 
 use super::read;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::names::quoted;
 use crate::queues::call::{Call, NoFields, PAGING};
 use crate::{json, sns, stamp};
+
+/// As for the names in `attributes`.
+const NAME_BYTES_MAX: usize = 128;
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
@@ -76,14 +80,20 @@ pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Respons
 pub(crate) async fn publish(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (call, topic) = read(gateway, request, &[]).await?;
     let body: wire::PublishRequest = call.body()?;
-    let (messages, key) = (
-        body.messages.into_iter().map(from_wire).collect(),
-        call.idempotency_key()?,
-    );
+    let key = call.idempotency_key()?;
     let publisher = call.gateway.topics()?.publish_to(&topic).await?;
-    // The request's own origin would make a retry through another node differ from the first try.
-    let results = publisher.publish(messages, "", key).await?;
-    let results = results.into_iter().map(|result| {
+    let mut messages = Vec::new();
+    let checked: Vec<_> = (body.messages.into_iter())
+        .map(|message| from_wire(message).map(|message| messages.push(message)))
+        .collect();
+    let mut published = Vec::new().into_iter();
+    // An empty request goes on, to be refused as a whole.
+    if !messages.is_empty() || checked.is_empty() {
+        // The request's own origin would make a retry through another node differ from the first try.
+        published = publisher.publish(messages, "", key).await?.into_iter();
+    }
+    let results = checked.into_iter().map(|checked| {
+        let result = checked.and_then(|()| published.next().expect("one result for each valid message"));
         let sent = result.as_ref().ok();
         SendResult {
             message_id: sent.map(|sent| sent.id.to_string()),
@@ -146,18 +156,37 @@ fn edit(settings: &mut TopicSettings, body: &wire::TopicRequest) {
     }
 }
 
-fn from_wire(message: wire::PublishMessage) -> Publish {
-    let attributes = message.attributes.into_iter();
-    Publish {
+fn from_wire(message: wire::PublishMessage) -> Result<Publish, Error> {
+    let mut numbers = Vec::new();
+    for (name, number) in message.number_attributes {
+        // The engine leaves the names of typed attributes to the protocol that sends them.
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+        let problem = if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
+            "needs a name of 1 to 128 of A-Z, a-z, 0-9, '_', '-' and '.'"
+        } else if message.attributes.contains_key(&name) {
+            "is in both attributes and numberAttributes"
+        } else if !number.is_in_range() {
+            "must be 0, or have at most 38 significant digits and a magnitude from 1e-128 to 1e126"
+        } else {
+            numbers.push(Attribute {
+                data_type: Some("Number".to_owned()),
+                ..Attribute::text(name, number.as_str())
+            });
+            continue;
+        };
+        let name = quoted(&name);
+        return Err(Error::InvalidAttribute(format!("attribute {name} {problem}")));
+    }
+    let texts = message.attributes.into_iter();
+    let texts = texts.map(|(name, value)| Attribute::text(name, value));
+    Ok(Publish {
         body: message.body,
         subject: message.subject,
-        attributes: attributes
-            .map(|(name, value)| Attribute::text(name, value))
-            .collect(),
+        attributes: texts.chain(numbers).collect(),
         group_id: message.group_id,
         dedup_id: message.dedup_id,
         ..Publish::default()
-    }
+    })
 }
 
 fn to_wire(

@@ -4,6 +4,7 @@ mod dead_letters;
 mod delivery;
 mod lanes;
 mod management;
+mod numbers;
 
 use std::time::Instant;
 
