@@ -6,13 +6,25 @@ use std::io;
 use laneway_client::LanewayError;
 use tokio_postgres::error::SqlState;
 
+use crate::row_security::ADVICE;
+
 /// Its text never has the database's URL, which may hold a password.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("invalid database URL: {0}")]
+    #[error("cannot use the database's settings: {0}")]
     Url(String),
     #[error("database: {}", describe(.0))]
     Database(tokio_postgres::Error),
+    #[error("database: it asks for a password, but the URL and PGPASSWORD have none, and {0}")]
+    NoPassword(String),
+    #[error("{second} (without TLS, after a first attempt got: {first})")]
+    WithoutTls { first: String, second: Box<Error> },
+    #[error("database: no server suits target_session_attrs; the last one {0}")]
+    WrongServer(&'static str),
+    #[error("database: row-level security {0} of the outbox; {advice}", advice = ADVICE)]
+    RowSecurity(&'static str),
+    #[error("database: row-level security, a trigger or a rule keeps the relay from {action} row {id}; {advice}", advice = ADVICE)]
+    RowKept { action: &'static str, id: i64 },
     #[error("the database did not respond in time")]
     Timeout,
     #[error("broker: {0}; check LANEWAY_URL and LANEWAY_TOKEN")]
@@ -30,8 +42,11 @@ impl From<tokio_postgres::Error> for Error {
 impl Error {
     /// Whether the database is away, starting or busy, rather than set up wrongly.
     pub(crate) fn is_transient(&self) -> bool {
+        if let Self::WithoutTls { second, .. } = self {
+            return second.is_transient();
+        }
         let Self::Database(error) = self else {
-            return matches!(self, Self::Timeout);
+            return matches!(self, Self::Timeout | Self::WrongServer(_));
         };
         if let Some(error) = error.as_db_error() {
             // PgBouncer has one code for all its errors.
@@ -60,6 +75,9 @@ pub(crate) fn describe(error: &tokio_postgres::Error) -> String {
             )
         }
         (Some(error), _) => error.message().to_owned(),
+        (None, Some(source)) if source.to_string().starts_with("unsupported ") => {
+            format!("{source}: the relay has passwords and certificates, but no GSSAPI, SSPI or OAuth")
+        }
         (None, Some(source)) => format!("{error}: {source}"),
         (None, None) => error.to_string(),
     }

@@ -31,6 +31,7 @@ pub(crate) struct Figures {
     pub(crate) oldest_seconds: f64,
     pub(crate) is_database_up: bool,
     pub(crate) is_broker_away: bool,
+    pub(crate) may_hide_rows: bool,
 }
 
 /// Serves in the background until the runtime ends.
@@ -123,6 +124,12 @@ impl Figures {
             "gauge",
             "1 if the last round could use the database.",
             &u8::from(self.is_database_up),
+        );
+        add(
+            "laneway_outbox_row_security_filter",
+            "gauge",
+            "1 if a policy of row-level security may hide rows from the relay.",
+            &u8::from(self.may_hide_rows),
         );
         page
     }

@@ -15,6 +15,7 @@ use crate::database::{Connection, Database};
 use crate::error::Error;
 use crate::holds::{Holds, Throttle};
 use crate::monitor::{self, Figures};
+use crate::row_security::{ADVICE, may_hide_rows};
 use crate::send::{Outcome, send};
 use crate::table::Table;
 
@@ -45,6 +46,9 @@ struct Relay {
     figures: watch::Sender<Figures>,
     next_inspection: Instant,
     rejection_log: Throttle,
+    policy_log: Throttle,
+    /// Whether the database has ever kept a row, perhaps for a reason that a round does not look for.
+    has_kept_rows: bool,
 }
 
 /// Runs until `stop` resolves, and then finishes its round. It fails only at the start, if a setting is wrong.
@@ -65,6 +69,8 @@ pub async fn relay(options: Options, stop: impl Future) -> Result<(), Error> {
         figures,
         next_inspection: Instant::now(),
         rejection_log: Throttle::default(),
+        policy_log: Throttle::default(),
+        has_kept_rows: false,
     };
     let (mut stop, mut log, mut has_started) = (pin!(stop), Throttle::default(), false);
     let mut connection: Option<Connection> = None;
@@ -90,6 +96,7 @@ pub async fn relay(options: Options, stop: impl Future) -> Result<(), Error> {
                     warn!(%error, "cannot use the database, retrying");
                 }
                 connection = None;
+                relay.has_kept_rows |= matches!(error, Error::RowKept { .. });
                 relay
                     .figures
                     .send_modify(|figures| figures.is_database_up = false);
@@ -111,14 +118,23 @@ impl Relay {
             .table
             .check(&connection.client, self.options.turn)
             .await?;
+        may_hide_rows(&connection.client, &self.options.table).await?;
         Ok(connection)
     }
 
     /// Returns the pause before the next round.
     async fn round(&mut self, client: &Client) -> Result<Duration, Error> {
         let started = Instant::now();
-        let pause = if self.options.table.try_lock(client, self.options.turn).await? {
-            let is_full = self.move_batch(client, started).await?;
+        let turn = self.options.table.try_lock(client, self.options.turn).await?;
+        let is_filtered = turn.has_row_security && may_hide_rows(client, &self.options.table).await?;
+        if is_filtered && self.policy_log.allows() {
+            warn!(
+                advice = ADVICE,
+                "row-level security may hide rows, which are then never sent"
+            );
+        }
+        let pause = if turn.has_lock {
+            let is_full = self.move_batch(client, started, turn.may_keep_rows).await?;
             self.holds.forget_due(started, Duration::ZERO);
             if is_full {
                 Duration::ZERO
@@ -141,6 +157,7 @@ impl Relay {
         }
         self.figures.send_modify(|figures| {
             figures.is_database_up = true;
+            figures.may_hide_rows = is_filtered;
             figures.is_broker_away = self.holds.is_broker_away();
             figures.held_queues = self.holds.len();
         });
@@ -148,11 +165,19 @@ impl Relay {
     }
 
     /// Needs the lock, and commits. Returns whether the batch was full.
-    async fn move_batch(&mut self, client: &Client, started: Instant) -> Result<bool, Error> {
+    async fn move_batch(
+        &mut self,
+        client: &Client,
+        started: Instant,
+        may_keep_rows: bool,
+    ) -> Result<bool, Error> {
         let Options {
             table, cluster, turn, ..
         } = &self.options;
         let batch = table.read(client, &self.holds.waiting(started)).await?;
+        if (may_keep_rows || self.has_kept_rows) && !batch.queues.is_empty() {
+            table.check_deletable(client, &batch).await?;
+        }
         let (holds, deadline) = (&self.holds, started + *turn / 2);
         let sends = stream::iter(batch.queues).map(|(queue, rows)| async move {
             let outcome = send(cluster, &queue, rows, holds.contains(&queue), deadline).await;

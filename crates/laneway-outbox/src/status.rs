@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::database::Database;
 use crate::error::Error;
+use crate::row_security::{ADVICE, may_hide_rows};
 use crate::table::{Head, Table};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +27,14 @@ pub async fn status(database: &Database, table: &Table) -> Result<String, Error>
             sleep(HELD_AFTER).await;
         }
         let (failed, heads) = table.inspect(&connection.client, TIMEOUT).await?;
-        Ok(report(failed, &earlier, &heads))
+        let mut text = report(failed, &earlier, &heads);
+        if may_hide_rows(&connection.client, table).await? {
+            let _ = writeln!(
+                text,
+                "row-level security may hide rows, which are then never sent: {ADVICE}"
+            );
+        }
+        Ok(text)
     };
     timeout(TIMEOUT, report).await.unwrap_or(Err(Error::Timeout))
 }

@@ -4,8 +4,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Error, SimpleQueryMessage};
+use tokio_postgres::{Client, SimpleQueryMessage};
 
+use crate::error::Error;
 use crate::row::{BATCH_BYTES_MAX, QueueName, Row};
 
 const BATCH_ROWS_MAX: usize = 1_000;
@@ -15,6 +16,9 @@ const NAME_BYTES_MAX: usize = 55;
 
 /// The first key of the advisory lock, "lane" in ASCII. The second is the table's oid.
 const LOCK_CLASS: i32 = 0x6c61_6e65;
+
+/// The bits of `pg_trigger.tgtype` for BEFORE and DELETE.
+const BEFORE_DELETE: u8 = 2 | 8;
 
 /// The name of an outbox table, with or without its schema.
 #[derive(Clone, Debug)]
@@ -54,6 +58,14 @@ pub(crate) struct Batch {
     pub(crate) is_full: bool,
 }
 
+/// What a round learns when it begins.
+pub(crate) struct Turn {
+    pub(crate) has_lock: bool,
+    pub(crate) has_row_security: bool,
+    /// Whether a policy, trigger or rule can make a `DELETE` skip a row without an error.
+    pub(crate) may_keep_rows: bool,
+}
+
 /// The first waiting row of a queue.
 pub(crate) struct Head {
     pub(crate) queue: QueueName,
@@ -84,6 +96,11 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
         )
     }
 
+    /// An SQL expression for the table's oid.
+    pub(crate) fn oid(&self) -> String {
+        format!("'{}'::regclass::oid", self.quoted)
+    }
+
     /// Fails unless the relay could finish a round. Otherwise it would send the same rows for ever.
     pub(crate) async fn check(&self, client: &Client, turn: Duration) -> Result<(), Error> {
         let table = &self.quoted;
@@ -92,20 +109,31 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
              UPDATE {table} SET error = error WHERE false; DELETE FROM {table} WHERE false; COMMIT",
             begin(turn)
         );
-        client.batch_execute(&statements).await
+        Ok(client.batch_execute(&statements).await?)
     }
 
-    /// Begins a transaction, and returns whether it got the table's lock. A hot standby refuses it.
-    pub(crate) async fn try_lock(&self, client: &Client, turn: Duration) -> Result<bool, Error> {
+    /// Begins a transaction, and tries to get the table's lock. A hot standby refuses it.
+    pub(crate) async fn try_lock(&self, client: &Client, turn: Duration) -> Result<Turn, Error> {
+        let oid = self.oid();
         let statements = format!(
-            "{}; SET TRANSACTION READ WRITE; SELECT pg_try_advisory_xact_lock({LOCK_CLASS}, '{}'::regclass::oid::int)",
-            begin(turn),
-            self.quoted
+            "{}; SET TRANSACTION READ WRITE;
+             SELECT pg_try_advisory_xact_lock({LOCK_CLASS}, {oid}::int), row_security_active({oid}),
+                EXISTS (SELECT FROM pg_trigger WHERE tgrelid = {oid} AND tgtype & {BEFORE_DELETE} = {BEFORE_DELETE})
+                    OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class = {oid})",
+            begin(turn)
         );
         let messages = client.simple_query(&statements).await?;
-        let is_true =
-            |message: &_| matches!(message, SimpleQueryMessage::Row(row) if row.get(0) == Some("t"));
-        Ok(messages.iter().any(is_true))
+        let is_true = |column: usize| {
+            let mut messages = messages.iter();
+            messages.any(
+                |message| matches!(message, SimpleQueryMessage::Row(row) if row.get(column) == Some("t")),
+            )
+        };
+        Ok(Turn {
+            has_lock: is_true(0),
+            has_row_security: is_true(1),
+            may_keep_rows: is_true(1) || is_true(2),
+        })
     }
 
     /// Reads an equal share of the first rows of each queue that is not `held`.
@@ -162,28 +190,67 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
         Ok(batch)
     }
 
-    /// Deletes the rows that were stored, sets the errors of those that were rejected, and commits.
+    /// Deletes the batch and undoes that. It fails if a row stays, which would be sent again in every round.
+    pub(crate) async fn check_deletable(&self, client: &Client, batch: &Batch) -> Result<(), Error> {
+        let rows = batch.queues.iter().flat_map(|(_, rows)| rows);
+        let ids: Vec<_> = rows.map(|row| row.id).collect();
+        client.batch_execute("SAVEPOINT trial").await?;
+        let kept = self.delete(client, &ids).await?;
+        client.batch_execute("ROLLBACK TO trial; RELEASE trial").await?;
+        kept.map_or(Ok(()), Err)
+    }
+
+    /// Deletes the rows that were stored, sets the errors of those that were rejected, and commits. It then fails if the
+    /// database has left a row as it was.
     pub(crate) async fn finish(
         &self,
         client: &Client,
         stored: &[i64],
         rejected: &[(i64, String)],
     ) -> Result<(), Error> {
-        let table = &self.quoted;
-        if !stored.is_empty() {
-            let delete = format!("DELETE FROM {table} WHERE id = ANY($1)");
-            client
-                .execute_typed(&delete, &[(&stored, Type::INT8_ARRAY)])
-                .await?;
-        }
+        let mut kept = self.delete(client, stored).await?;
         if !rejected.is_empty() {
+            let table = &self.quoted;
             let (ids, errors): (Vec<_>, Vec<_>) = rejected.iter().map(|(id, error)| (*id, error)).unzip();
             let update = format!("UPDATE {table} SET error = $2[array_position($1, id)] WHERE id = ANY($1)");
             client
                 .execute_typed(&update, &[(&ids, Type::INT8_ARRAY), (&errors, Type::TEXT_ARRAY)])
                 .await?;
+            let unmarked = self.find_waiting(client, &ids, "setting the error of").await?;
+            kept = kept.or(unmarked);
         }
-        client.batch_execute("COMMIT").await
+        client.batch_execute("COMMIT").await?;
+        kept.map_or(Ok(()), Err)
+    }
+
+    /// Returns the error for a row that stayed. The transaction can go on.
+    async fn delete(&self, client: &Client, ids: &[i64]) -> Result<Option<Error>, Error> {
+        let delete = format!("DELETE FROM {} WHERE id = ANY($1)", self.quoted);
+        if ids.is_empty()
+            || client.execute_typed(&delete, &[(&ids, Type::INT8_ARRAY)]).await? == ids.len() as u64
+        {
+            return Ok(None);
+        }
+        // Someone else may have deleted the others.
+        self.find_waiting(client, ids, "deleting").await
+    }
+
+    /// Returns the error for the first of these rows that still waits after `action`.
+    async fn find_waiting(
+        &self,
+        client: &Client,
+        ids: &[i64],
+        action: &'static str,
+    ) -> Result<Option<Error>, Error> {
+        let query = format!(
+            "SELECT min(id) FROM {} WHERE id = ANY($1) AND error IS NULL",
+            self.quoted
+        );
+        let found = client
+            .query_typed_one(&query, &[(&ids, Type::INT8_ARRAY)])
+            .await?;
+        let id: Option<i64> = found.try_get(0)?;
+        Ok(id.map(|id| Error::RowKept { action, id }))
     }
 
     /// The number of rows with an error, and the first waiting row of each queue. It reads no other waiting row.

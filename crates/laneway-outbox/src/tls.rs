@@ -1,124 +1,159 @@
-//! `sslmode` and `sslrootcert`, with the meanings that they have in `psql`.
+//! The `ssl*` parameters, with the meanings that they have in `psql`.
 
-use std::path::{Path, PathBuf};
+mod verify;
+
+use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, SupportedProtocolVersion};
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-/// The error says what is wrong with the settings.
+use self::verify::Verifier;
+use crate::parameters::{Parameters, unsupported};
+
+type Certificates = Vec<CertificateDer<'static>>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Mode {
+    Disable,
+    Prefer,
+    Require,
+    VerifyCa,
+    VerifyFull,
+}
+
+/// `allow` reaches the same servers as `prefer`, which tries the safer way first.
+const MODES: &[(&str, Mode)] = &[
+    ("disable", Mode::Disable),
+    ("allow", Mode::Prefer),
+    ("prefer", Mode::Prefer),
+    ("require", Mode::Require),
+    ("verify-ca", Mode::VerifyCa),
+    ("verify-full", Mode::VerifyFull),
+];
+
+/// Unix sockets need no TLS, so no file is read unless a host `uses_tcp`. The error says what is wrong with the settings.
 pub(crate) fn connector(
-    mode: Option<&str>,
-    root: Option<&str>,
-    home: Option<&str>,
+    parameters: &Parameters,
+    uses_tcp: bool,
 ) -> Result<(SslMode, MakeRustlsConnect), String> {
-    let is_system = root == Some("system");
-    let mode = mode.unwrap_or(if is_system { "verify-full" } else { "prefer" });
-    let default_file = home.map(|home| Path::new(home).join(".postgresql/root.crt"));
-    let file = root
-        .map(PathBuf::from)
-        .or_else(|| default_file.filter(|file| file.exists()));
-    let (ssl_mode, trusted) = match (mode, file) {
-        ("verify-full", _) if is_system => (
-            SslMode::Require,
-            Some(rustls_native_certs::load_native_certs().certs),
-        ),
+    let is_system = parameters.get("sslrootcert") == Some("system");
+    let mode = match parameters.choice("sslmode", MODES)? {
+        _ if !uses_tcp => Mode::Disable,
+        None | Some(Mode::VerifyFull) if is_system => Mode::VerifyFull,
         // Anyone can get a certificate from a public CA, so only the name proves anything.
         _ if is_system => return Err("sslrootcert=system needs sslmode=verify-full".to_owned()),
-        ("disable", _) => (SslMode::Disable, None),
-        ("allow" | "prefer", _) => (SslMode::Prefer, None),
-        ("require", None) => (SslMode::Require, None),
-        ("require" | "verify-ca" | "verify-full", Some(file)) => (SslMode::Require, Some(read(&file)?)),
-        ("verify-ca" | "verify-full", None) => return Err(format!("sslmode={mode} needs sslrootcert")),
-        _ => {
-            return Err(
-                "sslmode must be disable, allow, prefer, require, verify-ca or verify-full".to_owned(),
-            );
-        }
+        mode => mode.unwrap_or(Mode::Prefer),
     };
     let provider = Arc::new(ring::default_provider());
     let verifier = Verifier {
-        trusted,
-        checks_name: mode == "verify-full",
+        trusted: trusted(parameters, mode)?,
+        checks_name: mode == Mode::VerifyFull,
         algorithms: provider.signature_verification_algorithms,
     };
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
+    let identity = match mode {
+        Mode::Disable => None,
+        _ => client_certificate(parameters, &provider)?,
+    };
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&versions(parameters)?)
+        .map_err(|error| error.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
+        None => builder.with_no_client_auth(),
+    };
     config.alpn_protocols = vec![b"postgresql".to_vec()];
-    Ok((ssl_mode, MakeRustlsConnect::new(config)))
+    config.enable_sni = parameters.get("sslsni") != Some("0");
+    let mode = match mode {
+        Mode::Disable => SslMode::Disable,
+        Mode::Prefer => SslMode::Prefer,
+        _ => SslMode::Require,
+    };
+    Ok((mode, MakeRustlsConnect::new(config)))
 }
 
-fn read(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+/// `None` if the server's certificate is not verified.
+fn trusted(parameters: &Parameters, mode: Mode) -> Result<Option<Certificates>, String> {
+    let given = parameters.get("sslrootcert");
+    if mode < Mode::Require {
+        return Ok(None);
+    }
+    if given == Some("system") {
+        return Ok(Some(rustls_native_certs::load_native_certs().certs));
+    }
+    let file = parameters.path("sslrootcert", ".postgresql/root.crt");
+    let Some(file) = file.filter(|file| given.is_some() || file.exists()) else {
+        return match parameters.get("sslmode") {
+            Some(word) if mode > Mode::Require => Err(format!("sslmode={word} needs sslrootcert")),
+            _ => Ok(None),
+        };
+    };
+    let revocations = parameters.path("sslcrl", ".postgresql/root.crl");
+    if revocations.is_some_and(|file| file.exists()) || parameters.get("sslcrldir").is_some() {
+        let origin = "sslcrl, sslcrldir or ~/.postgresql/root.crl";
+        return Err(unsupported("certificate revocation lists", origin));
+    }
+    read("sslrootcert", &file).map(Some)
+}
+
+fn versions(parameters: &Parameters) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
+    let minors = [("TLSv1", 0), ("TLSv1.1", 1), ("TLSv1.2", 2), ("TLSv1.3", 3)];
+    let min = parameters
+        .choice("ssl_min_protocol_version", &minors)?
+        .unwrap_or(0);
+    let max = parameters
+        .choice("ssl_max_protocol_version", &minors)?
+        .unwrap_or(3);
+    match (min, max) {
+        (_, ..2) => Err(unsupported("TLS before 1.2", "ssl_max_protocol_version")),
+        (3, 2) => Err("ssl_min_protocol_version is above ssl_max_protocol_version".to_owned()),
+        (_, 2) => Ok(vec![&TLS12]),
+        (3, _) => Ok(vec![&TLS13]),
+        _ => Ok(vec![&TLS13, &TLS12]),
+    }
+}
+
+fn client_certificate(
+    parameters: &Parameters,
+    provider: &CryptoProvider,
+) -> Result<Option<CertifiedKey>, String> {
+    let file = parameters.path("sslcert", ".postgresql/postgresql.crt");
+    let Some(file) = file.filter(|file| file.exists() && parameters.get("sslcertmode") != Some("disable"))
+    else {
+        return Ok(None);
+    };
+    let key_file = parameters.path("sslkey", ".postgresql/postgresql.key");
+    let key_file = key_file.ok_or("sslcert needs sslkey")?;
+    let unusable = |problem: &dyn std::fmt::Display| {
+        let name = key_file.display();
+        format!("cannot use sslkey {name}: {problem}; sslcertmode=disable connects without it")
+    };
+    let bytes = std::fs::read(&key_file).map_err(|error| unusable(&error))?;
+    if String::from_utf8_lossy(&bytes).contains("ENCRYPTED") {
+        return Err(unusable(
+            &"the relay does not support encrypted keys and sslpassword",
+        ));
+    }
+    let key = PrivateKeyDer::from_pem_slice(&bytes).or_else(|_| PrivateKeyDer::try_from(bytes.clone()));
+    let key = key.map_err(|_| unusable(&"it has no key in PEM or DER"))?;
+    let key = provider.key_provider.load_private_key(key);
+    let key = key.map_err(|error| unusable(&error))?;
+    // The constructor that compares the key with the certificate would refuse one of version 1.
+    Ok(Some(CertifiedKey::new(read("sslcert", &file)?, key)))
+}
+
+fn read(parameter: &str, file: &Path) -> Result<Certificates, String> {
     match CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(format!("sslrootcert {} has no PEM certificate", file.display())),
-        Err(error) => Err(format!("cannot read sslrootcert {}: {error}", file.display())),
-    }
-}
-
-#[derive(Debug)]
-struct Verifier {
-    /// `None` accepts any certificate.
-    trusted: Option<Vec<CertificateDer<'static>>>,
-    checks_name: bool,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(trusted) = &self.trusted else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        // A self-signed certificate is often marked as a CA, which rustls does not accept from a server.
-        if !trusted.iter().any(|root| root.as_ref() == leaf.as_ref()) {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(trusted.iter().cloned());
-            verify_server_cert_signed_by_trust_anchor(&parsed, &roots, chain, now, self.algorithms.all)?;
-        }
-        if self.checks_name {
-            verify_server_name(&parsed, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, leaf, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        Ok(_) => Err(format!("{parameter} {} has no PEM certificate", file.display())),
+        Err(error) => Err(format!("cannot read {parameter} {}: {error}", file.display())),
     }
 }

@@ -41,7 +41,8 @@ enum OutboxCommand {
 
 #[derive(Debug, Args)]
 struct DatabaseArgs {
-    /// Such as postgres://user:password@host:5432/database. Prefer the variable, because other users can see flags.
+    /// A connection string as for psql, such as postgres://user:password@host:5432/database. PG* variables supply what it
+    /// lacks, so postgres:// takes everything from them. Prefer the variable, because other users can see flags.
     #[arg(
         long,
         env = "LANEWAY_OUTBOX_DATABASE",
@@ -99,7 +100,11 @@ async fn relay(args: RelayArgs, table: Table) -> Result<()> {
 
 impl DatabaseArgs {
     fn parse(&self) -> Result<Database> {
-        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let variable = |name: &str| match name {
+            // Like libpq, this falls back to the user's account.
+            "HOME" => std::env::home_dir()?.into_os_string().into_string().ok(),
+            _ => std::env::var(name).ok().filter(|value| !value.is_empty()),
+        };
         Ok(Database::new(unquoted(&self.database), variable)?)
     }
 }

@@ -2,7 +2,9 @@
 
 mod connections;
 mod faults;
+mod forms;
 mod postgres;
+mod row_security;
 mod shop;
 
 use laneway_rig::{Process, WAIT_MAX};

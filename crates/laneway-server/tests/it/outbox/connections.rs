@@ -11,7 +11,7 @@ use crate::deployed::{assert_fails, block_on, run};
 use crate::http::Http;
 
 #[track_caller]
-fn assert_exits(shop: &Shop, flags: &str, cause: &str) {
+pub(super) fn assert_exits(shop: &Shop, flags: &str, cause: &str) {
     let mut relay = shop.relay(flags);
     let code = relay
         .wait_for_exit(WAIT_MAX)

@@ -27,10 +27,10 @@ pub(super) fn url(port: u16) -> String {
 
 pub(super) struct Postgres {
     server: Option<Process>,
-    programs: PathBuf,
+    pub(super) programs: PathBuf,
     user: Option<u32>,
     pub(super) port: u16,
-    dir: TempDir,
+    pub(super) dir: TempDir,
 }
 
 impl Postgres {

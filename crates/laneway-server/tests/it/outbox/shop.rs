@@ -73,7 +73,9 @@ impl Shop {
         command
             .env("LANEWAY_URL", &self.broker_url)
             .env("LANEWAY_OUTBOX_DATABASE", &self.database);
-        command.env("LANEWAY_TOKEN", &self.token);
+        command
+            .env("LANEWAY_TOKEN", &self.token)
+            .env("HOME", self.dir.path());
         command
     }
 
