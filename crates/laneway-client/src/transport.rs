@@ -1,6 +1,6 @@
 //! One HTTP exchange.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use laneway_wire::limits::{
@@ -313,6 +313,7 @@ impl Client {
 fn builder(base: &str, roots: &[Certificate]) -> reqwest::ClientBuilder {
     let is_https = base.to_ascii_lowercase().starts_with("https:");
     let builder = reqwest::Client::builder()
+        .user_agent(concat!("laneway-rust/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(CONNECT_WAIT)
         .https_only(is_https)
         .tls_built_in_root_certs(is_https && roots.is_empty())

@@ -26,6 +26,7 @@ pub(crate) mod body;
 pub(crate) mod counts;
 mod failure_log;
 mod hints;
+mod old_clients;
 mod shedding;
 
 /// Marks a request of this machine that came to another address of it than a loopback one.
@@ -52,9 +53,9 @@ impl OverMemory {
     }
 }
 
-/// State of the gateway, and in a handler the authenticated caller. Cheap to clone.
+/// State of the gateway, and in a handler the authenticated caller and whether to omit bursts for it. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Gateway(Arc<Shared>, Option<Principal>);
+pub(crate) struct Gateway(Arc<Shared>, Option<Principal>, bool);
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -105,6 +106,7 @@ impl Gateway {
                 closing,
             }),
             None,
+            false,
         )
     }
 
@@ -113,6 +115,7 @@ impl Gateway {
         Self(
             Arc::clone(&self.0),
             self.requires_credentials().then(|| caller.clone()),
+            self.2,
         )
     }
 

@@ -14,6 +14,7 @@ pub struct GroupRate {
     pub queue: String,
     pub consumer_group: String,
     /// In messages. Null if the group has no rate.
+    #[serde(default, deserialize_with = "crate::input::tolerant::optional")]
     pub rate: Option<Rate>,
     /// The rate is holding pops back, or did within the last second.
     pub throttled: bool,
@@ -35,6 +36,7 @@ pub struct WithRate<T> {
     pub row: T,
     /// The consumer group's rate, in messages. Absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::input::tolerant::optional")]
     pub rate: Option<Rate>,
     /// The rate is holding pops back. Absent if it is not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

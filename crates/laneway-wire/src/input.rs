@@ -3,6 +3,7 @@
 mod keys;
 mod lists;
 mod text;
+pub(crate) mod tolerant;
 mod unsupported;
 mod values;
 

@@ -1,5 +1,7 @@
 //! The OpenAPI document: which routes there are, with the shapes that this crate defines.
 
+mod responses;
+
 use schemars::generate::SchemaSettings;
 use schemars::transform::ReplaceBoolSchemas;
 use schemars::{Schema, SchemaGenerator};
@@ -12,6 +14,13 @@ use crate::routes::{Kind, Operation, Success, operations};
 
 /// The document for one `version` of the broker, in the form of OpenAPI 3.1.
 pub fn openapi(version: &str) -> Value {
+    let mut document = strict_document(version);
+    responses::allow_new_fields(&mut document);
+    document
+}
+
+/// The document in which each type that denies unknown fields says so.
+fn strict_document(version: &str) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();
         settings.meta_schema = None;

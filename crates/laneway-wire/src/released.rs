@@ -149,7 +149,9 @@ pub struct Queue {
     pub content_based_deduplication: bool,
     pub dedup_scope: DedupScope,
     pub paused: bool,
+    #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub redrive: Option<RedrivePolicy>,
+    #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub retry: Option<RetryPolicy>,
     pub created_at: String,
     pub updated_at: String,
@@ -167,6 +169,7 @@ pub struct QueueDetails {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_exhausted: Option<OnExhausted>,
     #[serde(default)]
+    #[serde(deserialize_with = "input::tolerant::optional")]
     pub limits: Option<QueueLimits>,
     #[serde(default)]
     pub dead_letter_on_expiry: bool,

@@ -74,6 +74,7 @@ pub struct ScheduleSpec {
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub lane: Option<String>,
     /// What each run sends.
+    #[serde(deserialize_with = "input::tolerant::if_in_response")]
     pub message: ScheduleMessage,
     /// After an outage, send the `latest` missed run (the default), `all` (the last 1,000) or `none`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -160,7 +161,7 @@ pub struct Schedule {
     /// 1 to 80 letters, digits, dots, underscores and hyphens. It is unique in its project.
     pub name: String,
     /// The definition as it was given, with its defaults filled in.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "input::tolerant::flattened")]
     pub spec: ScheduleSpec,
     /// Whether the message's body and attributes are left out, because the caller may not read them or this node cannot decrypt them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -271,6 +271,7 @@ pub struct TopicSubscription {
     /// The queue that gets undeliverable messages. Without one they are dropped.
     pub dead_letter_queue: Option<String>,
     /// Null is the default.
+    #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub retry: Option<TopicRetryPolicy>,
     /// The `DeliveryPolicy` of SNS. Absent if there is none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

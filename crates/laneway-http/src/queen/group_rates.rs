@@ -53,7 +53,12 @@ pub(crate) async fn set(gateway: Gateway, request: Request) -> Result<Response, 
         given.burst.map(|burst| Int(burst.into())),
         0..=given.count,
     )?;
-    let rate = Rate::new(given.count, given.per).with_burst(given.burst);
+    let mut rate = Rate::new(given.count, given.per).with_burst(given.burst);
+    if gateway.omits_burst() {
+        let stored = gateway.node.lane_controls().rates(Some(&names.0)).await;
+        let stored = stored.iter().find(|stored| stored.group == names.1);
+        rate = gateway.keep_omitted_burst(rate, stored.map(|stored| stored.rate));
+    }
     Ok(AuditNote::body(&given, false).on_result(change(&gateway, names, Some(rate)).await))
 }
 
@@ -88,11 +93,11 @@ fn names(request: &Request) -> Result<(String, String), ApiError> {
 }
 
 /// Rates to show beside their groups, sorted by queue and group.
-pub(crate) struct Rates(Vec<GroupRate>);
+pub(crate) struct Rates(Vec<GroupRate>, Gateway);
 
 impl Rates {
     pub(crate) async fn read(gateway: &Gateway, queue: Option<&str>) -> Self {
-        Self(gateway.node.lane_controls().rates(queue).await)
+        Self(gateway.node.lane_controls().rates(queue).await, gateway.clone())
     }
 
     pub(crate) fn add_to<T>(&self, row: T, queue: &str, group: &str) -> WithRate<T> {
@@ -100,8 +105,7 @@ impl Rates {
             .0
             .binary_search_by_key(&(queue, group), |rate| (&rate.queue, &rate.group));
         let found = found.ok().map(|at| &self.0[at]);
-        let rate = found.map(|found| found.rate);
-        let rate = rate.map(|rate| WireRate::new(rate.count, rate.per_seconds).with_burst(rate.burst));
+        let rate = found.map(|found| self.1.rate_to_wire(found.rate));
         WithRate::new(row, rate, found.is_some_and(|found| found.throttled))
     }
 

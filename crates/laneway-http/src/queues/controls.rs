@@ -14,6 +14,7 @@ const IN_FLIGHT_MAX: u32 = 1_000_000;
 pub(super) async fn write(
     call: &Call,
     spec: &wire::QueueSettings,
+    current: Option<&Queue>,
     patch: &mut QueuePatch,
 ) -> Result<(), ApiError> {
     match spec.limits {
@@ -23,9 +24,18 @@ pub(super) async fn write(
             let per_key = limits
                 .per_key
                 .map(|key| limit("limits.perKey", key.rate, key.max_in_flight));
+            let keep_burst = |mut limit: Limit, stored: fn(&Queue) -> Limit| {
+                let stored = current.and_then(|queue| stored(queue).rate);
+                limit.rate = limit
+                    .rate
+                    .map(|rate| call.gateway.keep_omitted_burst(rate, stored));
+                limit
+            };
             patch.set_limits(
-                limit("limits", limits.rate, limits.max_in_flight)?,
-                per_key.transpose()?,
+                keep_burst(limit("limits", limits.rate, limits.max_in_flight)?, Queue::limit),
+                per_key
+                    .transpose()?
+                    .map(|limit| keep_burst(limit, Queue::key_limit)),
             );
         }
     }
@@ -121,25 +131,23 @@ pub(super) async fn check(
     Err(ApiError::bad_request(problem))
 }
 
-pub(super) fn describe(queue: &Queue, counts: Option<JobCounts>, info: &mut wire::QueueInfo) {
+pub(super) fn describe(call: &Call, queue: &Queue, counts: Option<JobCounts>, info: &mut wire::QueueInfo) {
     let on_exhausted = if queue.parks() {
         OnExhausted::Park
     } else {
         OnExhausted::DeadLetter
     };
     info.on_exhausted = queue.is_fifo().then_some(on_exhausted);
-    info.limits = Some(limits(queue)).filter(|limits| *limits != wire::QueueLimits::default());
+    info.limits = Some(limits(call, queue)).filter(|limits| *limits != wire::QueueLimits::default());
     info.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
     info.encryption_enabled = queue.is_encrypted();
     info.jobs = counts.map(job_counts);
 }
 
-fn limits(queue: &Queue) -> wire::QueueLimits {
+fn limits(call: &Call, queue: &Queue) -> wire::QueueLimits {
     let parts = |limit: Limit| {
         (
-            limit
-                .rate
-                .map(|rate| wire::Rate::new(rate.count, rate.per_seconds).with_burst(rate.burst)),
+            limit.rate.map(|rate| call.gateway.rate_to_wire(rate)),
             limit.in_flight_max,
         )
     };

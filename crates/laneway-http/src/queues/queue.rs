@@ -133,7 +133,7 @@ async fn patch(
         retry: (!body.retry.is_absent()).then(|| body.retry.clone().value().map(retry_policy)),
         ..QueuePatch::default()
     };
-    controls::write(call, body, &mut patch).await?;
+    controls::write(call, body, current, &mut patch).await?;
     sqs::settings::write(body, kind == QueueType::Fifo, current, &mut patch)
         .map_err(ApiError::bad_request)?;
     Ok(patch)
@@ -177,11 +177,16 @@ async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<wire::QueueInfo>
         counts.unwrap_or_default().into_iter(),
         jobs.unwrap_or_default().into_iter(),
     );
-    let describe = |queue: &Arc<Queue>| to_wire(queue, counts.next(), jobs.next());
+    let describe = |queue: &Arc<Queue>| to_wire(call, queue, counts.next(), jobs.next());
     queues.iter().map(describe).collect()
 }
 
-fn to_wire(queue: &Queue, counts: Option<QueueCounts>, jobs: Option<JobCounts>) -> wire::QueueInfo {
+fn to_wire(
+    call: &Call,
+    queue: &Queue,
+    counts: Option<QueueCounts>,
+    jobs: Option<JobCounts>,
+) -> wire::QueueInfo {
     let settings = &queue.settings;
     let mut info = wire::QueueInfo::default();
     info.id = queue.id.to_string();
@@ -221,6 +226,6 @@ fn to_wire(queue: &Queue, counts: Option<QueueCounts>, jobs: Option<JobCounts>) 
         dead_lettered: counts.dead_lettered,
         oldest_visible_age_ms: counts.oldest_visible_age_ms.unwrap_or(0),
     });
-    controls::describe(queue, jobs, &mut info);
+    controls::describe(call, queue, jobs, &mut info);
     info
 }

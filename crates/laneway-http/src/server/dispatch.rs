@@ -172,6 +172,7 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     let span = debug_span!("request", verb = route.label, request_id);
     let bytes = expected_body_bytes(&request);
     let gateway_of_caller = gateway.for_caller(caller(request.extensions()));
+    let gateway_of_caller = gateway_of_caller.for_client(request.headers());
     let mut handler = super::worker::start_handler(route, gateway_of_caller, request);
     let handled = pin!(offload_future(bytes, handler.as_mut()).instrument(span));
     let collected = pin!(warning::collect(handled));

@@ -198,6 +198,7 @@ fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSet
     )?;
     settings.responses_bytes_max = raw.responses_bytes_max;
     settings.api_keys = raw.api_keys;
+    settings.omit_burst_for_old_clients = raw.omit_burst_for_old_clients;
     for origin in &raw.allowed_origins {
         let wanted = "a scheme, a host and an optional port, such as https://app.example.com, with no path or wildcard";
         let parsed = laneway_http::Origin::parse(origin)

@@ -3,9 +3,10 @@
 //! `#[serde(alias)]` rejects an object that has both spellings. Here the documented spelling wins.
 
 use serde::de::value::StrDeserializer;
-use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::tolerant;
 use super::unsupported::{self, NOT_SUPPORTED, is_empty_value};
 use crate::value::Text;
 
@@ -54,6 +55,10 @@ impl<'de, A: MapAccess<'de>> Aliased<'de, A> {
             if let Some(field) = self.fields.iter().position(|field| *field == &*key) {
                 self.seen |= 1 << field;
                 return Ok(Some(key));
+            }
+            if tolerant::is_in_response() {
+                map.next_value::<IgnoredAny>()?;
+                continue;
             }
             if self.unsupported.contains(&&*key) {
                 if is_empty_value(map.next_value::<&RawValue>()?.get())

@@ -114,6 +114,7 @@ pub struct GroupReport {
     pub unsettled: Unsettled,
     /// In messages. Absent if the group has no rate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::input::tolerant::optional")]
     pub rate: Option<Rate>,
     /// The rate is holding pops back. Absent if it is not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -156,8 +156,10 @@ pub struct QueueInfo {
     /// Whether delivery is paused.
     pub paused: bool,
     /// The dead-letter queue.
+    #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub redrive: Option<RedrivePolicy>,
     /// The delay after a failed receive.
+    #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub retry: Option<RetryPolicy>,
     /// RFC 3339.
     pub created_at: String,
@@ -170,6 +172,7 @@ pub struct QueueInfo {
     pub on_exhausted: Option<OnExhausted>,
     /// Null if there are none.
     #[serde(default)]
+    #[serde(deserialize_with = "input::tolerant::optional")]
     pub limits: Option<QueueLimits>,
     /// Whether expired messages move to the dead-letter queue.
     #[serde(default)]

@@ -1,0 +1,83 @@
+//! An HTTP proxy in front of a node, which records what passes and can edit JSON responses.
+
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+pub(crate) struct Proxy {
+    pub(crate) url: String,
+    /// How many it has accepted, including those that are closed.
+    pub(crate) connections: AtomicUsize,
+    /// The path and body of each request.
+    pub(crate) requests: Mutex<Vec<(String, Value)>>,
+    node: String,
+    client: reqwest::Client,
+    edit: fn(&mut Value),
+}
+
+impl Proxy {
+    /// It runs until the test's runtime ends.
+    pub(crate) async fn start(node: &str, edit: fn(&mut Value)) -> Arc<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = reqwest::Client::builder()
+            .no_proxy()
+            .tls_built_in_root_certs(false);
+        let proxy = Arc::new(Self {
+            url: format!("http://{}", listener.local_addr().unwrap()),
+            connections: AtomicUsize::new(0),
+            requests: Mutex::default(),
+            node: node.to_owned(),
+            client: client.build().unwrap(),
+            edit,
+        });
+        let shared = Arc::clone(&proxy);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                shared.connections.fetch_add(1, SeqCst);
+                let (proxy, mut stream) = (Arc::clone(&shared), BufReader::new(stream));
+                tokio::spawn(async move { while proxy.forward(&mut stream).await.is_some() {} });
+            }
+        });
+        proxy
+    }
+
+    /// Serves one request. `None` ends the connection.
+    async fn forward(&self, stream: &mut BufReader<TcpStream>) -> Option<()> {
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            stream
+                .read_line(&mut head)
+                .await
+                .ok()
+                .filter(|bytes| *bytes > 0)?;
+        }
+        let mut words = head.split(' ');
+        let (method, path) = (words.next()?.parse().ok()?, words.next()?);
+        let mut request = self.client.request(method, format!("{}{path}", self.node));
+        let mut body = Vec::new();
+        for (name, value) in head.lines().filter_map(|line| line.split_once(": ")) {
+            if name == "content-length" {
+                body.resize(value.parse().ok()?, 0);
+            }
+            request = request.header(name, value);
+        }
+        stream.read_exact(&mut body).await.ok()?;
+        let json = serde_json::from_slice(&body).unwrap_or_default();
+        self.requests.lock().unwrap().push((path.to_owned(), json));
+
+        let response = request.body(body).send().await.ok()?;
+        let (status, mut text) = (response.status(), response.text().await.ok()?);
+        if let Ok(mut json) = serde_json::from_str(&text) {
+            (self.edit)(&mut json);
+            text = json.to_string();
+        }
+        let response = format!(
+            "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{text}",
+            text.len()
+        );
+        stream.write_all(response.as_bytes()).await.ok()
+    }
+}
