@@ -1,10 +1,16 @@
 //! The controls of lane queues.
 
+use std::collections::BTreeSet;
+use std::sync::{MutexGuard, PoisonError};
+
+use laneway_wire::Int;
 use laneway_wire::controls::{
     Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, LaneControls, LaneControlsPatch, LanePage,
     PurgeLanesRequest, PurgeLanesResponse, TaskAction, TaskRequest,
 };
 use laneway_wire::queues::WithOnExhausted;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::path::{push_query, push_segment};
 use crate::queue::queue_path;
@@ -34,7 +40,7 @@ impl Client {
         queue: &str,
         patch: &LaneControlsPatch,
     ) -> Result<LaneControls, ClientError> {
-        self.patch(&(queue_path(queue) + "/controls"), patch).await
+        self.patch_controls(queue, patch, patch.retry_backoff_ms).await
     }
 
     pub async fn controls(&self, queue: &str) -> Result<Controls, ClientError> {
@@ -43,7 +49,7 @@ impl Client {
 
     /// Pauses or resumes a queue, or changes its backoff or lease expiry limit.
     pub async fn set_controls(&self, queue: &str, patch: &ControlsPatch) -> Result<Controls, ClientError> {
-        self.patch(&(queue_path(queue) + "/controls"), patch).await
+        self.patch_controls(queue, patch, patch.retry_backoff_ms).await
     }
 
     /// Like [`Self::controls`], and tells whether the queue parks.
@@ -57,7 +63,28 @@ impl Client {
         queue: &str,
         patch: &WithOnExhausted<ControlsPatch>,
     ) -> Result<WithOnExhausted<Controls>, ClientError> {
-        self.patch(&(queue_path(queue) + "/controls"), patch).await
+        self.patch_controls(queue, patch, patch.settings.retry_backoff_ms)
+            .await
+    }
+
+    /// The broker stores a retry delay of 0 like none at all, for which workers back off. So the client remembers it.
+    async fn patch_controls<T: DeserializeOwned>(
+        &self,
+        queue: &str,
+        patch: &impl Serialize,
+        retry_backoff_ms: Option<Int>,
+    ) -> Result<T, ClientError> {
+        let controls = self.patch(&(queue_path(queue) + "/controls"), patch).await?;
+        match retry_backoff_ms {
+            Some(Int(0)) => _ = self.zero_delays().insert(queue.to_owned()),
+            Some(_) => _ = self.zero_delays().remove(queue),
+            None => {}
+        }
+        Ok(controls)
+    }
+
+    pub(crate) fn zero_delays(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.zero_delays.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Lanes with their leases and last errors, worst first.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::jobs::waits::Waits;
 use crate::{Client, ClientError};
 
 pub use error::LanewayError;
@@ -39,6 +40,7 @@ struct Nodes {
     created: Instant,
     /// The node for requests that prefer none.
     current: AtomicUsize,
+    waits: Waits,
 }
 
 impl Cluster {
@@ -52,6 +54,7 @@ impl Cluster {
             avoided_until: clients.iter().map(|_| AtomicU64::new(0)).collect(),
             created: Instant::now(),
             current: AtomicUsize::new(usize::from(random()) % clients.len()),
+            waits: Waits::new(),
             clients,
         };
         Ok(Self {
@@ -118,6 +121,18 @@ impl Cluster {
                 result => return result,
             }
         }
+    }
+
+    pub(crate) fn waits(&self) -> &Waits {
+        &self.nodes.waits
+    }
+
+    /// Whether this program has set the lane queue's retry delay to 0, through any of the cluster's clients.
+    pub(crate) fn retries_at_once(&self, queue: &str) -> bool {
+        self.nodes
+            .clients
+            .iter()
+            .any(|client| client.zero_delays().contains(queue))
     }
 
     pub(crate) fn node_count(&self) -> usize {

@@ -2,6 +2,7 @@
 
 pub(crate) mod handle;
 pub(crate) mod named;
+pub(crate) mod waits;
 pub(crate) mod workflow;
 
 use std::time::Duration;

@@ -17,6 +17,7 @@ mod configure;
 mod controls;
 mod dead_letters;
 mod download;
+mod encode;
 mod encoded;
 mod error;
 mod extend;

@@ -12,10 +12,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use laneway_wire::limits::LANE_DEFAULT;
 use laneway_wire::queues::{Attributes, OnDuplicate};
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
+use crate::encode::to_json;
 use crate::failover::{RETRY_TIMEOUT, unique_id};
 use crate::handle::Kind;
 use crate::{LanewayError, Push, Queue};
@@ -92,9 +93,9 @@ pub(crate) struct SendMessage<'a> {
 }
 
 impl NewMessage {
-    /// A message whose payload is `value` as JSON.
+    /// A message whose payload is `value` as JSON. It fails for NaN and the infinities, which JSON cannot hold.
     pub fn json(value: &(impl Serialize + ?Sized)) -> Result<Self, LanewayError> {
-        Ok(Self::raw(to_raw_value(value)?))
+        Ok(Self::raw(to_json(value)?))
     }
 
     /// A message whose payload is JSON text already.

@@ -2,8 +2,9 @@
 
 use laneway_wire::{PushItem, PushRequest, PushResult, Text};
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 
+use crate::encode::to_json;
 use crate::{Client, ClientError};
 
 /// A message to push.
@@ -22,13 +23,13 @@ pub struct Push {
 impl Push {
     /// A message for the default lane of `queue`.
     ///
-    /// Errors: `payload` has no JSON form (a map with keys that are no strings).
+    /// Errors: `payload` has no JSON form (NaN, an infinity, or a map with keys that are no strings).
     pub fn new(queue: &str, payload: &impl Serialize) -> Result<Self, serde_json::Error> {
         Ok(Self {
             queue: queue.to_owned(),
             lane: None,
             transaction_id: None,
-            payload: to_raw_value(payload)?,
+            payload: to_json(payload)?,
         })
     }
 

@@ -1,5 +1,6 @@
 //! One HTTP exchange.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -44,6 +45,8 @@ pub struct Client {
     pub(crate) wants_hints: bool,
     /// Set for the receives and renewals of a worker.
     pub(crate) worker: Option<Arc<str>>,
+    /// The lane queues whose retry delay was last set to 0 through this client or a clone.
+    pub(crate) zero_delays: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// Leaves out the token.
@@ -84,6 +87,7 @@ impl Client {
             checks_kind: false,
             wants_hints: false,
             worker: None,
+            zero_delays: Arc::default(),
         })
     }
 

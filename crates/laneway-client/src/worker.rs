@@ -30,6 +30,7 @@ pub use transaction::Transaction;
 
 const CONCURRENCY_MAX: usize = 10_000;
 const PREFETCH_MAX: usize = 10_000;
+const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(1);
 
 /// The longest visibility timeout, and the longest delay of a retry.
 const SECONDS_MAX: u32 = 12 * 3600;
@@ -46,7 +47,7 @@ pub struct Worker {
     concurrency: usize,
     prefetch: Option<usize>,
     lease_seconds: u32,
-    retry_delay: Duration,
+    retry_delay: Option<Duration>,
     timeout: Option<Duration>,
     shutdown_timeout: Duration,
     /// Set once it runs.
@@ -63,7 +64,7 @@ impl Queue {
             concurrency: 1,
             prefetch: None,
             lease_seconds: 30,
-            retry_delay: Duration::from_secs(1),
+            retry_delay: None,
             timeout: None,
             shutdown_timeout: Duration::from_secs(25),
             identity: None,
@@ -105,9 +106,9 @@ impl Worker {
     }
 
     /// Sets the delay after a first failure, for a queue that sets none. It doubles with each attempt, up to a minute, and
-    /// has jitter. The default is 1 s.
+    /// has jitter. The default is 1 s, or 0 if this program has set the lane queue's `retry_backoff_ms` to 0.
     pub fn retry_delay(mut self, delay: Duration) -> Self {
-        self.retry_delay = delay;
+        self.retry_delay = Some(delay);
         self
     }
 
@@ -153,6 +154,15 @@ impl Worker {
         let identity = Some(self.new_identity());
         let worker = Self { identity, ..self };
         schedule::run(worker, Box::new(move |message| Box::pin(handler(message))), stop).await
+    }
+
+    fn first_retry_delay(&self) -> Duration {
+        let Queue { cluster, kind, name } = &self.queue;
+        match self.retry_delay {
+            Some(delay) => delay,
+            None if *kind == Kind::Lane && cluster.retries_at_once(name) => Duration::ZERO,
+            None => RETRY_DELAY_DEFAULT,
+        }
     }
 
     fn validate(&self) -> Result<(), LanewayError> {

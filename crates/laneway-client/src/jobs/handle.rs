@@ -7,15 +7,8 @@ use laneway_wire::queues::PAGE_MAX;
 use laneway_wire::workflows::{Job, JobState, Workflow, WorkflowState};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
-use tokio::time::sleep;
 
 use crate::{Client, Cluster, LanewayError};
-
-/// A node that hangs is noticed after this time plus the request timeout.
-const LONG_POLL: Duration = Duration::from_secs(20);
-
-/// A node that is shutting down ends a long poll at once.
-const POLL_PAUSE: Duration = Duration::from_millis(50);
 
 /// A job whose result is an `R`.
 #[derive(Clone, Debug)]
@@ -88,13 +81,15 @@ impl<R> JobHandle<R> {
     where
         R: DeserializeOwned,
     {
-        loop {
-            let job = self.read(LONG_POLL).await?;
-            match job.state {
-                JobState::Succeeded => return Ok(result_of(&job)?),
-                state if state.has_ended() => return Err(JobError::Unsuccessful(Box::new(job))),
-                _ => sleep(POLL_PAUSE).await,
-            }
+        let has_ended = |job: &Job| job.state.has_ended();
+        let job = self
+            .cluster
+            .waits()
+            .until(has_ended, |wait| self.read(wait))
+            .await?;
+        match job.state {
+            JobState::Succeeded => Ok(result_of(&job)?),
+            _ => Err(JobError::Unsuccessful(Box::new(job))),
         }
     }
 
@@ -128,13 +123,11 @@ impl WorkflowHandle {
 
     /// Waits until the workflow has ended, also without success, or is parked. Dropping the future cancels nothing.
     pub async fn wait(&self) -> Result<Workflow, LanewayError> {
-        loop {
-            let workflow = self.read(LONG_POLL).await?;
-            if workflow.state != WorkflowState::Running {
-                return Ok(workflow);
-            }
-            sleep(POLL_PAUSE).await;
-        }
+        let has_stopped = |workflow: &Workflow| workflow.state != WorkflowState::Running;
+        self.cluster
+            .waits()
+            .until(has_stopped, |wait| self.read(wait))
+            .await
     }
 
     /// Cancels every job that has not ended, or returns false if the workflow has succeeded.

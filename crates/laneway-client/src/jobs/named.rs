@@ -14,6 +14,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
 use super::handle::JobHandle;
+use crate::encode::to_json;
 use crate::failover::RETRY_TIMEOUT;
 use crate::handle::{Kind, whole_seconds};
 use crate::{Client, Cluster, LanewayError, NewMessage, Producer, Queue};
@@ -162,7 +163,7 @@ impl<A: Serialize, R> NamedJob<A, R> {
 
     fn encode(&self, arguments: &A) -> Result<Box<RawValue>, LanewayError> {
         self.queue.check_for_jobs()?;
-        let body = to_raw_value(arguments)?;
+        let body = to_json(arguments)?;
         if size_of::<A>() == 0 && body.get() == "null" {
             return Ok(to_raw_value(&serde_json::Map::new())?);
         }

@@ -8,10 +8,11 @@ use laneway_wire::state::{KvOperation, KvResult, KvRow};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 
 use super::lock::LOCK_LOST;
 use super::{Page, number};
+use crate::encode::to_json;
 use crate::handle::whole_seconds;
 use crate::{Client, Cluster, LanewayError};
 
@@ -267,7 +268,7 @@ pub(crate) fn put(
     expect: Option<u64>,
 ) -> Result<KvOperation, LanewayError> {
     Ok(KvOperation {
-        value: Some(to_raw_value(value)?),
+        value: Some(to_json(value)?),
         ..expiring(operation("put", namespace, key, expect), expiry)
     })
 }

@@ -8,6 +8,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Serialize};
 
 use super::Page;
+use crate::encode::to_json;
 use crate::failover::unique_id;
 use crate::path::push_segment;
 use crate::{Client, ClientError, Cluster, LanewayError};
@@ -96,7 +97,7 @@ impl NewTimer {
             op: Some("schedule".to_owned()),
             timer_key: Some(key.to_owned()),
             delay_ms: Some(delay.as_secs_f64() * 1000.0),
-            payload: Some(BASE64_STANDARD.encode(serde_json::to_vec(payload)?)),
+            payload: Some(BASE64_STANDARD.encode(to_json(payload)?.get())),
             ..TimerOperation::default()
         }))
     }

@@ -8,10 +8,11 @@ use laneway_wire::queues::ReceivedJob;
 use laneway_wire::workflows::{AddJobsRequest, JOBS_PER_REQUEST_MAX, WorkflowJob};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 use tokio::time::sleep;
 
 use super::{Failure, Message};
+use crate::encode::to_json;
 use crate::{Call, Client, Cluster, LanewayError};
 
 const RESULT_BYTES_MAX: usize = 64 << 10;
@@ -162,8 +163,8 @@ impl Job {
 
 /// Another attempt would only produce the same value, so both errors dead-letter the job.
 fn encode(what: &str, value: &(impl Serialize + ?Sized), bytes_max: usize) -> Result<Box<RawValue>, Failure> {
-    let value = to_raw_value(value)
-        .map_err(|error| Failure::DeadLetter(format!("the {what} is not JSON: {error}")))?;
+    let value =
+        to_json(value).map_err(|error| Failure::DeadLetter(format!("the {what} is not JSON: {error}")))?;
     match value.get().len() {
         bytes if bytes > bytes_max => Err(Failure::DeadLetter(format!(
             "payload_too_large: the {what} has {bytes} bytes, and the limit is {bytes_max}"

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use laneway_wire::queues::WorkerHints;
+
 /// A handler is given at most this much work in advance. It is short, because an urgent message may arrive.
 const HORIZON: Duration = Duration::from_millis(25);
 
@@ -18,6 +20,9 @@ const DEPTH_MAX: usize = 1_000;
 const MESSAGES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
 
+/// The broker fills a batch from one FIFO group if it can. After it has, this many receives ask for one message.
+const SINGLE_RECEIVES: u32 = 100;
+
 /// What a run held, and how long its handlers took.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
@@ -33,7 +38,9 @@ pub(super) struct Prefetch {
     batch_max: usize,
     /// The user's setting, which overrides hints and measurements.
     fixed: Option<usize>,
-    may_prefetch: bool,
+    hints: WorkerHints,
+    /// What is left of [`SINGLE_RECEIVES`].
+    single_receives: u32,
     /// The queue has no lanes or FIFO groups, so a batch spreads over all handlers.
     is_unordered: bool,
     runs: usize,
@@ -62,14 +69,16 @@ impl Prefetch {
             None => (self.depth(), self.concurrency * self.depth()),
         };
         let capacity = capacity.min(MESSAGES_MAX);
-        // An ordered batch may be all of one lane, and so go to one handler.
-        let full = if self.is_unordered { capacity } else { depth }.min(self.batch_max);
+        // An ordered batch may be all of one lane, and so go to one handler, unless the surplus can go back.
+        let spreads =
+            self.is_unordered || (self.takes_one_per_group(self.hints) && self.single_receives == 0);
+        let full = if spreads { capacity } else { depth }.min(self.batch_max);
         let room = capacity.saturating_sub(self.messages);
         let count = if self.messages >= MESSAGES_MAX || self.bytes >= BYTES_MAX {
             0
         } else if self.runs + self.receives < self.concurrency {
             // A handler is idle, however much waits in the lanes of the others.
-            if self.is_unordered {
+            if spreads {
                 room.min(full)
             } else if self.fixed.is_some() {
                 room.clamp(1, full)
@@ -82,13 +91,23 @@ impl Prefetch {
             0
         };
         self.receives += usize::from(count > 0);
+        self.single_receives = self.single_receives.saturating_sub((count > 0).into());
         self.messages += count;
         (count > 0).then_some(count)
     }
 
+    /// Whether to keep only the first message of each FIFO group in a response with these hints.
+    pub(super) fn takes_one_per_group(&self, hints: WorkerHints) -> bool {
+        self.fixed.is_none() && !hints.may_prefetch && hints.may_release
+    }
+
+    pub(super) fn got_surplus(&mut self) {
+        self.single_receives = SINGLE_RECEIVES;
+    }
+
     /// How many messages to hold for each handler, with the one that it runs.
     fn depth(&self) -> usize {
-        if !self.may_prefetch {
+        if !self.hints.may_prefetch {
             return 1;
         }
         let horizon = if self.is_unordered {
@@ -115,8 +134,8 @@ impl Prefetch {
         self.messages -= asked;
     }
 
-    pub(super) fn run_started(&mut self, usage: Usage, is_ordered: bool, may_prefetch: bool) {
-        (self.is_unordered, self.may_prefetch) = (!is_ordered, may_prefetch);
+    pub(super) fn run_started(&mut self, usage: Usage, is_ordered: bool, hints: WorkerHints) {
+        (self.is_unordered, self.hints) = (!is_ordered, hints);
         self.runs += 1;
         self.messages += usage.messages;
         self.bytes += usage.bytes;
@@ -153,7 +172,9 @@ mod tests {
             busy: Duration::from_secs(each_ms),
             ..Usage::default()
         };
-        prefetch.run_started(usage, is_ordered, may_prefetch);
+        let mut hints = WorkerHints::default();
+        hints.may_prefetch = may_prefetch;
+        prefetch.run_started(usage, is_ordered, hints);
         prefetch.run_ended(usage);
         std::iter::from_fn(|| prefetch.reserve()).collect()
     }

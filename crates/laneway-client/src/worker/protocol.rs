@@ -164,10 +164,7 @@ impl Worker {
             return all_decided(ack_lanes(&client, &request).await?);
         }
         if rest < lease.receipts.len() {
-            let results = self
-                .settle(&client, "release", lease.receipts[rest..].into())
-                .await?;
-            all_decided(results.into_iter().map(verdict))?;
+            self.release(client.clone(), &lease.receipts[rest..]).await?;
         }
         let Some((failure, details)) = failure else {
             return Ok(());
@@ -182,6 +179,12 @@ impl Worker {
             "nack"
         };
         let results = self.fail(&client, verb, item, details).await?;
+        all_decided(results.into_iter().map(verdict))
+    }
+
+    /// Returns messages of a message queue without using an attempt.
+    pub(super) async fn release(&self, client: Client, receipts: &[String]) -> Result<(), LanewayError> {
+        let results = self.settle(&client, "release", receipts.into()).await?;
         all_decided(results.into_iter().map(verdict))
     }
 
@@ -378,6 +381,12 @@ impl Ack {
 }
 
 impl Run {
+    /// Keeps only the first message, and returns the receipts of the others.
+    pub(super) fn take_surplus(&mut self) -> Vec<String> {
+        self.messages.truncate(1);
+        self.lease.receipts.split_off(1)
+    }
+
     fn add(&mut self, receipt: String, message: Content) {
         self.lease.receipts.push(receipt);
         self.messages.push(message);

@@ -123,7 +123,7 @@ impl Scheduler {
     }
 
     fn on_event(&mut self, event: Event) {
-        let (asked, runs) = match event {
+        let (asked, mut runs) = match event {
             Event::Settled => return,
             Event::Polled(asked, runs) => {
                 self.is_polling = false;
@@ -145,15 +145,19 @@ impl Scheduler {
         if let Some(asked) = asked {
             self.prefetch.received(asked);
         }
-        for run in &runs {
-            self.prefetch.run_started(
-                run.usage(),
-                run.lease.lane.is_some(),
-                run.lease.hints.may_prefetch,
-            );
+        let mut surplus = Vec::new();
+        for run in &mut runs {
+            if self.prefetch.takes_one_per_group(run.lease.hints) {
+                surplus.extend(run.take_surplus());
+            }
+            self.prefetch
+                .run_started(run.usage(), run.lease.lane.is_some(), run.lease.hints);
+        }
+        if !surplus.is_empty() {
+            self.prefetch.got_surplus();
         }
         if !runs.is_empty() {
-            let settled = Arc::clone(&self.shared).process(runs, self.prefetch.stall_timeout());
+            let settled = Arc::clone(&self.shared).process(runs, surplus, self.prefetch.stall_timeout());
             self.tasks.spawn(async { settled.await.map(|()| Event::Settled) });
         }
     }

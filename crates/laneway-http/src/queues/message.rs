@@ -115,6 +115,7 @@ fn hints(queue: &Queue) -> wire::WorkerHints {
     let limits_receives = queue.settings.dead_letter.is_some();
     let mut hints = wire::WorkerHints::default();
     hints.may_prefetch = !(limits_receives || queue.needs_grants() || queue.key_limit().is_set());
+    hints.may_release = queue.is_fifo() && !queue.limit().is_set() && !queue.key_limit().is_set();
     hints.needs_backoff = queue.settings.retry.is_none();
     hints
 }

@@ -31,6 +31,7 @@ mod library_failures;
 mod library_guest;
 mod library_jobs;
 mod library_kinds;
+mod library_requests;
 mod library_state;
 mod live_workers;
 mod logging;

@@ -150,6 +150,10 @@ pub struct WorkerHints {
     pub may_prefetch: bool,
     /// The queue sets no backoff, so a failed message comes again at once unless the worker delays it.
     pub needs_backoff: bool,
+    /// No limit counts a message that is released unstarted. A worker that may not prefetch can then ask for one message
+    /// for each idle handler, and release those that share a group. Only in FIFO queues, and absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_release: bool,
 }
 
 /// One delivery of a message.
