@@ -1,6 +1,7 @@
 //! One HTTP exchange.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use laneway_wire::limits::{
@@ -44,6 +45,8 @@ pub struct Client {
     pub(crate) wants_hints: bool,
     /// Set for the receives and renewals of a worker.
     pub(crate) worker: Option<Arc<str>>,
+    /// The lane queues whose retry delay was last set to 0 through this client or a clone.
+    pub(crate) zero_delays: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// Leaves out the token.
@@ -84,6 +87,7 @@ impl Client {
             checks_kind: false,
             wants_hints: false,
             worker: None,
+            zero_delays: Arc::default(),
         })
     }
 
@@ -313,6 +317,7 @@ impl Client {
 fn builder(base: &str, roots: &[Certificate]) -> reqwest::ClientBuilder {
     let is_https = base.to_ascii_lowercase().starts_with("https:");
     let builder = reqwest::Client::builder()
+        .user_agent(concat!("laneway-rust/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(CONNECT_WAIT)
         .https_only(is_https)
         .tls_built_in_root_certs(is_https && roots.is_empty())
