@@ -60,12 +60,21 @@ archive:
   interval: ""
   baseEvery: ""
   retain: ""
-  # A secret with the file `credentials`, in the format of ~/.aws/credentials. Or give the AWS_* variables in envFrom.
+  # A secret with the file `credentials`, in the format of ~/.aws/credentials. Or give the AWS_* variables in envFrom,
+  # or a role through serviceAccount.
   credentialsSecret: ""
   # A secret with archive.key, 64 hexadecimal digits, which encrypts every object.
   keySecret: ""
   # A secret with the store's ca.crt.
   caSecret: ""
+
+# The nodes' service account, through which EKS gives them a role. See docs/archive-stores.md.
+serviceAccount:
+  create: false
+  # Empty is the StatefulSet's name if the account is created, and otherwise the namespace's default account.
+  name: ""
+  # For the created account, such as eks.amazonaws.com/role-arn.
+  annotations: {}
 
 # Run only pod 1, as a standby that follows the archive. It needs the other site's keys in keys.existingSecret, and is unready until
 # it is promoted. After the promotion, upgrade with `standby: false`, which adds the other nodes.

@@ -50,6 +50,15 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- end }}
 
+{{/* The name of the nodes' service account, or nothing. An upgrade with --reuse-values may have no `serviceAccount` at all. */}}
+{{- define "laneway.serviceAccount" -}}
+{{- $account := .Values.serviceAccount | default dict }}
+{{- if and $account.annotations (not $account.create) }}
+{{- fail "serviceAccount.annotations needs serviceAccount.create=true; annotate an existing account yourself" }}
+{{- end }}
+{{- if $account.name }}{{ $account.name }}{{ else if $account.create }}{{ include "laneway.name" . }}{{ end }}
+{{- end }}
+
 {{- define "laneway.checkStandby" -}}
 {{- if and .Values.standby (not (and (.Values.archive | default dict).url .Values.keys.existingSecret)) }}
 {{- fail "a standby needs archive.url, and the keys of the cluster that it follows in keys.existingSecret" }}

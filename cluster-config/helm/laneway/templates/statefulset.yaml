@@ -27,6 +27,10 @@ spec:
       labels: {{- include "laneway.labels" . | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
+      {{- with include "laneway.serviceAccount" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      # The broker does not call Kubernetes. EKS mounts a token of its own for a role.
       automountServiceAccountToken: false
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}

@@ -86,6 +86,34 @@ pub(super) fn check_outbox() -> Result<()> {
     Ok(())
 }
 
+/// The nodes run under the chosen account, which the chart creates only on request.
+pub(super) fn check_service_account() -> Result<()> {
+    for (values, name, is_created) in [
+        ("serviceAccount=null", None, false),
+        ("serviceAccount.name=ours", Some("ours"), false),
+        (
+            "serviceAccount.create=true,serviceAccount.annotations.role=archiver",
+            Some("laneway"),
+            true,
+        ),
+    ] {
+        lint(values)?;
+        let objects = template("laneway", values)?;
+        let pod = &find(&objects, "StatefulSet", "laneway")?["spec"]["template"]["spec"];
+        let account = objects.iter().find(|object| object["kind"] == "ServiceAccount");
+        let account = account.map(|account| &account["metadata"]);
+        ensure!(
+            pod["serviceAccountName"].as_str() == name
+                && account.is_some() == is_created
+                && account.is_none_or(|account| {
+                    account["name"] == "laneway" && account["annotations"]["role"] == "archiver"
+                }),
+            "{values} gives the wrong service account"
+        );
+    }
+    Ok(())
+}
+
 pub(super) fn render(image: &Container, values: &str) -> Result<Vec<Container>> {
     lint(values)?;
     pods(image, &template("laneway", values)?)
