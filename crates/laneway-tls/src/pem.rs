@@ -40,9 +40,9 @@ pub(crate) fn read(path: &Path) -> Result<String, FileError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(FileError::new(path, "larger than 1 MiB", "give a PEM file"));
     }
-    let text = String::from_utf8_lossy(&bytes)
-        .replace('\u{feff}', "")
-        .replace("----------BEGIN", "-----\n-----BEGIN");
+    // PEM is ASCII, so this decodes UTF-16 too.
+    bytes.retain(|byte| byte.is_ascii() && *byte != 0);
+    let text = String::from_utf8_lossy(&bytes).replace("----------BEGIN", "-----\n-----BEGIN");
     Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
 }
 

@@ -46,6 +46,7 @@ async fn common_forms_authenticate_their_node_on_both_sides() {
     let [rsa, ec, intermediate, root] = ["pkcs1", "sec1", "intermediate", "root"].map(text);
     let windows = format!("\u{feff}{rsa}\u{feff}{intermediate}").replace('\n', "\r\n");
     let pasted = format!("Bag Attributes\n{ec}").replace('\n', " \n    ");
+    let utf16: String = ec.chars().flat_map(|ascii| [ascii, '\0']).collect();
     for (cert, key) in [
         (&format!("{rsa}{intermediate}"), &rsa),
         (&format!("{root}{intermediate}{rsa}"), &rsa),
@@ -53,6 +54,7 @@ async fn common_forms_authenticate_their_node_on_both_sides() {
         (&windows, &windows),
         (&ec, &ec),
         (&pasted, &pasted),
+        (&utf16, &utf16),
     ] {
         let (tls, (near, far)) = (peer(cert, key), duplex(1 << 16));
         let ((mut client, server_id), (mut server, client_id)) =

@@ -27,7 +27,8 @@ pub(super) fn client(url: &str, ca_file: Option<&Path>) -> Result<Client> {
     File::open(path)
         .and_then(|file| file.take(CA_FILE_BYTES_MAX).read_to_end(&mut pem))
         .with_context(|| format!("cannot read {}", path.display()))?;
+    let pem = crate::config::decode(&pem).unwrap_or_else(|| String::from_utf8_lossy(&pem).into_owned());
     Client::new(&url)?
-        .with_ca_certificates(&String::from_utf8_lossy(&pem))
+        .with_ca_certificates(&pem)
         .with_context(|| format!("{} has no valid PEM certificates", path.display()))
 }
