@@ -5,8 +5,8 @@ mod append;
 use std::sync::Arc;
 
 pub use self::append::Appended;
-use crate::envelope::Key;
 use crate::error::Error;
+use crate::key::Key;
 use crate::names;
 use crate::objects::Objects;
 use crate::record::{Base, Body, Links, Point, Record};

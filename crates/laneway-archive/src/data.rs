@@ -1,5 +1,6 @@
 //! A stream of bytes, stored as a run of objects.
 
+use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
@@ -7,14 +8,16 @@ use bytes::{Buf, Bytes};
 use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 
+use crate::buffer::Buffer;
 use crate::chain::{Chain, Head};
 use crate::error::Error;
 use crate::names::{self, Upload};
 use crate::objects::Objects;
 
-/// Half the limit of an object, which leaves room for data that does not compress.
-const PART_BYTES: usize = 8 << 20;
+/// The objects of one stream that are downloaded at a time.
+const PARTS_AHEAD_MAX: u64 = 8;
 
 /// A point is rejected unless its number is within this many of the head at which its upload began.
 /// Retention may therefore delete older uploads that no record names.
@@ -36,17 +39,20 @@ pub struct Data {
 pub struct DataWriter {
     objects: Objects,
     data: Data,
-    buffer: Vec<u8>,
+    buffer: Option<Buffer>,
     is_broken: bool,
 }
 
-/// Downloads a stream, one object at a time.
+/// Downloads a stream. Dropping it cancels the downloads.
 #[derive(Debug)]
 pub struct DataReader {
     objects: Objects,
     data: Data,
     objects_read: u32,
     bytes_read: u64,
+    /// The downloads of the next objects, one in each set.
+    ahead: VecDeque<JoinSet<Result<Bytes, Error>>>,
+    ahead_max: u64,
 }
 
 struct BlockingReader {
@@ -72,6 +78,8 @@ impl Chain {
             data: data.clone(),
             objects_read: 0,
             bytes_read: 0,
+            ahead: VecDeque::new(),
+            ahead_max: 0,
         }
     }
 
@@ -89,7 +97,7 @@ impl Chain {
                 objects: 0,
                 bytes: 0,
             },
-            buffer: Vec::new(),
+            buffer: None,
             is_broken: false,
         }
     }
@@ -98,10 +106,12 @@ impl Chain {
 impl DataWriter {
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
-            let (now, later) = bytes.split_at(bytes.len().min(PART_BYTES - self.buffer.len()));
-            self.buffer.extend_from_slice(now);
+            let buffer =
+                (self.buffer).get_or_insert_with(|| Buffer::with_capacity(self.objects.part_bytes()));
+            let (now, later) = bytes.split_at(bytes.len().min(buffer.room()));
+            buffer.extend(now);
             bytes = later;
-            if self.buffer.len() == PART_BYTES {
+            if buffer.room() == 0 {
                 self.flush().await?;
             }
         }
@@ -118,10 +128,9 @@ impl DataWriter {
         if self.is_broken {
             return Err(Error::Invalid("an earlier part of the upload failed".to_owned()));
         }
-        if self.buffer.is_empty() {
+        let Some(part) = self.buffer.take().map(Bytes::from) else {
             return Ok(());
-        }
-        let part = std::mem::take(&mut self.buffer);
+        };
         let name = names::data_object(&self.data.name, self.data.objects);
         self.data.objects += 1;
         self.data.bytes += part.len() as u64;
@@ -134,6 +143,23 @@ impl DataWriter {
 }
 
 impl DataReader {
+    /// From now on, downloads up to `bytes` before they are asked for.
+    pub(crate) fn read_ahead(&mut self, bytes: u64) {
+        let part_bytes = self.data.bytes.div_ceil(self.data.objects.max(1).into());
+        self.ahead_max = (bytes / part_bytes.max(1)).min(PARTS_AHEAD_MAX);
+        self.start_downloads();
+    }
+
+    fn start_downloads(&mut self) {
+        let parts = (self.objects_read..self.data.objects).zip(0..self.ahead_max);
+        for (part, _) in parts.skip(self.ahead.len()) {
+            let (objects, name) = (self.objects.clone(), names::data_object(&self.data.name, part));
+            let mut download = JoinSet::new();
+            download.spawn(async move { objects.get(&name).await });
+            self.ahead.push_back(download);
+        }
+    }
+
     /// The next part of the stream. A failed call can be repeated.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         if self.objects_read == self.data.objects {
@@ -143,9 +169,18 @@ impl DataReader {
             return Ok(None);
         }
         let name = names::data_object(&self.data.name, self.objects_read);
-        let part = self.objects.get(&name).await?;
+        let downloaded = match self.ahead.front_mut() {
+            Some(download) => download.join_next().await.and_then(Result::ok),
+            None => None,
+        };
+        let part = match downloaded {
+            Some(part) => part?,
+            None => self.objects.get(&name).await?,
+        };
+        self.ahead.pop_front();
         self.objects_read += 1;
         self.bytes_read += part.len() as u64;
+        self.start_downloads();
         Ok(Some(part))
     }
 

@@ -65,6 +65,11 @@ impl DataWriter {
 }
 
 impl EntryReader {
+    /// From now on, downloads up to `bytes` before they are needed.
+    pub(crate) fn read_ahead(&mut self, bytes: u64) {
+        self.reader.read_ahead(bytes);
+    }
+
     /// The next entries of some group, or `None` once the point is complete. After an error, start again with a new reader.
     pub async fn next(&mut self) -> Result<Option<(PartitionId, Vec<WalEntry>)>, Error> {
         if !self.has_more().await? {
@@ -118,7 +123,7 @@ impl EntryReader {
         if length <= self.part.len() {
             return Ok(self.part.split_to(length));
         }
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(length);
         while bytes.len() < length {
             if !self.has_more().await? {
                 return Err(self.reader.damaged("it ends within an entry"));

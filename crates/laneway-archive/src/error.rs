@@ -62,6 +62,11 @@ impl Error {
         }
     }
 
+    /// Whether an object is damaged or missing.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Missing { .. })
+    }
+
     pub(crate) fn damaged(name: &str, what: impl Into<String>) -> Self {
         Self::Damaged {
             name: name.to_owned(),

@@ -1,6 +1,7 @@
 //! The entry point of `laneway-fuzz`.
 
-use crate::envelope::{self, Key};
+use crate::envelope;
+use crate::key::Key;
 use crate::names::{self, Upload};
 use crate::record::Record;
 use crate::store::fuzz_s3;
@@ -16,6 +17,7 @@ pub fn fuzz(input: &[u8]) {
     if let Ok(record) = Record::decode(2, input) {
         format_time(record.links().clock);
     }
+    drop(Key::new(input));
     fuzz_s3(input);
     let text = String::from_utf8_lossy(input);
     std::hint::black_box((names::record_number(&text), Upload::of_object(&text)));

@@ -15,6 +15,7 @@
 //! This crate serves `laneway-server`. Its items may change in any release.
 
 mod archiver;
+mod buffer;
 mod chain;
 mod data;
 mod entries;
@@ -22,9 +23,11 @@ mod envelope;
 mod error;
 mod fuzz;
 mod index;
+mod key;
 mod names;
 mod objects;
 mod plan;
+mod read_ahead;
 mod record;
 pub mod restore;
 mod retention;
@@ -38,11 +41,11 @@ pub use self::archiver::Archiver;
 pub use self::chain::{Appended, Chain, Head};
 pub use self::data::{Data, DataReader, DataWriter};
 pub use self::entries::EntryReader;
-pub use self::envelope::Key;
 pub use self::error::Error;
 #[doc(hidden)]
 pub use self::fuzz::fuzz;
 pub use self::index::{Index, Range};
+pub use self::key::Key;
 pub use self::plan::{Plan, Points, Position};
 pub use self::record::{Base, Body, Point, Record};
 pub use self::retention::Retention;

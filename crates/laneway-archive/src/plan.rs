@@ -80,6 +80,27 @@ impl Chain {
         }
     }
 
+    /// The plan that comes as close to `plan` as one can through an older base of its series. `None` if there is no such base.
+    pub(crate) async fn plan_without_base(&self, plan: &Plan) -> Result<Option<Plan>, Error> {
+        let mut index = self.index().await?;
+        index.spans.retain_mut(|span| {
+            let position = span
+                .bases
+                .iter()
+                .position(|record| record.base() == Some(&plan.base));
+            span.bases.truncate(position.unwrap_or(0));
+            !span.bases.is_empty()
+        });
+        let Some(newest) = index.newest() else {
+            return Ok(None);
+        };
+        match self.plan_in(&index, plan.time.min(newest)).await {
+            Ok(plan) => Ok(Some(plan)),
+            Err(error @ Error::Store(_)) => Err(error),
+            Err(_) => Ok(None),
+        }
+    }
+
     pub fn points(&self, position: Position) -> Points {
         Points {
             chain: self.clone(),

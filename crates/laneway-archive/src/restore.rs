@@ -1,6 +1,7 @@
 //! Restores the state of one moment into an empty data directory. It only reads the archive.
 
 pub(crate) mod apply;
+mod base;
 
 use std::future::pending;
 use std::time::Duration;
@@ -34,9 +35,10 @@ pub struct Restored {
 
 /// Restores the newest point at or before `at` as the first node of a new cluster. A failure leaves no data.
 pub async fn restore(chain: &Chain, target: Target, at: Option<WallTime>) -> Result<Restored, RestoreError> {
-    let plan = chain.plan(at).await?;
+    let chain = &chain.patient();
+    let mut plan = chain.plan(at).await?;
     let mut follower = Follower::for_restore(target).await?;
-    let restored = load(chain, &plan, &mut follower).await;
+    let restored = load(chain, &mut plan, &mut follower).await;
     let last_good = follower.progress().map(|progress| progress.at);
     match restored {
         Ok(restored) => Ok(restored),
@@ -44,6 +46,8 @@ pub async fn restore(chain: &Chain, target: Target, at: Option<WallTime>) -> Res
             // The first error is the one to report.
             drop(follower.delete().await);
             Err(match (error, last_good) {
+                // Asking a store that is down for a good point would wait for it once more.
+                (RestoreError::Archive(error @ Error::Store(_)), _) => error.into(),
                 (RestoreError::Archive(error), None) => {
                     error.after(chain.point_before_base(&plan).await).into()
                 }
@@ -58,8 +62,11 @@ pub async fn restore(chain: &Chain, target: Target, at: Option<WallTime>) -> Res
     }
 }
 
-async fn load(chain: &Chain, plan: &Plan, follower: &mut Follower) -> Result<Restored, RestoreError> {
-    let base = apply::unpack(chain, plan, follower.unpacker().await?, pending::<()>()).await?;
+/// Leaves the plan that it tried last in `plan`.
+async fn load(chain: &Chain, plan: &mut Plan, follower: &mut Follower) -> Result<Restored, RestoreError> {
+    let (unpacker, time) = (follower.unpacker().await?, plan.time);
+    let reaches_time = move |older: &Plan| older.time >= time;
+    let base = base::unpack_or_older(chain, plan, &unpacker, reaches_time, pending()).await?;
     apply::adopt(follower, plan, base).await?;
     apply::apply_points(chain, follower, plan.last, Duration::MAX, pending()).await?;
     let reached = follower.progress().filter(|progress| progress.at >= plan.time);

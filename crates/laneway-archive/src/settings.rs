@@ -9,8 +9,8 @@ use std::time::Duration;
 use reqwest::Url;
 
 use crate::chain::Chain;
-use crate::envelope::Key;
 use crate::error::Error;
+use crate::key::Key;
 use crate::store::{FileStore, S3Store, Store};
 
 const SETTING_FILE_BYTES_MAX: u64 = 1 << 20;
@@ -59,7 +59,7 @@ impl ArchiveSettings {
     /// Reads the files that the settings name. It does not contact the store.
     pub fn open(&self) -> Result<Chain, Error> {
         let key = match &self.key_file {
-            Some(file) => Some(Key::new(&read_setting("key_file", file)?)?),
+            Some(file) => Some(Key::new(&read_setting("archive.key_file", file)?)?),
             None => None,
         };
         Ok(Chain::new(self.store()?, key))
@@ -140,13 +140,8 @@ fn is_name(text: &str, punctuation: &[u8]) -> bool {
     (1..=255).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-pub(crate) fn read_setting(setting: &str, path: &Path) -> Result<Vec<u8>, Error> {
-    let error = |why: String| {
-        Error::Settings(format!(
-            "archive.{setting}: cannot read {}: {why}",
-            path.display()
-        ))
-    };
+fn read_setting(setting: &str, path: &Path) -> Result<Vec<u8>, Error> {
+    let error = |why: String| Error::Settings(format!("{setting}: cannot read {}: {why}", path.display()));
     let mut content = Vec::new();
     File::open(path)
         .and_then(|file| file.take(SETTING_FILE_BYTES_MAX + 1).read_to_end(&mut content))
@@ -155,4 +150,28 @@ pub(crate) fn read_setting(setting: &str, path: &Path) -> Result<Vec<u8>, Error>
         return Err(error("it is larger than 1 MiB".to_owned()));
     }
     Ok(content)
+}
+
+/// Decodes UTF-8, or the UTF-16 that Windows writes. Drops a byte order mark.
+pub(crate) fn decode_text(bytes: &[u8]) -> Option<String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, []) = bytes.as_chunks() else {
+            return None;
+        };
+        let units = pairs.iter().copied().map(unit);
+        char::decode_utf16(units).map(Result::ok).collect()
+    };
+    let text: String = match bytes {
+        [0xff, 0xfe, ..] | [_, 0, _, 0, ..] => utf16(u16::from_le_bytes)?,
+        [0xfe, 0xff, ..] | [0, _, 0, _, ..] => utf16(u16::from_be_bytes)?,
+        _ => String::from_utf8(bytes.to_vec()).ok()?,
+    };
+    Some(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Reads a text file. `setting` is the name that an error gives it.
+pub(crate) fn read_text(setting: &str, path: &Path) -> Result<String, Error> {
+    let bytes = read_setting(setting, path)?;
+    // A comment may be in a legacy encoding.
+    Ok(decode_text(&bytes).unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned()))
 }

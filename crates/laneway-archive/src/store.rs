@@ -2,6 +2,7 @@
 
 mod file;
 mod memory;
+mod patient;
 mod retrying;
 mod s3;
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 
 pub(crate) use self::file::FileStore;
 pub use self::memory::{Fault, MemoryStore, Operation};
+pub(crate) use self::patient::PatientStore;
 pub use self::retrying::RetryingStore;
 pub(crate) use self::s3::{S3Store, fuzz_s3};
 use crate::error::Error;
@@ -36,6 +38,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 
     /// Succeeds also if the name does not exist.
     async fn delete(&self, name: &str) -> Result<(), Error>;
+
+    /// Whether the last response was a request to slow down, or an error of the server.
+    fn is_overloaded(&self) -> bool {
+        false
+    }
 
     /// False in a simulation, where all work must stay on the runtime's thread.
     fn allows_threads(&self) -> bool {

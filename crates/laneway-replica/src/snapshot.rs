@@ -391,7 +391,12 @@ impl SnapshotStore for ReplicaSnapshots {
             held.keep(IDLE_MAX);
             let file = usize::try_from(part.file).map_err(|error| error.to_string())?;
             let bytes = usize::try_from(part.bytes).map_err(|error| error.to_string())?;
-            let read = blocking(&*self.vfs, move || held.snapshot.read(file, part.at, bytes)).await?;
+            let read = blocking(&*self.vfs, move || {
+                // Another thread has freed the earlier chunks, which the allocator would keep for this one.
+                laneway_storage::release_free_pages();
+                held.snapshot.read(file, part.at, bytes)
+            });
+            let read = read.await?;
             read.ok_or_else(|| format!("snapshot {:016x} has no file {file}", part.id))
         })
     }

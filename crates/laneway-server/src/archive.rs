@@ -66,7 +66,7 @@ pub(crate) fn run(command: ArchiveCommand) -> Result<()> {
     let result = runtime.block_on(async {
         match command {
             ArchiveCommand::List(_) => list(&chain, common.json).await,
-            ArchiveCommand::Verify { at, .. } => verify(&chain, at, common.json).await,
+            ArchiveCommand::Verify { at, .. } => verify(&chain.patient(), at, common.json).await,
         }
     });
     // A hung mount must not keep the command from ending.
@@ -136,7 +136,12 @@ fn list_table(ranges: &[Range]) -> String {
 async fn verify(chain: &Chain, at: Option<WallTime>, as_json: bool) -> Result<()> {
     let checked = async {
         let plan = chain.plan(at).await?;
-        Ok::<_, Error>((chain.verify(&plan).await?, plan))
+        let verified = chain.verify(&plan).await.inspect_err(|error| {
+            if matches!(error, Error::Incomplete { last_good, .. } if *last_good >= Some(plan.time)) {
+                tracing::warn!("a base is damaged, but an older one can restore this point");
+            }
+        });
+        Ok::<_, Error>((verified?, plan))
     };
     let (verified, plan) = match checked.await {
         Ok(checked) => checked,

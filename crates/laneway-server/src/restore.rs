@@ -122,7 +122,9 @@ fn restore_archive(mut setup: Setup, at: Option<WallTime>, without_authenticatio
     let dir = setup.config.node.data_dir.display();
     let restored = runtime.block_on(async {
         let (chain, target) = (
-            archive_of(&setup)?.open()?,
+            archive_of(&setup)?
+                .open()?
+                .with_memory_limit(setup.node.memory_bytes_max),
             target_of(&setup, without_authentication),
         );
         let restored = laneway_archive::restore::restore(&chain, target, at).await;

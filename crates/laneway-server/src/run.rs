@@ -184,7 +184,8 @@ async fn serve(
 
 async fn start_archiver(chain: Option<Chain>, setup: &Setup, node: &Node) -> Option<Archiver> {
     let is_authenticated = setup.http.api_keys || setup.config.http.auth.is_some();
-    Some(Archiver::start(node.clone(), chain?, setup.archive.as_ref()?, is_authenticated).await)
+    let chain = chain?.with_memory_limit(setup.node.memory_bytes_max);
+    Some(Archiver::start(node.clone(), chain, setup.archive.as_ref()?, is_authenticated).await)
 }
 
 /// Reloads at each SIGHUP. Returns after a signal to stop, or with the reason for which the node has failed.

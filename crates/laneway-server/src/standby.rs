@@ -60,6 +60,7 @@ pub(crate) async fn follow(
     }
     let archive = restore::archive_of(setup)?;
     let (chain, interval) = (archive.open()?, archive.interval);
+    let chain = chain.with_memory_limit(setup.node.memory_bytes_max);
     ensure!(
         is_served || setup.config.http.auth.is_none() || setup.node.master_key.is_some(),
         "a standby accepts only the master key, so nobody could promote this one: set master_key_file"

@@ -3,51 +3,49 @@
 use std::io;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use futures_util::FutureExt;
 use laneway_core::ids::PartitionId;
-use laneway_node::backup::{BackupError, OfflineError};
+use laneway_node::backup::OfflineError;
 use laneway_node::internal::follower::{Follower, Progress, Unpacked, Unpacker, WalEntry};
+use laneway_storage::release_free_pages;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::RestoreError;
+use super::{RestoreError, base};
+use crate::read_ahead::ReadAhead;
 use crate::{Chain, Error, Plan, Position};
 
-/// Entries that are appended with one sync. An entry counts at least [`ENTRY_BYTES_MIN`].
-const BATCH_BYTES: usize = 8 << 20;
+/// What an entry counts at least in a batch, which is appended with one sync.
 const ENTRY_BYTES_MIN: usize = 128;
 
-/// Batches that are downloaded ahead.
+/// Batches and commits that are decoded ahead.
 const PREFETCH: usize = 2;
 
-/// Unpacks the base of `plan`. It fails soon after `cancel` resolves.
+/// Unpacks the base of `plan` for a standby, or an older one that is still newer than the standby's state.
+///
+/// It fails soon after `cancel` resolves.
 pub(crate) async fn unpack(
     chain: &Chain,
     plan: &Plan,
     unpacker: Unpacker,
     cancel: impl Future<Output: Send> + Send,
 ) -> Result<Unpacked, RestoreError> {
-    let chunks = stream::try_unfold(chain.reader(&plan.base.data), async |mut reader| {
-        let chunk = reader.next().await.map_err(io::Error::other)?;
-        Ok(chunk.map(|chunk| (chunk, reader)))
-    });
-    let unpacked = unpacker.unpack(chunks.take_until(cancel).boxed()).await;
-    unpacked.map_err(|error| {
-        let cause = match &error {
-            OfflineError::Backup(BackupError::Io(error)) => {
-                error.get_ref().and_then(|cause| cause.downcast_ref())
-            }
-            _ => None,
-        };
-        cause
-            .cloned()
-            .map_or(RestoreError::Node(error), RestoreError::Archive)
-    })
+    let replaces = unpacker.replaces();
+    let is_newer = move |older: &Plan| Some(older.start.time) > replaces;
+    base::unpack_or_older(
+        &chain.patient(),
+        &mut plan.clone(),
+        &unpacker,
+        is_newer,
+        cancel.map(drop),
+    )
+    .await
 }
 
+/// `base` may be older than that of `plan`.
 pub(crate) async fn adopt(follower: &mut Follower, plan: &Plan, base: Unpacked) -> Result<(), RestoreError> {
-    Ok(follower.adopt(base, plan.start.series, plan.start.number).await?)
+    Ok(follower.adopt(base, plan.start.series).await?)
 }
 
 /// Applies the points up to record `last`, and returns whether it has applied them all.
@@ -118,22 +116,24 @@ async fn download(
     last: u64,
     steps: &mpsc::Sender<Step>,
 ) -> Result<(), Error> {
-    let mut points = chain.points(start);
-    while let Some((position, point)) = points.next(last).await? {
-        let (mut reader, mut batches, mut bytes) = (chain.entries(&point), Vec::new(), 0);
-        while let Some((group, entries)) = reader.next().await? {
+    let (mut points, mut bytes) = (ReadAhead::new(chain, start, last), 0);
+    while let Some(mut open) = points.next().await? {
+        let mut batches = Vec::new();
+        while let Some((group, entries)) = open.entries.next().await? {
             bytes += entries
                 .iter()
                 .map(|entry| entry.body.len().max(ENTRY_BYTES_MIN))
                 .sum::<usize>();
             batches.push((group, entries));
-            if bytes >= BATCH_BYTES {
+            if bytes >= chain.objects.part_bytes() {
                 bytes = 0;
+                // Other threads free the entries, which the allocator notices late.
+                release_free_pages();
                 drop(steps.send(Step::Entries(std::mem::take(&mut batches))).await);
             }
         }
         drop(steps.send(Step::Entries(batches)).await);
-        drop(steps.send(Step::Commit(position)).await);
+        drop(steps.send(Step::Commit(open.position)).await);
     }
     Ok(())
 }

@@ -1,12 +1,14 @@
 //! A store in a directory, which may be on a network file system.
 //!
 //! An object is written under a temporary name and then hard-linked, which is atomic and fails if the name exists.
+//! Only the owner has access, and also the group if the root has the setgid bit.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,14 +16,20 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::{Created, Store};
+use crate::buffer::Buffer;
 use crate::envelope::OBJECT_BYTES_MAX;
 use crate::error::Error;
+use crate::names;
 
 const TEMPORARY: &str = ".tmp";
 const TEMPORARY_AGE_MAX: Duration = Duration::from_hours(1);
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A hung mount blocks its threads for good, and the node needs the others.
 const THREADS_MAX: usize = 8;
+
+const SETGID: u32 = 0o2000;
+const OWNER_ONLY: u32 = 0o700;
+const OWNER_AND_GROUP: u32 = 0o770;
 
 #[derive(Debug)]
 pub(crate) struct FileStore {
@@ -33,13 +41,18 @@ pub(crate) struct FileStore {
 struct Directory {
     root: PathBuf,
     has_existed: AtomicBool,
+    restricted: Once,
 }
 
 impl FileStore {
     pub(crate) fn new(root: PathBuf) -> Self {
         let has_existed = AtomicBool::new(false);
         Self {
-            directory: Arc::new(Directory { root, has_existed }),
+            directory: Arc::new(Directory {
+                root,
+                has_existed,
+                restricted: Once::new(),
+            }),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
         }
     }
@@ -83,12 +96,13 @@ impl Store for FileStore {
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
         let get = |directory: &Directory, name: &str| {
-            let Some(file) = found(File::open(directory.root.join(name)))? else {
+            let Some(mut file) = found(File::open(directory.root.join(name)))? else {
                 return Ok(None);
             };
             // The envelope rejects an object that is cut here.
-            let mut object = Vec::new();
-            file.take(OBJECT_BYTES_MAX as u64).read_to_end(&mut object)?;
+            let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+            let mut object = Buffer::with_capacity(bytes.min(OBJECT_BYTES_MAX));
+            object.fill(|room| file.read_exact(room).map(|()| room.len()))?;
             Ok(Some(object.into()))
         };
         self.run("read", name, get).await
@@ -129,15 +143,23 @@ impl Directory {
         let (path, temporaries) = (self.root.join(name), self.root.join(TEMPORARY));
         let parent = path.parent().unwrap_or(&self.root);
         if !self.has_existed.load(Ordering::Relaxed) {
-            create_directory(&self.root)?;
+            create_directory(&self.root, OWNER_ONLY)?;
         }
-        self.create_directories(&temporaries)?;
+        let is_shared = fs::metadata(&self.root)?.permissions().mode() & SETGID != 0;
+        let mode = if is_shared { OWNER_AND_GROUP } else { OWNER_ONLY };
+        self.restricted.call_once(|| self.restrict_old_objects(mode));
+        self.create_directories(&temporaries, mode)?;
         let temporary = temporaries.join(format!("{:032x}", rand::random::<u128>()));
         let link = || {
-            let mut file = File::create_new(&temporary)?;
+            let mut options = File::options();
+            let mut file = options
+                .write(true)
+                .create_new(true)
+                .mode(mode & 0o666)
+                .open(&temporary)?;
             file.write_all(object)?;
             file.sync_all()?;
-            self.create_directories(parent)?;
+            self.create_directories(parent, mode)?;
             let created = match fs::hard_link(&temporary, &path) {
                 Ok(()) => Created::New,
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => Created::Exists,
@@ -152,12 +174,29 @@ impl Directory {
         created
     }
 
-    fn create_directories(&self, path: &Path) -> io::Result<()> {
+    /// Release 0.4 left its objects readable by all. Closing the directories above them is enough.
+    fn restrict_old_objects(&self, mode: u32) {
+        for name in [names::CHAIN, names::POINTS, names::BASES, TEMPORARY] {
+            let path = self.root.join(name);
+            let restricted = fs::metadata(&path).and_then(|metadata| {
+                let old = metadata.permissions().mode();
+                if old & 0o777 & !mode == 0 {
+                    return Ok(());
+                }
+                fs::set_permissions(&path, Permissions::from_mode(old & (SETGID | mode)))
+            });
+            if let Err(error) = found(restricted) {
+                tracing::warn!(path = %path.display(), %error, "other users may be able to read the archive");
+            }
+        }
+    }
+
+    fn create_directories(&self, path: &Path, mode: u32) -> io::Result<()> {
         if path == self.root || path.is_dir() {
             return Ok(());
         }
-        self.create_directories(path.parent().unwrap_or(&self.root))?;
-        create_directory(path)
+        self.create_directories(path.parent().unwrap_or(&self.root), mode)?;
+        create_directory(path, mode)
     }
 
     /// Visits only the directories that can hold the next names.
@@ -218,8 +257,8 @@ impl Directory {
     }
 }
 
-fn create_directory(path: &Path) -> io::Result<()> {
-    match fs::create_dir(path) {
+fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
+    match DirBuilder::new().mode(mode).create(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ => File::open(path.parent().unwrap_or(path))?.sync_all(),
     }

@@ -36,6 +36,10 @@ impl Store for RetryingStore {
         retry(|| self.0.delete(name)).await
     }
 
+    fn is_overloaded(&self) -> bool {
+        self.0.is_overloaded()
+    }
+
     fn allows_threads(&self) -> bool {
         self.0.allows_threads()
     }

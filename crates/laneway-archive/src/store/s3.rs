@@ -1,10 +1,12 @@
 //! A store in an S3-compatible bucket.
 
 mod credentials;
+mod role;
 mod xml;
 
 use std::error::Error as _;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -22,9 +24,10 @@ use ring::digest::{SHA256, digest};
 
 use self::credentials::{Source, variable};
 use super::{Created, Store};
+use crate::buffer::Buffer;
 use crate::envelope::OBJECT_BYTES_MAX;
 use crate::error::Error;
-use crate::settings::{ArchiveSettings, read_setting};
+use crate::settings::{ArchiveSettings, read_text};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For the response's header, and for each further part of its body.
@@ -53,6 +56,7 @@ pub(crate) struct S3Store {
     prefix: String,
     region: String,
     credentials: Source,
+    is_overloaded: AtomicBool,
 }
 
 struct Response {
@@ -89,8 +93,9 @@ impl S3Store {
         let url =
             Url::parse(&bucket_url).map_err(|error| Error::Settings(format!("archive.url: {error}")))?;
         Ok(Self {
-            credentials: Source::new(settings.credentials_file.clone())?,
-            client: client(settings, &url)?,
+            credentials: Source::new(settings)?,
+            is_overloaded: AtomicBool::new(false),
+            client: client(settings, is_loopback(&url))?,
             bucket_url: url.into(),
             bucket,
             prefix,
@@ -104,10 +109,9 @@ impl S3Store {
     }
 
     async fn signed(&self, method: Method, url: &str, body: Bytes) -> Result<RequestBuilder, String> {
-        let (source, content) = (self.credentials.clone(), body.clone());
-        let prepared = tokio::task::spawn_blocking(move || (source.load(), digest(&SHA256, &content))).await;
-        let (credentials, hash) = prepared.map_err(|error| error.to_string())?;
-        let identity = credentials.map_err(|error| error.to_string())?.into();
+        let identity = self.credentials.load().await?.into();
+        let content = body.clone();
+        let hash = blocking(move || digest(&SHA256, &content)).await?;
         let hash = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         let mut settings = SigningSettings::default();
         settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
@@ -151,23 +155,12 @@ impl S3Store {
     }
 
     async fn send(&self, method: Method, url: &str, body: Bytes) -> Result<Response, String> {
-        let timed_out = |_| "the store did not respond in time".to_owned();
         let upload = Duration::from_secs((body.len() / BYTES_PER_SECOND_MIN) as u64);
-        let request = self.signed(method, url, body).await?;
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT + upload, request.send()).await;
-        let mut response = response.map_err(timed_out)?.map_err(describe)?;
-        let mut body = Vec::new();
-        loop {
-            let chunk = tokio::time::timeout(RESPONSE_TIMEOUT, response.chunk()).await;
-            let Some(chunk) = chunk.map_err(timed_out)?.map_err(describe)? else {
-                let (status, body) = (response.status(), body.into());
-                return Ok(Response { status, body });
-            };
-            if body.len() + chunk.len() > OBJECT_BYTES_MAX {
-                return Err("the response is larger than 16 MiB".to_owned());
-            }
-            body.extend_from_slice(&chunk);
-        }
+        let response = exchange(self.signed(method, url, body).await?, upload).await?;
+        let is_overloaded =
+            response.status.is_server_error() || response.status == StatusCode::TOO_MANY_REQUESTS;
+        self.is_overloaded.store(is_overloaded, Ordering::Relaxed);
+        Ok(response)
     }
 
     async fn list_pages(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>, String> {
@@ -257,6 +250,10 @@ impl Store for S3Store {
         }
         Err(self.error("delete", name, &response.rejection()))
     }
+
+    fn is_overloaded(&self) -> bool {
+        self.is_overloaded.load(Ordering::Relaxed)
+    }
 }
 
 impl Response {
@@ -282,17 +279,56 @@ impl Response {
     }
 }
 
-fn client(settings: &ArchiveSettings, url: &Url) -> Result<Client, Error> {
+/// Sends a request whose body may take `upload`, and reads the whole response.
+async fn exchange(request: RequestBuilder, upload: Duration) -> Result<Response, String> {
+    let timed_out = |_| "the server did not respond in time".to_owned();
+    let too_large = || "the response is larger than 16 MiB".to_owned();
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT + upload, request.send()).await;
+    let mut response = response.map_err(timed_out)?.map_err(describe)?;
+    let bytes = response
+        .content_length()
+        .map_or(Ok(OBJECT_BYTES_MAX), usize::try_from);
+    let bytes = bytes.ok().filter(|bytes| *bytes <= OBJECT_BYTES_MAX);
+    let mut body = Buffer::with_capacity(bytes.ok_or_else(too_large)?);
+    loop {
+        let chunk = tokio::time::timeout(RESPONSE_TIMEOUT, response.chunk()).await;
+        let Some(chunk) = chunk.map_err(timed_out)?.map_err(describe)? else {
+            let (status, body) = (response.status(), body.into());
+            return Ok(Response { status, body });
+        };
+        if chunk.len() > body.room() {
+            return Err(too_large());
+        }
+        body.extend(&chunk);
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| error.to_string())
+}
+
+fn host_of(url: &Url) -> &str {
+    url.host_str().unwrap_or_default().trim_matches(['[', ']'])
+}
+
+fn is_loopback(url: &Url) -> bool {
+    let host = host_of(url);
+    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+/// A proxy cannot reach what `is_local`.
+fn client(settings: &ArchiveSettings, is_local: bool) -> Result<Client, Error> {
     let mut builder = Client::builder()
         .redirect(redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(REQUEST_TIMEOUT);
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    if host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback()) {
+    if is_local {
         builder = builder.no_proxy();
     }
     if let Some(file) = &settings.ca_file {
-        let certificates = Certificate::from_pem_bundle(&read_setting("ca_file", file)?).unwrap_or_default();
+        let pem = read_text("archive.ca_file", file)?;
+        let certificates = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
         if certificates.is_empty() {
             let message = format!("archive.ca_file: {} holds no PEM certificate", file.display());
             return Err(Error::Settings(message));
@@ -315,6 +351,6 @@ fn describe(error: reqwest::Error) -> String {
 }
 
 pub(crate) fn fuzz_s3(input: &[u8]) {
-    drop((xml::page(input), xml::error_code(input)));
+    drop((xml::page(input), xml::error_code(input), xml::session(input)));
     drop(credentials::parse(&String::from_utf8_lossy(input), None));
 }

@@ -4,6 +4,7 @@
 
 mod chain;
 mod format;
+mod key_files;
 mod kills;
 mod standby;
 mod stores;

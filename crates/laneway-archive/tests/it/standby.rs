@@ -1,6 +1,8 @@
 //! Restores and standbys that follow a real node through an archive in memory.
 
 mod payloads;
+mod restores;
+mod rotation;
 mod site;
 
 use std::path::Path;

@@ -106,6 +106,11 @@ impl Router {
             Err(WalError::Purged { .. } | WalError::Corrupt { .. }) => Ok(Found::Gone),
             Err(error) => Err(error.to_string()),
         };
+        let read = move || {
+            // Another thread has freed the earlier entries, which the allocator would keep for this one.
+            laneway_storage::release_free_pages();
+            read()
+        };
         run_blocking(&*self.replicas.vfs, read)
             .await
             .map_err(|error| error.to_string())?

@@ -162,11 +162,12 @@ impl Follower {
             level_max: self.target.settings.feature_level_max,
             if_authenticated: self.target.if_authenticated.clone(),
             state,
+            replaces: self.progress().map(|progress| progress.at),
         })
     }
 
-    /// Replaces the current state with a base that includes the archive's records up to `record`. An error keeps the current one.
-    pub async fn adopt(&mut self, base: Unpacked, series: u64, record: u64) -> Result<(), OfflineError> {
+    /// Replaces the current state with a base. An error keeps the current one.
+    pub async fn adopt(&mut self, base: Unpacked, series: u64) -> Result<(), OfflineError> {
         // First, because memory need not hold two states.
         self.close().await;
         let (number, summary) = (base.state, base.summary);
@@ -175,7 +176,7 @@ impl Follower {
             base: summary.header,
             base_checksum: summary.checksum,
             series,
-            record,
+            record: base.record,
             last_indexes: summary.last_indexes,
             keys: base.keys,
         };

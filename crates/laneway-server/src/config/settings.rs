@@ -97,7 +97,7 @@ pub(super) struct RawArchive {
     /// Unit: path. Default: `""`.
     pub ca_file: String,
     /// A file with `aws_access_key_id = ...`, `aws_secret_access_key = ...` and optionally `aws_session_token = ...`. Changes apply
-    /// at once. Empty uses the variables of those names in upper case.
+    /// at once. Empty uses the variables of those names in upper case, or else a [role](archive-stores.md#credentials).
     ///
     /// Unit: path. Default: `""`.
     pub credentials_file: String,

@@ -3,8 +3,11 @@
 //! The loss of a site is tested on MinIO if that is installed, and the rest on `file://`. `ARCHIVE_TEST_STORE=s3` moves all that can to MinIO.
 
 mod bucket;
+mod credentials;
 mod failover;
 mod load;
+mod memory;
+mod permissions;
 mod restore;
 mod secured;
 mod serving;

@@ -1,8 +1,10 @@
-//! The two XML documents of S3 that the archive reads.
+//! The XML documents of S3 and STS that the archive reads.
 
 use quick_xml::Reader;
 use quick_xml::escape::unescape;
 use quick_xml::events::Event;
+
+use super::role::Session;
 
 pub(super) struct Page {
     /// Percent-encoded.
@@ -23,6 +25,19 @@ pub(super) fn page(body: &[u8]) -> Option<Page> {
         _ => return None,
     };
     Some(Page { keys, next })
+}
+
+/// Reads the response to `AssumeRoleWithWebIdentity`.
+pub(super) fn session(body: &[u8]) -> Option<Session> {
+    let names = ["AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration"];
+    let [id, secret, token, expiration] =
+        texts(body, "Credentials", names)?.map(|texts| Some(texts.first()?.trim().to_owned()));
+    Some(Session {
+        access_key_id: id?,
+        secret_access_key: secret?,
+        token: token?,
+        expiration: expiration?,
+    })
 }
 
 /// Only a plain word is returned, so that it is safe in logs and terminals.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_storage::backup::{BackupReader, BackupSummary};
 use laneway_storage::vfs::Vfs;
@@ -19,7 +20,7 @@ use crate::backup::restore::{check_header, unpack_group};
 use crate::options::NodeOptions;
 
 /// The right to unpack one base. It borrows nothing, so the current state can be used meanwhile.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Unpacker {
     pub(super) vfs: Arc<dyn Vfs>,
     /// Its `data_dir` is the new state's folder.
@@ -27,20 +28,31 @@ pub struct Unpacker {
     pub(super) level_max: FeatureLevel,
     pub(super) if_authenticated: Option<String>,
     pub(super) state: u64,
+    pub(super) replaces: Option<WallTime>,
 }
 
 /// A base that is on disk, for [`super::Follower::adopt`].
 #[derive(Debug)]
 pub struct Unpacked {
     pub(super) state: u64,
+    /// The last record of the archive that it includes.
+    pub(super) record: u64,
     pub(super) summary: BackupSummary,
     pub(super) keys: BTreeSet<u32>,
 }
 
 impl Unpacker {
+    /// The moment of the current state, if there is one.
+    pub fn replaces(&self) -> Option<WallTime> {
+        self.replaces
+    }
+
+    /// Unpacks a base that includes the archive's records up to `record`, in place of what an earlier call has left.
+    ///
     /// To cancel, end `chunks` and await the error: until then files are being written.
     pub async fn unpack(
-        self,
+        &self,
+        record: u64,
         mut chunks: BoxStream<'_, io::Result<Bytes>>,
     ) -> Result<Unpacked, OfflineError> {
         let vfs = Arc::clone(&self.vfs);
@@ -63,7 +75,8 @@ impl Unpacker {
             receiver,
             chunk: Bytes::new(),
         };
-        let write = blocking(&*vfs, move || self.write(input));
+        let unpacker = self.clone();
+        let write = blocking(&*vfs, move || unpacker.write(record, input));
         if vfs.blocks() {
             return tokio::join!(download, write).1;
         }
@@ -71,11 +84,12 @@ impl Unpacker {
         write.await
     }
 
-    fn write(self, input: Input) -> Result<Unpacked, OfflineError> {
+    fn write(self, record: u64, input: Input) -> Result<Unpacked, OfflineError> {
         let (mut reader, header) = BackupReader::open(input)?;
         check_header(&header, &self.options, || {
             super::refuse(self.if_authenticated.as_ref())
         })?;
+        self.vfs.remove_dir_all(&self.options.data_dir)?;
         let data = DataDir::open(Arc::clone(&self.vfs), &self.options)?;
         let mut keys = BTreeSet::new();
         for group in header.groups() {
@@ -85,6 +99,7 @@ impl Unpacker {
         }
         Ok(Unpacked {
             state: self.state,
+            record,
             summary: reader.finish(header)?,
             keys,
         })

@@ -15,6 +15,7 @@ use laneway_raft::{FeatureLevel, GENERATION_MAX, Group, GroupState, node_id};
 use laneway_replica::seams::Seams;
 use laneway_replica::{Replicas, Setup, StartError};
 use laneway_storage::codec::{self, Envelope};
+use laneway_storage::dedup::DedupBound;
 use laneway_storage::wal::WalEntry;
 use tokio::time::{Instant, sleep};
 
@@ -131,9 +132,17 @@ impl Feed {
     /// Waits while entries arrive faster than checkpoints free the log, which bounds both disk and memory.
     pub(super) async fn wait_for_maintenance(&self) {
         let deadline = Instant::now() + MAINTENANCE_WAIT;
-        while self.replicas.wal.segments().len() > 2 * self.segments_max && Instant::now() < deadline {
+        while self.is_ahead_of_maintenance() && Instant::now() < deadline {
             sleep(POLL * 10).await;
         }
+    }
+
+    /// A leader rejects pushes while its dedup rows fill their memory. Here nothing else would stop them.
+    fn is_ahead_of_maintenance(&self) -> bool {
+        let partitions = self.replicas.partitions();
+        let mut stores = partitions.iter().filter_map(|partition| partition.stores().ok());
+        self.replicas.wal.segments().len() > 2 * self.segments_max
+            || stores.any(|stores| matches!(stores.dedup.full(), Some(DedupBound::RowsInMemory)))
     }
 
     fn applied(&self, id: PartitionId) -> u64 {
@@ -248,7 +257,8 @@ pub(super) fn inspect(
     let (_, decoded, _) = codec::decode_entry(&body).map_err(|error| too_new(&error))?;
     for frame in codec::frames(&decoded.blob).map_while(Result::ok) {
         let in_body = || key_id_of(sealed_part(&Envelope::decode(frame.payload.clone()).ok()?.1)?);
-        let key = key_id_of(&frame.payload).or_else(in_body);
+        // A job's result or progress has no envelope, and its prefix would pass for a key id.
+        let key = key_id_of(sealed_part(&frame.payload).unwrap_or(&frame.payload)).or_else(in_body);
         keys.extend(key.filter(|_| keys.len() < KEYS_MAX));
     }
     Ok(())
