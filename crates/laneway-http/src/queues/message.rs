@@ -96,7 +96,9 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         }
         let echoes = settle::echoes(body.ack.iter());
         let acks = body.ack.into_iter().map(|receipt| (receipt, None)).collect();
-        let both = call.messages().ack_and_receive(&queue, acks, request, key, body.one_per_group);
+        let both = call
+            .messages()
+            .ack_and_receive(&queue, acks, request, key, body.one_per_group);
         let (outcomes, received) = Box::pin(both).await?;
         response.acks = settle::results(&call, echoes, outcomes);
         received

@@ -128,7 +128,11 @@ impl Messages {
         Box::pin(async move {
             request.wait_seconds = Some(0);
             validate::receive(&request)?;
-            let other_groups = if one_per_group { split_off_other_groups(&mut request)? } else { 0 };
+            let other_groups = if one_per_group {
+                split_off_other_groups(&mut request)?
+            } else {
+                0
+            };
             let (receipts, values): (Vec<_>, Vec<_>) = acks.into_iter().unzip();
             let first = receipts.first().and_then(|text| text.parse::<Receipt>().ok());
             let acked = first.map(|receipt| receipt.position.lane.slot());

@@ -31,7 +31,10 @@ impl Receiver<'_> {
             join_all(others.iter_mut().map(|other| other.sweep(true, None))).await;
             let (bytes_max, mut found) = (self.lease.bytes_max, 0);
             for mut other in others.into_iter().filter(Receiver::has_result) {
-                self.lease.bytes_max = self.lease.bytes_max.saturating_sub(bytes_max - other.lease.bytes_max);
+                self.lease.bytes_max = self
+                    .lease
+                    .bytes_max
+                    .saturating_sub(bytes_max - other.lease.bytes_max);
                 self.batches.append(&mut other.batches);
                 found += 1;
             }
