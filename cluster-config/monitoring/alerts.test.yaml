@@ -33,6 +33,12 @@ tests:
         values: 100x25
       - series: laneway_memory_bytes_max{instance="b"}
         values: 100x25
+      - series: laneway_memory_bytes{instance="c", kind="partitions"}
+        values: 60x25
+      - series: laneway_memory_bytes_max{instance="c"}
+        values: 100x25
+      - series: laneway_memory_stored_bytes_max{instance="c"}
+        values: 75x25
       # 14 days and 10 minutes after the test's start.
       - series: laneway_tls_certificate_expiry_timestamp_seconds{instance="a"}
         values: 1210200x25

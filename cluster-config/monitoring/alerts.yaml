@@ -88,8 +88,8 @@ groups:
           summary: "WAL syncs on {{ $labels.instance }} take over 100 ms at p99."
           runbook_url: docs/operations.md#lanewaydiskslow
       - alert: LanewayMemoryNearlyFull
-        # Stored state may take half of the limit.
-        expr: sum without (kind) (laneway_memory_bytes{kind=~"catalog|partitions|topics"}) / (laneway_memory_bytes_max / 2) > 0.9
+        # A node of release 0.4 lacks the first metric, and gives stored state half of the second.
+        expr: sum without (kind) (laneway_memory_bytes{kind=~"catalog|partitions|topics"}) / (laneway_memory_stored_bytes_max or laneway_memory_bytes_max / 2) > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:

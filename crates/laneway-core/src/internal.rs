@@ -2,7 +2,7 @@
 
 pub use crate::command::recovery::RecoveryCommand;
 pub use crate::command::redirect::FinishRedirect;
-pub use crate::memory::Growth;
+pub use crate::memory::{BytesByKind, Growth, RowKind};
 pub use crate::messages::on_expired::OnExpired;
 pub use crate::parking::{
     CORRECTION_BYTES_MAX, CORRECTIONS_BYTES_MAX, Correction, Intervened, Intervention, LaneAction,

@@ -19,6 +19,8 @@ const EDIT_BYTES_MAX: u64 = 128;
 pub enum Growth {
     /// It frees or moves data, delivers it, or is an operator's action. It is never rejected.
     None,
+    /// It is part of a transaction that acks, which frees memory, perhaps in another partition. It may go furthest above the limit.
+    Draining(u64),
     /// It edits what exists or finishes accepted work, so it may use the reserve above the limit.
     Urgent(u64),
     New(u64),
@@ -37,7 +39,7 @@ impl Growth {
     pub fn bytes(self) -> u64 {
         match self {
             Self::None => 0,
-            Self::Urgent(bytes) | Self::New(bytes) => bytes,
+            Self::Draining(bytes) | Self::Urgent(bytes) | Self::New(bytes) => bytes,
         }
     }
 
@@ -49,6 +51,7 @@ impl Growth {
             (Self::None, Self::None) => Self::None,
             (Self::New(_), _) | (_, Self::New(_)) => Self::New(bytes),
             (Self::Urgent(_), _) | (_, Self::Urgent(_)) => Self::Urgent(bytes),
+            (Self::Draining(_), _) | (_, Self::Draining(_)) => Self::Draining(bytes),
         }
     }
 
@@ -57,41 +60,114 @@ impl Growth {
     pub fn with_bytes(self, bytes: u64) -> Self {
         match self {
             Self::None => Self::None,
+            Self::Draining(_) => Self::Draining(bytes),
             Self::Urgent(_) => Self::Urgent(bytes),
             Self::New(_) => Self::New(bytes),
         }
     }
 }
 
-/// The sum of the weights of a machine's rows. Keeping it costs two weighings for each row that changes.
+/// What a row holds, in the terms of an operator who must decide what to delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RowKind {
+    /// Queues, groups and other definitions.
+    Definitions,
+    /// Lanes and FIFO groups.
+    Lanes,
+    /// The dead letters of lane queues.
+    DeadLetters,
+    /// Messages that are in flight, delayed, unique or moved.
+    Messages,
+    /// Job records and workflows.
+    Jobs,
+    /// KV keys, timers, locks and stream state.
+    State,
+    /// Errors of recent attempts, and parked lanes.
+    Failures,
+    /// Responses that are kept for retries, and open transactions.
+    KeptResponses,
+}
+
+/// Bytes in the order of [`RowKind::ALL`].
+pub type BytesByKind = [u64; RowKind::ALL.len()];
+
+impl RowKind {
+    pub const ALL: [Self; 8] = [
+        Self::Definitions,
+        Self::Lanes,
+        Self::DeadLetters,
+        Self::Messages,
+        Self::Jobs,
+        Self::State,
+        Self::Failures,
+        Self::KeptResponses,
+    ];
+
+    /// Its name in the overview and the log.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Definitions => "definitions",
+            Self::Lanes => "lanes",
+            Self::DeadLetters => "dead letters",
+            Self::Messages => "messages",
+            Self::Jobs => "job records",
+            Self::State => "keys, timers and locks",
+            Self::Failures => "failures",
+            Self::KeptResponses => "kept responses",
+        }
+    }
+}
+
+/// The key of a row that a [`Gauge`] weighs.
+pub(crate) trait WeighedKey: Copy + Ord {
+    fn row_kind(self) -> RowKind;
+}
+
+/// The sums of the weights of a machine's rows. Keeping them costs two weighings for each row that changes.
 #[derive(Debug)]
 pub(crate) struct Gauge<K> {
     /// Of all rows but those in `changing`.
-    bytes: u64,
+    bytes: BytesByKind,
     changing: BTreeSet<K>,
 }
 
-impl<K> Gauge<K> {
-    pub(crate) fn new(bytes: u64) -> Self {
+impl<K> Default for Gauge<K> {
+    fn default() -> Self {
         Self {
-            bytes,
+            bytes: BytesByKind::default(),
             changing: BTreeSet::new(),
         }
     }
 }
 
-impl<K: Copy + Ord> Gauge<K> {
+impl<K: WeighedKey> Gauge<K> {
+    /// `rows` has the key and the weight of every row.
+    pub(crate) fn of(rows: impl Iterator<Item = (K, u64)>) -> Self {
+        let mut gauge = Self::default();
+        for (key, weight) in rows {
+            gauge.bytes[key.row_kind() as usize] += weight;
+        }
+        gauge
+    }
+
     /// Must be called before a row is made, changed or removed. `weight` is 0 for a row that does not exist.
     pub(crate) fn touch(&mut self, key: K, weight: impl FnOnce() -> u64) {
         if self.changing.insert(key) {
-            self.bytes = self.bytes.saturating_sub(weight());
+            let bytes = &mut self.bytes[key.row_kind() as usize];
+            *bytes = bytes.saturating_sub(weight());
         }
     }
 
     /// Weighs the rows that were touched, and returns the sum.
     pub(crate) fn settle(&mut self, weight: impl Fn(K) -> u64) -> u64 {
-        let changed = std::mem::take(&mut self.changing);
-        self.bytes += changed.into_iter().map(weight).sum::<u64>();
+        for key in std::mem::take(&mut self.changing) {
+            self.bytes[key.row_kind() as usize] += weight(key);
+        }
+        self.bytes.iter().sum()
+    }
+
+    /// The parts of the sum that [`Self::settle`] has just returned.
+    pub(crate) fn by_kind(&self) -> BytesByKind {
         self.bytes
     }
 
@@ -99,7 +175,8 @@ impl<K: Copy + Ord> Gauge<K> {
     #[cfg(test)]
     pub(crate) fn check(&self, keys: impl Iterator<Item = K>, weight: impl Fn(K) -> u64) {
         let settled = keys.filter(|key| !self.changing.contains(key));
-        assert_eq!(self.bytes, settled.map(weight).sum::<u64>(), "the gauge is off");
+        let weighed = Self::of(settled.map(|key| (key, weight(key))));
+        assert_eq!(self.bytes, weighed.bytes, "the gauge is off");
     }
 }
 
@@ -161,6 +238,8 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+    use crate::ids::QueueId;
+    use crate::rows::RowKey;
 
     #[test]
     fn content_grows_with_every_nested_string() {
@@ -170,13 +249,15 @@ mod tests {
 
     #[test]
     fn only_rows_that_change_are_weighed() {
-        let (mut gauge, weighings) = (Gauge::new(1_000_000), Cell::new(0));
+        let (queue, meta) = (RowKey::Queue(QueueId(7)), RowKey::Meta);
+        let mut gauge = Gauge::of([(queue, 100), (meta, 999_900)].into_iter());
+        let weighings = Cell::new(0);
         let weigh = |bytes| {
             weighings.set(weighings.get() + 1);
             bytes
         };
         for _ in 0..10 {
-            gauge.touch(7, || weigh(100));
+            gauge.touch(queue, || weigh(100));
         }
         assert_eq!(gauge.settle(|_| weigh(30)), 999_930);
         assert_eq!(gauge.settle(|_| weigh(30)), 999_930);

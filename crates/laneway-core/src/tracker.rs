@@ -51,7 +51,7 @@ impl<K: Copy, R> Default for Tracker<K, R> {
             cut: None,
             recent: [None; RECENT],
             recent_next: 0,
-            gauge: Gauge::new(0),
+            gauge: Gauge::default(),
         }
     }
 }

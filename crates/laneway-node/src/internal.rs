@@ -28,6 +28,7 @@ pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::node::routing::Routing;
 pub use crate::quotas::usage::QuotaUsage;
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
+pub use crate::routing::memory::FullMemory;
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
 pub use crate::state::traces::TraceReader;
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};

@@ -101,6 +101,13 @@ impl StateRequest {
         self.operations.is_empty() && self.moves.is_empty() && self.messages.is_empty()
     }
 
+    /// Whether it acks on a message queue, or settles the input of a stream.
+    fn has_acks(&self) -> bool {
+        let mut moves = self.moves.iter();
+        !self.messages.iter().all(MessageOp::is_send)
+            || moves.any(|(cursor_move, _)| matches!(cursor_move, CursorMove::Settle { .. }))
+    }
+
     fn fires_timers(&self) -> bool {
         let is_timer = |op: &StateOp| op.operation.key.kind() == Kind::Timer;
         self.drops_duplicates && self.operations.iter().all(is_timer)
@@ -248,7 +255,11 @@ impl<'a> StateStore<'a> {
                 lanes.quotas.admit_timers(&request.pushes).await?
             } else {
                 let bytes = state.operations.iter().map(StateOp::stored_bytes).sum();
-                lanes.quotas.admit_transaction(&request.pushes, bytes).await?
+                let has_acks = !request.acks.is_empty() || state.has_acks();
+                lanes
+                    .quotas
+                    .admit_transaction(&request.pushes, bytes, has_acks)
+                    .await?
             };
             let partitions = u64::from(lanes.router.slots().count());
             let has_acks = !request.acks.is_empty() || !state.messages.iter().all(MessageOp::is_send);

@@ -82,8 +82,13 @@ pub(crate) fn caller<A>(permit: Option<Permit>) -> (Caller<A>, Waiting<A>) {
 }
 
 impl<A> Caller<A> {
-    pub(crate) fn hold(&mut self, room: Option<MemoryCharge>) {
-        self.room = room;
+    /// Keeps `more` charged, beside what it holds already, until the reply is sent.
+    pub(crate) fn hold(&mut self, more: Option<MemoryCharge>) {
+        match (&mut self.room, more) {
+            (Some(room), Some(more)) => room.resize(room.bytes() + more.bytes()),
+            (Some(_), None) => {}
+            (None, more) => self.room = more,
+        }
     }
 
     pub(crate) fn waited(&self) -> Duration {

@@ -1,8 +1,8 @@
 //! The node's memory account. Everything whose size a caller chooses is charged to it.
 //!
-//! Stored state may take half of the total, and work in flight gets the rest. Stored state beyond its half, such as the data
-//! of an older release, does not shrink the other half, so acks and deletions can always free it. A small reserve above
-//! the stored half is for edits and for work that was accepted before.
+//! Stored state has a limit within the total, and work in flight gets what it leaves. Stored state beyond its limit, such as
+//! the data of an older release, takes nothing more from work in flight, so acks and deletions can always free it. A small
+//! reserve above the limit is for edits and for work that was accepted before.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +13,9 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 
 /// The reserve is this fraction of the total.
 const RESERVE_DIVISOR: u64 = 16;
+
+/// Work in flight keeps a quarter of the total. A small node needs more for its largest requests: this much, or else half.
+const IN_FLIGHT_BYTES_MIN: u64 = 80 << 20;
 
 /// What memory is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,19 +77,45 @@ pub struct MemoryAccount(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     total: u64,
+    stored_max: u64,
     used: [AtomicU64; MemoryKind::ALL.len()],
 }
 
 impl MemoryAccount {
     pub fn new(total_bytes: u64) -> Self {
+        let in_flight = (total_bytes / 4).max(IN_FLIGHT_BYTES_MIN.min(total_bytes.div_ceil(2)));
         Self(Arc::new(Shared {
             total: total_bytes,
+            stored_max: total_bytes - in_flight,
             used: Default::default(),
         }))
     }
 
     pub fn total_bytes(&self) -> u64 {
         self.0.total
+    }
+
+    /// The limit of stored state.
+    pub fn stored_bytes_max(&self) -> u64 {
+        self.0.stored_max
+    }
+
+    pub fn stored_bytes(&self) -> u64 {
+        self.sum(true)
+    }
+
+    /// What stored state now leaves for work in flight.
+    pub fn in_flight_bytes_max(&self) -> u64 {
+        self.0.total - self.stored_bytes().min(self.0.stored_max)
+    }
+
+    /// Whether stored state is so far above its limit that not even [`Growth::Draining`] is admitted.
+    pub fn is_overfull(&self) -> bool {
+        self.stored_bytes() >= self.0.stored_max + self.draining_reserve()
+    }
+
+    fn draining_reserve(&self) -> u64 {
+        (self.0.total - self.0.stored_max) / 2
     }
 
     pub fn used_bytes(&self, kind: MemoryKind) -> u64 {
@@ -119,6 +148,7 @@ impl MemoryAccount {
     pub fn admit(&self, kind: MemoryKind, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
         let reserve = match growth {
             Growth::None => return Ok(None),
+            Growth::Draining(_) => self.draining_reserve(),
             Growth::Urgent(_) => self.0.total / RESERVE_DIVISOR,
             Growth::New(_) => 0,
         };
@@ -154,17 +184,17 @@ impl MemoryAccount {
 
     /// The limit and the use of the share that `kind` belongs to.
     fn share_of(&self, kind: MemoryKind) -> (u64, u64) {
-        let sum = |is_stored| -> u64 {
-            let kinds = MemoryKind::ALL.into_iter();
-            let kinds = kinds.filter(|kind| kind.is_stored() == is_stored);
-            kinds.map(|kind| self.used_bytes(kind)).sum()
-        };
-        let (half, stored) = (self.0.total / 2, sum(true));
         if kind.is_stored() {
-            (half, stored)
+            (self.0.stored_max, self.sum(true))
         } else {
-            (self.0.total - stored.min(half), sum(false))
+            (self.in_flight_bytes_max(), self.sum(false))
         }
+    }
+
+    fn sum(&self, is_stored: bool) -> u64 {
+        let kinds = MemoryKind::ALL.into_iter();
+        let kinds = kinds.filter(|kind| kind.is_stored() == is_stored);
+        kinds.map(|kind| self.used_bytes(kind)).sum()
     }
 }
 
@@ -214,6 +244,26 @@ mod tests {
         assert_eq!(account.free_bytes(Requests), 60);
         drop(catalog);
         assert_eq!(account.free_bytes(Requests), 100);
+    }
+
+    #[test]
+    fn stored_state_gets_up_to_three_quarters_of_a_larger_total() {
+        for (total_mib, stored_mib) in [(8, 4), (160, 80), (240, 160), (320, 240), (4096, 3072)] {
+            let account = MemoryAccount::new(total_mib << 20);
+            assert_eq!(account.free_bytes(Partitions), stored_mib << 20);
+            let _old_data = account.charge(Partitions, u64::MAX / 2);
+            assert_eq!(account.free_bytes(Requests), (total_mib - stored_mib) << 20);
+        }
+    }
+
+    #[test]
+    fn draining_goes_beyond_the_reserve_but_has_a_limit() {
+        let account = MemoryAccount::new(160);
+        let _stored = account.charge(Partitions, 100);
+        assert!(!account.is_overfull());
+        let _forwarded = account.admit(Partitions, Growth::Draining(20)).unwrap();
+        assert!(account.is_overfull());
+        assert!(account.admit(Partitions, Growth::Draining(1)).is_err());
     }
 
     #[test]

@@ -25,6 +25,7 @@ mod scan;
 mod split;
 mod state;
 pub(crate) mod table;
+pub(crate) mod texts;
 mod timers;
 
 pub use crate::driver::LogPosition;

@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use reports::{
-    AttentionReason, GroupReport, GroupReports, HistoryPoint, OverviewReport, QueueHistory, QueueReport,
-    QueueReports, RealmSubscription, RealmSubscriptions, Unsettled,
+    AttentionReason, FullNode, GroupReport, GroupReports, HistoryPoint, OverviewReport, QueueHistory,
+    QueueReport, QueueReports, RealmSubscription, RealmSubscriptions, StoredKind, Unsettled,
 };
 pub use workers::{LiveWorker, QueueWorkers, UnattendedBacklog};
 

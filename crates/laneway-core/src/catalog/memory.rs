@@ -6,7 +6,7 @@ use super::checkpoint::CatalogTables;
 use super::{CatalogCommand, CatalogMachine, CatalogRowKey, GroupCommand, SettingsPatch};
 use crate::access::AccessCommand;
 use crate::ids::QueueId;
-use crate::memory::{Gauge, Growth, content_bytes, count};
+use crate::memory::{Gauge, Growth, RowKind, WeighedKey, content_bytes, count};
 use crate::messages::{AdminAction, AdminCommand, QueueAction, QueueKey, QueuePatch};
 use crate::registry::{RegistryKey, RegistryRow, Table, Write, tables};
 use crate::settings::QueueSettings;
@@ -23,25 +23,22 @@ const SETTING_PREFIX: &str = "laneway.";
 /// Metadata beyond this size makes the copy in a kept reply count.
 const KEPT_METADATA_BYTES_MAX: u64 = 4096;
 
-/// Only operators and the cluster itself write these, and must be able to when memory is full.
-const OPERATOR_TABLES: &[Table] = &[
-    tables::FEATURE_LEVEL,
-    tables::TYO_NONCES,
-    tables::TYO_AUTH_CHANGES,
-    tables::DEAD_LETTER_TASKS,
-    tables::QUOTAS,
-    tables::FENCED,
-    tables::PLACEMENT_UNDO,
-    tables::SPLITS_SENT,
-    tables::LAYOUT,
-    tables::GROWTH,
-    tables::INHERITED,
-    tables::RENEWED_MAX_WAITS,
-    tables::SCHEDULE_QUOTAS,
-    tables::QUEUE_SHARES,
-    tables::TOPIC_POSITIONS,
-    tables::TOPIC_SIGNING_KEYS,
+/// The registry tables that hold callers' data. Operators and the cluster itself write all others, and must be able to when
+/// memory is full.
+const CALLER_TABLES: &[Table] = &[
+    tables::TYO_SUBSCRIPTIONS,
+    tables::TYO_ENROLMENTS,
+    tables::STREAM_QUERIES,
+    tables::SCHEDULES,
+    tables::GROUP_RATES,
+    tables::TOPICS,
 ];
+
+impl WeighedKey for CatalogRowKey {
+    fn row_kind(self) -> RowKind {
+        RowKind::Definitions
+    }
+}
 
 impl CatalogTables {
     /// The estimated memory of a row with its index entries, or 0 if it does not exist.
@@ -61,8 +58,8 @@ impl CatalogMachine {
     }
 
     pub(super) fn weigh_all_rows(&mut self) {
-        let weights = self.tables.keys_after(None).map(|key| self.tables.weight(key));
-        self.tracker.gauge = Gauge::new(weights.sum());
+        let keys = self.tables.keys_after(None);
+        self.tracker.gauge = Gauge::of(keys.map(|key| (key, self.tables.weight(key))));
     }
 
     #[cfg(test)]
@@ -194,8 +191,10 @@ impl CatalogMachine {
         let Some(value) = &write.value else {
             return Growth::None;
         };
+        if !CALLER_TABLES.contains(&write.table) {
+            return Growth::None;
+        }
         match self.registry_entry(write.table, write.key) {
-            _ if OPERATOR_TABLES.contains(&write.table) => Growth::None,
             Some(old) => Growth::of_edit(count(old.value.len()), count(value.len())),
             None => Growth::New(2 * ROW_BYTES + count(value.len())),
         }

@@ -3,10 +3,13 @@
 use super::PartitionMachine;
 use super::tables::Tables;
 use crate::command::{Bundle, Command, Push};
-use crate::controls::ControlCommand;
+use crate::controls::{ControlCommand, ControlKey};
 use crate::history::HistoryCommand;
 use crate::ids::QueueId;
-use crate::memory::{Gauge, Growth, ROW_BYTES, content_bytes, count, row_bytes};
+use crate::memory::{
+    BytesByKind, Gauge, Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes,
+};
+use crate::parking::{Intervention, LaneAction};
 use crate::rows::{LaneRow, RowKey};
 use crate::state::{Action, Key, Kind, MessagePart, StateCommand, StatePart, StateRow, Transaction};
 
@@ -24,6 +27,32 @@ const INDEX_BYTES: u64 = 1024;
 
 /// A record of the state store without its key, or its share of a kept reply. Either may be the first row of its kind.
 const RECORD_BYTES: u64 = 512;
+
+impl WeighedKey for RowKey {
+    fn row_kind(self) -> RowKind {
+        match self {
+            Self::Meta
+            | Self::Split
+            | Self::Queue(_)
+            | Self::Group(..)
+            | Self::Tombstone(_)
+            | Self::Controls(ControlKey::Queue(_) | ControlKey::Parks(_) | ControlKey::KeepsHistories) => {
+                RowKind::Definitions
+            }
+            Self::Slot(_) | Self::Lane(_) | Self::OffsetFloor(..) | Self::LaneStart(_) => RowKind::Lanes,
+            Self::DeadLetter(_) => RowKind::DeadLetters,
+            Self::Addressee(..) => RowKind::Messages,
+            Self::Request(_) | Self::Settled(_) | Self::Bundle(_) | Self::NackContexts(_) => {
+                RowKind::KeptResponses
+            }
+            Self::Controls(ControlKey::Failures(_) | ControlKey::Parking(_) | ControlKey::History(_)) => {
+                RowKind::Failures
+            }
+            Self::State(_) => RowKind::State,
+            Self::Messages(key) => key.row_kind(),
+        }
+    }
+}
 
 impl Tables {
     /// The estimated memory of a row with its index entries, or 0 if it does not exist.
@@ -79,9 +108,14 @@ impl PartitionMachine {
         self.tracker.gauge.settle(|key| tables.weight(key))
     }
 
+    /// The parts of the sum that [`Self::measure_memory`] has just returned.
+    pub fn memory_by_kind(&self) -> BytesByKind {
+        self.tracker.gauge.by_kind()
+    }
+
     pub(super) fn weigh_all_rows(&mut self) {
-        let weights = self.tables.keys_after(None).map(|key| self.tables.weight(key));
-        self.tracker.gauge = Gauge::new(weights.sum());
+        let keys = self.tables.keys_after(None);
+        self.tracker.gauge = Gauge::of(keys.map(|key| (key, self.tables.weight(key))));
     }
 
     #[cfg(test)]
@@ -118,6 +152,18 @@ impl PartitionMachine {
 
     pub fn push_growth(&self, queue: QueueId, lane: &str, items: usize) -> Growth {
         Growth::New(self.new_lane_bytes(queue, lane) + ROW_BYTES + ITEM_BYTES * count(items))
+    }
+
+    /// Whether a push takes memory beyond its kept reply. Messages that join a lane without a delay only take disk space.
+    pub fn push_adds_rows(&self, queue: QueueId, lane: &str) -> bool {
+        let row = self.tables.queues.get(&queue);
+        self.lane_id(queue, lane).is_none()
+            || row.is_none_or(|row| row.settings.delayed_processing_seconds > 0)
+    }
+
+    /// Like [`Self::push_adds_rows`], for a transaction's sends to a message queue.
+    pub fn send_adds_rows(&self, part: &MessagePart) -> bool {
+        self.tables.messages.send_adds_rows(part)
     }
 
     pub fn state_growth(&self, part: &StatePart) -> Growth {
@@ -173,7 +219,11 @@ impl PartitionMachine {
             Command::Controls(ControlCommand::History(HistoryCommand::Describe(_, details))) => {
                 Growth::New(RECORD_BYTES + count(details.bytes()))
             }
-            // Consumers.
+            Command::Controls(ControlCommand::Intervene(Intervention {
+                action: LaneAction::Resume(Some(correction)),
+                ..
+            })) => Growth::Urgent(count(correction.len())),
+            // Consumers. The leader shortens the errors and ids that they bring when memory is short.
             Command::Claim(_)
             | Command::Ack(_)
             | Command::Nack(_)

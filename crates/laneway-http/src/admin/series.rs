@@ -63,7 +63,8 @@ pub(super) fn memory(page: &mut Page, account: &MemoryAccount) {
         ]);
     }
     page.add_all(&[], &[
-        ("memory_bytes_max", account.total_bytes(), "The node's memory limit. The kinds catalog, partitions and topics share half of it."),
+        ("memory_bytes_max", account.total_bytes(), "The node's memory limit."),
+        ("memory_stored_bytes_max", account.stored_bytes_max(), "The part of the memory limit that the kinds catalog, partitions and topics share."),
     ]);
 }
 

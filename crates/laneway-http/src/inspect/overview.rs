@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::{Denied, Permission};
 use laneway_node::inspect::Kind;
-use laneway_node::internal::{Figures, QueueReport};
+use laneway_node::internal::{Figures, FullMemory, QueueReport};
 use laneway_wire::inspect::{self as wire, AttentionReason};
 
 use super::{kind_name, load, page, scope, unsettled};
@@ -60,12 +60,8 @@ pub(crate) async fn me(gateway: Gateway, request: Request) -> Result<Response, A
 
 pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let (queues, timeline) = call
-        .gateway
-        .node
-        .inspector()
-        .overview_report(call.caller())
-        .await?;
+    let inspector = call.gateway.node.inspector();
+    let (queues, timeline) = inspector.overview_report(call.caller()).await?;
     let (total, twins) = (Figures::total(&queues), twins(&queues));
     let mut queues: Vec<_> = queues.into_iter().map(report).collect();
     let mut body = wire::OverviewReport::default();
@@ -92,6 +88,9 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
         completed_per_second: point.rates.map(|(_, completed)| completed),
     });
     body.timeline = timeline.collect();
+    if call.caller().check(Permission::Monitor).is_ok() {
+        body.full_nodes = inspector.full_nodes().await.into_iter().map(full_node).collect();
+    }
     Ok(json::response(StatusCode::OK, &body))
 }
 
@@ -180,6 +179,20 @@ pub(crate) async fn nodes(gateway: Gateway, request: Request) -> Result<Response
             nodes: nodes.collect(),
         },
     ))
+}
+
+fn full_node(full: FullMemory) -> wire::FullNode {
+    let mut row = wire::FullNode::default();
+    row.node = full.node;
+    row.stored_bytes = full.stored_bytes;
+    row.stored_bytes_max = full.stored_bytes_max;
+    for (kind, bytes) in full.kinds {
+        let mut stored = wire::StoredKind::default();
+        stored.kind = kind;
+        stored.bytes = bytes;
+        row.kinds.push(stored);
+    }
+    row
 }
 
 /// The names that a lane queue and a message queue share. `queues` is ordered by name.

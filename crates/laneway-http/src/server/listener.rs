@@ -27,7 +27,7 @@ use super::metered::{LARGE_HEADS_MAX, Metered};
 use super::overflow::Overflow;
 use super::slot::{CONNECTION_BYTES, Slot};
 use super::{dispatch, router};
-use crate::gateway::{FromOwnAddress, Gateway, OverTls};
+use crate::gateway::{FromOwnAddress, Gateway, OverMemory, OverTls};
 use crate::options::{HttpOptions, HttpSettings};
 
 /// Pause after a failed accept that says something of this process (no file descriptors left), not of one peer.
@@ -195,14 +195,16 @@ impl Connection {
             if from_here {
                 request.extensions_mut().insert(FromOwnAddress);
             }
+            if !slot.begin_request() {
+                request.extensions_mut().insert(OverMemory);
+            }
             let (request, gateway) = (request.map(Body::new), gateway.clone());
-            slot.step();
             if slot.is_admitted() {
                 dispatch::respond(gateway, request).left_future()
             } else {
                 Box::pin(slot.respond_over_limit(gateway, request)).right_future()
             }
-            .inspect(|_| slot.step())
+            .inspect(|_| slot.end_request())
             .map(Ok::<_, Infallible>)
         });
         let mut connection = pin!(

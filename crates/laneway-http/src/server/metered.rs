@@ -14,8 +14,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::slot::Slot;
 
-/// The buffer that every connection is charged for.
-const BUFFER_BYTES_MIN: usize = 16 << 10;
+/// The buffer that hyper begins with, which every connection is charged for.
+const BUFFER_BYTES_FIRST: usize = 8 << 10;
+
+/// The buffer that every connection may have, however full the memory is.
+const BUFFER_BYTES_MIN: usize = 2 * BUFFER_BYTES_FIRST;
 
 /// Only a head makes the buffer larger than this.
 const BODY_BUFFER_BYTES_MAX: usize = 128 << 10;
@@ -33,7 +36,9 @@ pub(super) struct Metered {
     head_bytes: usize,
     /// The requests that had begun at the last read.
     requests: u64,
+    /// The size that the buffer may reach.
     buffer_bytes: usize,
+    has_outgrown_first_buffer: bool,
 }
 
 impl Metered {
@@ -46,6 +51,7 @@ impl Metered {
             head_bytes: 0,
             requests: 0,
             buffer_bytes: BUFFER_BYTES_MIN,
+            has_outgrown_first_buffer: false,
         }
     }
 
@@ -90,6 +96,12 @@ impl AsyncRead for Metered {
         } else if bytes == limit && this.buffer_bytes < BODY_BUFFER_BYTES_MAX {
             // Without memory, the body still arrives in small reads.
             this.try_double_buffer();
+        }
+        if !this.has_outgrown_first_buffer && bytes.max(this.head_bytes) >= BUFFER_BYTES_FIRST {
+            this.has_outgrown_first_buffer = true;
+            this.slot
+                .charge()
+                .grow((BUFFER_BYTES_MIN - BUFFER_BYTES_FIRST) as u64);
         }
         Poll::Ready(Ok(()))
     }

@@ -19,8 +19,14 @@ use super::essential::is_probe;
 use crate::error::ApiError;
 use crate::gateway::{Gateway, OverMemory};
 
-/// A socket with its first buffers, and a request that is parked on it, such as a long poll.
-pub(super) const CONNECTION_BYTES: u64 = 32 << 10;
+/// An idle socket with its first buffers. It was measured to allocate 19 KiB, of which 13 KiB are resident.
+const IDLE_BYTES: u64 = 20 << 10;
+
+/// What a request adds while it runs or is parked, as a long poll is. The socket then has 27 KiB resident.
+const REQUEST_BYTES: u64 = 12 << 10;
+
+/// A socket with a request.
+pub(super) const CONNECTION_BYTES: u64 = IDLE_BYTES + REQUEST_BYTES;
 
 /// How long a request beyond `connections_max` waits for another connection to end.
 const WAIT_MAX: Duration = Duration::from_secs(3);
@@ -41,7 +47,7 @@ pub(super) struct Slot {
 impl Slot {
     /// Admits the connection if it is within both limits.
     pub(super) fn new(permits: &Arc<Semaphore>, memory: &MemoryAccount) -> Arc<Self> {
-        let charge = ConnectionCharge::new(memory, CONNECTION_BYTES);
+        let charge = ConnectionCharge::new(memory, IDLE_BYTES);
         let permit = Arc::clone(permits).try_acquire_owned().ok();
         Arc::new(Self {
             permits: Arc::clone(permits),
@@ -77,9 +83,17 @@ impl Slot {
         (steps.div_ceil(2), steps.is_multiple_of(2))
     }
 
-    /// Notes the beginning or the end of a request.
-    pub(super) fn step(&self) {
+    /// Charges a request whose head is complete, and returns whether it fits.
+    pub(super) fn begin_request(&self) -> bool {
         self.steps.fetch_add(1, Relaxed);
+        let mut charge = self.charge();
+        charge.grow(REQUEST_BYTES);
+        charge.fits_with_request()
+    }
+
+    pub(super) fn end_request(&self) {
+        self.steps.fetch_add(1, Relaxed);
+        self.charge().shrink(REQUEST_BYTES);
     }
 
     pub(super) fn evict(&self) {

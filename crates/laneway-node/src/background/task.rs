@@ -59,6 +59,7 @@ tasks! {
     Certificates = "certificates",
     Jwks = "jwks",
     Archive = "archive",
+    MemoryReports = "memory_reports",
 
     // On every node that has peers.
     Bootstrap = "bootstrap",
@@ -72,7 +73,6 @@ tasks! {
     PeerAddresses = "peer_addresses",
     MovedReplicas = "moved_replicas",
     MissingVoters = "missing_voters",
-    MemoryReports = "memory_reports",
 
     // For each peer.
     Pings = "pings",

@@ -22,18 +22,29 @@ impl ConnectionCharge {
         }
     }
 
-    /// Whether the sockets that are open now, with this one, are within three eighths of the total.
+    /// Whether the sockets that are open now, with this one, are within three quarters of their share.
     pub fn fits(&self) -> bool {
-        self.has_room(0, self.memory.total_bytes() / 8 * 3)
+        self.has_room(0, 6)
     }
 
-    /// Charges for a larger buffer. Buffers stop growing at a quarter of the total, which leaves room for new sockets.
+    /// Whether the sockets, with the requests that they serve, are within seven eighths of their share. So sockets that were
+    /// admitted can still be used when no further one fits.
+    pub fn fits_with_request(&self) -> bool {
+        self.memory.used_bytes(Connections) <= self.share() / 8 * 7
+    }
+
+    /// Charges for a larger buffer. Buffers stop growing at half of the share, which leaves room for new sockets.
     pub fn try_grow(&mut self, bytes: u64) -> bool {
-        let fits = self.has_room(bytes, self.memory.total_bytes() / 4);
+        let fits = self.has_room(bytes, 4);
         if fits {
             self.grow(bytes);
         }
         fits
+    }
+
+    /// Frees what [`Self::grow`] has charged.
+    pub fn shrink(&mut self, bytes: u64) {
+        self.charge.resize(self.charge.bytes() - bytes);
     }
 
     /// Charges memory that is already in use.
@@ -41,16 +52,24 @@ impl ConnectionCharge {
         self.charge.resize(self.charge.bytes() + bytes);
     }
 
-    fn has_room(&self, bytes: u64, limit: u64) -> bool {
+    fn has_room(&self, bytes: u64, eighths_of_share: u64) -> bool {
         let used = self.memory.used_bytes(Connections) + bytes;
-        used <= self.memory.total_bytes() / 16 || used <= limit && bytes < self.memory.free_bytes(Connections)
+        used <= self.memory.total_bytes() / 16
+            || used <= self.share() / 8 * eighths_of_share && bytes < self.memory.free_bytes(Connections)
+    }
+
+    /// Half of the total, or what stored state leaves if that is less.
+    fn share(&self) -> u64 {
+        self.memory
+            .in_flight_bytes_max()
+            .min(self.memory.total_bytes() / 2)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::MemoryKind::Responses;
+    use crate::memory::MemoryKind::{Partitions, Responses};
 
     #[test]
     fn large_buffers_leave_room_for_sockets_and_sockets_for_requests() {
@@ -60,6 +79,15 @@ mod tests {
         assert!(!first.try_grow(1));
         assert!(ConnectionCharge::new(&memory, 200).fits());
         assert!(!ConnectionCharge::new(&memory, 201).fits());
+    }
+
+    #[test]
+    fn sockets_leave_room_for_requests_on_a_full_node() {
+        let memory = MemoryAccount::new(1_600 << 20);
+        let _stored = memory.charge(Partitions, memory.stored_bytes_max());
+        assert!(ConnectionCharge::new(&memory, 300 << 20).fits());
+        let socket = ConnectionCharge::new(&memory, 301 << 20);
+        assert!(!socket.fits() && socket.fits_with_request());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,7 @@ use super::Inspector;
 use crate::process;
 use crate::routing::Verb;
 use crate::routing::join::join_all;
+use crate::routing::memory::FullMemory;
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -31,24 +33,45 @@ impl Inspector {
     pub fn nodes(&self) -> BoxFuture<'_, Vec<NodeUsage>> {
         Box::pin(async move {
             let mut nodes = vec![self.usage()];
-            if let Some(peers) = &self.router.peers {
-                let mut calls = Vec::new();
-                for peer in peers.nodes() {
-                    if self.router.raft_id_of(peer).is_some() {
-                        calls.push(peers.call_small(
-                            peer,
-                            PEER_TIMEOUT,
-                            vec![Bytes::from_static(&[NodeUsage::NUMBER])],
-                        ));
-                    }
-                }
-                for response in join_all(calls).await.into_iter().flatten() {
-                    nodes.extend(codec::decode::<NodeUsage>(&response));
-                }
+            for response in self.ask_peers(&[NodeUsage::NUMBER]).await {
+                nodes.extend(codec::decode::<NodeUsage>(&response));
             }
             nodes.sort_by_key(|usage| usage.node);
             nodes
         })
+    }
+
+    /// Those of [`Self::nodes`] whose memory for stored state is full. Below feature level 5, it knows only of this node.
+    #[doc(hidden)]
+    pub fn full_nodes(&self) -> BoxFuture<'_, Vec<FullMemory>> {
+        Box::pin(async move {
+            let mut nodes = Vec::from_iter(self.router.full_memory());
+            if self.router.feature_level() >= FeatureLevel::RELEASE_0_5 {
+                for response in self.ask_peers(&[FullMemory::NUMBER]).await {
+                    nodes.extend(codec::decode::<Option<FullMemory>>(&response).ok().flatten());
+                }
+            }
+            nodes.sort_by_key(|full| full.node);
+            nodes
+        })
+    }
+
+    /// The responses of the peers that respond in time.
+    async fn ask_peers(&self, request: &'static [u8]) -> Vec<Bytes> {
+        let Some(peers) = &self.router.peers else {
+            return Vec::new();
+        };
+        let mut calls = Vec::new();
+        for peer in peers.nodes() {
+            if self.router.raft_id_of(peer).is_some() {
+                calls.push(peers.call_small(peer, PEER_TIMEOUT, vec![Bytes::from_static(request)]));
+            }
+        }
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    pub(crate) async fn report_full_memory(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
+        Ok(vec![codec::encode(&self.router.full_memory()).into()])
     }
 
     pub(crate) async fn report_usage(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {

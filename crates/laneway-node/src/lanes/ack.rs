@@ -38,6 +38,9 @@ pub(crate) const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
 /// long request uses for them.
 const TARGETS_IN_FLIGHT_MAX: usize = 4_096;
 
+/// One item's error is copied for each other lane that fails without one, and a request may have thousands of lanes.
+const REQUEST_ERROR_BYTES_MAX: usize = 1_024;
+
 /// The items of one request that have the same lane, group and lease.
 struct Target {
     lane: LaneId,
@@ -267,7 +270,9 @@ impl AckTarget {
             lease,
             items_hash: hash_items(group, items),
             items: parts.collect(),
-            request_error: request_error.filter(|_| lacks_reason).cloned(),
+            request_error: request_error
+                .filter(|_| lacks_reason)
+                .map(|error| error[..error.floor_char_boundary(REQUEST_ERROR_BYTES_MAX)].into()),
         }
     }
 

@@ -519,11 +519,17 @@ async fn find(
             DeadLetterRef::Message(lane, transaction_id) => running
                 .machine
                 .dead_letters_of_lane(*lane)
-                .filter(|row| row.transaction_id == **transaction_id)
+                .filter(has_transaction_id(transaction_id))
                 .filter_map(|row| named(running, row))
                 .collect(),
         })
         .await
+}
+
+/// Also matches a dead letter whose id was shortened for lack of memory.
+pub(crate) fn has_transaction_id(id: &str) -> impl Fn(&&DeadLetter) -> bool {
+    let shortened = laneway_replica::internal::shortened_id(id);
+    move |row| row.transaction_id == id || row.transaction_id == shortened
 }
 
 /// The message that a dead letter keeps.

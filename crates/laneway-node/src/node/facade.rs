@@ -109,7 +109,8 @@ impl Node {
     /// conflicting transaction. Dropping the future does not undo it.
     pub fn transact(&self, request: TransactRequest) -> BoxFuture<'_, Result<TransactReply, RequestError>> {
         Box::pin(async move {
-            let _reserved = self.inner.access.quotas.admit_push(&request.pushes).await?;
+            let (quotas, has_acks) = (&self.inner.access.quotas, !request.acks.is_empty());
+            let _reserved = quotas.admit_transaction(&request.pushes, 0, has_acks).await?;
             if self.span_sink().is_some() {
                 return Box::pin(self.inner.state.traced_transact(request)).await;
             }

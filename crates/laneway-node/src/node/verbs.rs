@@ -85,6 +85,7 @@ verbs! {
         35: waiting::Probe => replicas,
         36: routing::memory::ReplicaFull => replicas,
         37: state::leader::MessageTransact => state,
+        38: routing::memory::ReplicaOverfull => replicas,
         42: messages::lookup::LookUp => replicas,
         43: crate::inspect::lookup::lanes::LookUp => replicas,
         47: access::keys::ListKeys => replicas,
@@ -184,6 +185,7 @@ verbs! {
         22: cluster::corruption::MarkCorrupt => cluster.marked_corrupt_by,
         50: encryption::KeyIds => keyring.exchange,
         51: crate::inspect::workers::ListWorkers => inspector.send_workers,
+        52: routing::memory::FullMemory => inspector.report_full_memory,
         81: relay::Relay => relay.serve,
         106: crate::inspect::NodeUsage => inspector.report_usage,
         140: waiting::ReadyUpdates => waiters.receive_updates,
@@ -228,6 +230,7 @@ impl GroupVerb for growth::SplitPartition {}
 impl GroupVerb for routing::Confirm {}
 impl GroupVerb for routing::catalog::AwaitCatalog {}
 impl GroupVerb for routing::memory::ReplicaFull {}
+impl GroupVerb for routing::memory::ReplicaOverfull {}
 
 // These use only the memory of the leader's node.
 impl GroupVerb for messages::jobs::dispatch::Dispatch {}

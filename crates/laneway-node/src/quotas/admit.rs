@@ -67,14 +67,20 @@ impl Quotas {
 
     /// Admits a push to lane queues, which may also create them.
     pub(crate) async fn admit_push(&self, items: &[PushItem]) -> Admitted {
-        self.admit_transaction(items, 0).await
+        self.admit_transaction(items, 0, false).await
     }
 
     /// Admits pushes together with `state_bytes` of writes to the state store, which belongs to the default project.
-    pub(crate) async fn admit_transaction(&self, items: &[PushItem], state_bytes: u64) -> Admitted {
-        // The catalog lets a push create its queue from the memory reserve, which is meant for timers.
+    pub(crate) async fn admit_transaction(
+        &self,
+        items: &[PushItem],
+        state_bytes: u64,
+        has_acks: bool,
+    ) -> Admitted {
+        // The catalog lets a push create its queue from the memory reserve, which is meant for timers and workers.
         let memory = &self.router.memory;
-        if memory.free_bytes(MemoryKind::Catalog) < NEW_QUEUE_BYTES
+        if !has_acks
+            && memory.free_bytes(MemoryKind::Catalog) < NEW_QUEUE_BYTES
             && items.iter().any(|item| !self.has_lane_queue(&item.queue))
         {
             memory.admit(MemoryKind::Catalog, Growth::New(NEW_QUEUE_BYTES))?;

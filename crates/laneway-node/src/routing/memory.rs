@@ -1,12 +1,13 @@
 //! The parts of memory admission that reach beyond one replica.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::catalog::{CatalogCommand, GroupCommand};
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::Growth;
+use laneway_core::internal::{Growth, RowKind};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Running;
@@ -20,6 +21,12 @@ use crate::memory::{MemoryCharge, MemoryKind};
 /// How often a node that is full tells the leaders of its groups.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
 
+/// How often a node that stays full says so in its log.
+const WARN_EVERY: Duration = Duration::from_secs(600);
+
+/// A node counts as full from this share of its limit on, because a large write is rejected before the limit is reached.
+const FULL_PERCENT: u64 = 95;
+
 /// A partition that is busy for longer is left out of an estimate, so that it does not delay the catalog.
 const ESTIMATE_WAIT: Duration = Duration::from_millis(200);
 
@@ -27,38 +34,92 @@ const ESTIMATE_WAIT: Duration = Duration::from_millis(200);
 const COPIES_WAIT: Duration = Duration::from_secs(3);
 
 impl Router {
-    /// Runs until the task is aborted. A follower cannot reject an entry, so its leaders must stop adding them.
+    /// Runs until the task is aborted. It reports a full memory in the log and to the leaders of this node's groups.
     pub(crate) async fn report_full_memory(self: Arc<Self>) {
-        if self.peers.is_none() || self.memory.total_bytes() == u64::MAX {
+        if self.memory.total_bytes() == u64::MAX {
             return;
         }
+        let mut warned: Option<Instant> = None;
         loop {
             sleep(REPORT_EVERY).await;
-            let is_full = self.memory.free_bytes(MemoryKind::Partitions) == 0;
-            if !is_full || self.feature_level() < FeatureLevel::RELEASE_0_4 {
-                continue;
+            if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+                && let Some(full) = self.full_memory()
+            {
+                tracing::warn!(
+                    stored_bytes = full.stored_bytes,
+                    stored_bytes_max = full.stored_bytes_max,
+                    by_kind = ?full.kinds,
+                    "the memory for stored state is full, so writes that add data get 429: delete data, or raise memory_bytes_max"
+                );
+                warned = Some(Instant::now());
             }
-            let partitions = self
-                .replicas
-                .partitions()
-                .into_iter()
-                .map(|partition| partition.id);
-            let groups = partitions.chain([PartitionId::CATALOG]);
-            let report = |group| {
-                let node = self.local.identity().node;
-                timeout(
-                    REPORT_EVERY,
-                    self.at_group_by(Instant::now(), group, ReplicaFull { node }),
-                )
-            };
-            let reports: Vec<_> = groups
-                .filter(|group| !self.replicas.leads(*group))
-                .map(report)
-                .collect();
-            // The next round repeats a report that failed.
-            drop(join_all(reports).await);
+            if self.peers.is_some() && self.memory.free_bytes(MemoryKind::Partitions) == 0 {
+                self.stop_leaders().await;
+            }
         }
     }
+
+    /// A follower cannot reject an entry, so its leaders must stop adding them.
+    async fn stop_leaders(&self) {
+        let (level, node) = (self.feature_level(), self.local.identity().node);
+        if level < FeatureLevel::RELEASE_0_4 {
+            return;
+        }
+        let is_overfull = self.memory.is_overfull() && level >= FeatureLevel::RELEASE_0_5;
+        let report = |group| async move {
+            let now = Instant::now();
+            if is_overfull {
+                self.at_group_by(now, group, ReplicaOverfull { node }).await
+            } else {
+                self.at_group_by(now, group, ReplicaFull { node }).await
+            }
+        };
+        let partitions = self.replicas.partitions().into_iter();
+        let groups = partitions
+            .map(|partition| partition.id)
+            .chain([PartitionId::CATALOG]);
+        let reports: Vec<_> = groups
+            .filter(|group| !self.replicas.leads(*group))
+            .map(|group| timeout(REPORT_EVERY, report(group)))
+            .collect();
+        // The next round repeats a report that failed.
+        drop(join_all(reports).await);
+    }
+
+    /// What fills this node's memory for stored state, if that is full.
+    pub(crate) fn full_memory(&self) -> Option<FullMemory> {
+        let (stored_bytes, stored_bytes_max) = (self.memory.stored_bytes(), self.memory.stored_bytes_max());
+        if stored_bytes < stored_bytes_max / 100 * FULL_PERCENT {
+            return None;
+        }
+        let mut bytes = self.replicas.partition_bytes();
+        bytes[RowKind::Definitions as usize] +=
+            self.memory.used_bytes(MemoryKind::Catalog) + self.memory.used_bytes(MemoryKind::Topics);
+        let kinds = RowKind::ALL
+            .into_iter()
+            .zip(bytes)
+            .filter(|(_, bytes)| *bytes > 0);
+        let mut kinds: Vec<_> = kinds
+            .map(|(kind, bytes)| (kind.as_str().to_owned(), bytes))
+            .collect();
+        kinds.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        Some(FullMemory {
+            node: self.local.identity().node,
+            stored_bytes,
+            stored_bytes_max,
+            kinds,
+        })
+    }
+}
+
+/// A node whose memory for stored state is full.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FullMemory {
+    pub node: u16,
+    pub stored_bytes: u64,
+    pub stored_bytes_max: u64,
+    /// The bytes of each kind of state, largest first.
+    pub kinds: Vec<(String, u64)>,
 }
 
 /// Tells a group's leader that its replica on `node` has no memory for more state. Needs feature level 4.
@@ -72,7 +133,23 @@ impl AtLeader for ReplicaFull {
     type Answer = ();
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<(), RequestError> {
-        replicas.note_full_replica(group, self.node);
+        replicas.note_full_replica(group, self.node, false);
+        Ok(())
+    }
+}
+
+/// Like [`ReplicaFull`], from a node that has also used up its reserves. Needs feature level 5.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaOverfull {
+    node: u16,
+}
+
+impl AtLeader for ReplicaOverfull {
+    const WRITES: bool = false;
+    type Answer = ();
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<(), RequestError> {
+        replicas.note_full_replica(group, self.node, true);
         Ok(())
     }
 }

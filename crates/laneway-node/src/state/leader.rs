@@ -217,6 +217,7 @@ impl StateTransact {
                 self.state.clone(),
                 self.messages.clone(),
                 self.frames.clone(),
+                self.lanes.transaction_has_acks(),
             )
             .await
     }

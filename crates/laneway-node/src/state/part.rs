@@ -6,7 +6,7 @@ use bytes::Bytes;
 use laneway_core::ids::{BundleId, LeaseId, PartitionId};
 use laneway_core::reply::Reply;
 use laneway_replica::Replicas;
-use laneway_replica::partition::{Ask, BundleAsk, PartitionHandle, PushAsk};
+use laneway_replica::partition::{BundleAsk, PartitionHandle, PushAsk};
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,8 @@ pub(crate) struct TransactPart {
     pub(super) prepare: Option<(BundleId, PartitionId)>,
     pub(super) leases: Vec<LeaseId>,
     /// The leases of the whole transaction. An ack without a lease may use any of them.
+    ///
+    /// A part without acks needs no leases. Its list only says, by not being empty, that the transaction acks something.
     pub(super) named_leases: Vec<LeaseId>,
     pub(super) acks: Vec<AckTarget>,
     pub(super) pushes: Vec<PushAsk>,
@@ -30,6 +32,11 @@ pub(crate) struct TransactPart {
 impl TransactPart {
     pub(super) fn is_empty(&self) -> bool {
         self.leases.is_empty() && self.acks.is_empty() && self.pushes.is_empty()
+    }
+
+    /// Whether any part of the transaction acks, on either kind of queue. A full node must then accept its messages too.
+    pub(super) fn transaction_has_acks(&self) -> bool {
+        !self.acks.is_empty() || !self.named_leases.is_empty()
     }
 
     /// Finds the messages that its acks name.
@@ -66,10 +73,10 @@ impl AtLeader for TransactPart {
     type Answer = At<Reply>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<At<Reply>, RequestError> {
+        let has_acks = self.transaction_has_acks();
         let ask = self.resolve(replicas, group).await?;
-        let bytes = ask.bytes();
-        push::check_bytes(bytes)?;
-        replicas.own_partition(group)?.ask(Ask::Bundle(ask), bytes).await
+        push::check_bytes(ask.bytes())?;
+        replicas.own_partition(group)?.ask_bundle(ask, has_acks).await
     }
 
     fn take_payload(&mut self) -> Vec<Bytes> {

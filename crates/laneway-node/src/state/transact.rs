@@ -26,7 +26,7 @@ use crate::api::{
     TransactOutcome, TransactReply, TransactRequest,
 };
 use crate::encryption::Keyring;
-use crate::lanes::ack::AckTarget;
+use crate::lanes::ack::{AckTarget, NO_SUCH_LEASE};
 use crate::lanes::nack::first_error;
 use crate::lanes::push;
 use crate::lanes::push::LanePart;
@@ -44,6 +44,7 @@ struct Grouped<'a> {
     messages: MessagePlan,
     /// Every lease that the request names. An ack without a lease uses the one of these that holds its lane.
     leases: Vec<LeaseId>,
+    has_acks: bool,
     /// After a conflict over keys, the parts are prepared one after another. Such transactions cannot deadlock, so they wait longer.
     in_order: bool,
 }
@@ -506,6 +507,7 @@ fn group_request<'a>(request: &'a TransactRequest, state: &'a StateRequest) -> R
         lanes: push::group_by_lane(&request.pushes),
         messages: MessagePlan::default(),
         leases,
+        has_acks: !request.acks.is_empty() || state.has_acks(),
         in_order: false,
     })
 }
@@ -551,10 +553,15 @@ impl Grouped<'_> {
             .leases
             .iter()
             .filter_map(|index| self.request.leases[*index].ok());
+        let named_leases = if share.targets.is_empty() {
+            Vec::from_iter(self.has_acks.then_some(NO_SUCH_LEASE))
+        } else {
+            self.leases.clone()
+        };
         Ok(TransactPart {
             prepare,
             leases: leases.collect(),
-            named_leases: self.leases.clone(),
+            named_leases,
             acks: acks.collect(),
             pushes: pushes.collect::<Result<_, RequestError>>()?,
         })

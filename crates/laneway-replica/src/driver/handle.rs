@@ -50,6 +50,8 @@ impl Common<'_> {
 pub(crate) struct Link {
     pub(crate) admission: Admission,
     pub(crate) full_replica: FullReplica,
+    /// One that has also used up its reserves.
+    pub(crate) overfull_replica: FullReplica,
     pub(crate) waits: Waits,
     /// Locked by whoever changes the replica's files: maintenance, recovery or the installation of a snapshot.
     pub(crate) disk: Arc<ReplicaDisk>,
@@ -71,6 +73,7 @@ impl Link {
         Self {
             admission: Admission::new(limits),
             full_replica: FullReplica::default(),
+            overfull_replica: FullReplica::default(),
             waits: Waits::new(limits),
             disk: Arc::default(),
             current: RwLock::default(),

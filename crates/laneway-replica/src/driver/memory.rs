@@ -40,7 +40,7 @@ impl ReplicaMemory {
     }
 }
 
-/// The follower that last reported to have no memory left, and when.
+/// The follower that last reported a lack of memory, and when.
 #[derive(Debug, Default)]
 pub(crate) struct FullReplica(Mutex<Option<(u16, Instant)>>);
 
@@ -83,10 +83,19 @@ impl<R: Replica> Driver<R> {
         account.free_bytes(*kind) < account.total_bytes() / SHORT_DIVISOR || self.full_replica().is_some()
     }
 
+    /// Charges data that a request can do without, unless memory is short with it.
+    pub(crate) fn admit_optional(&self, bytes: u64) -> Option<MemoryCharge> {
+        let charge = self.memory.account.charge(self.memory.kind, bytes);
+        (!self.is_memory_short()).then_some(charge)
+    }
+
     fn admit(&self, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
-        if matches!(growth, Growth::New(_))
-            && let Some(node) = self.full_replica()
-        {
+        let objecting = match growth {
+            Growth::None | Growth::Urgent(_) => None,
+            Growth::Draining(_) => self.handle.common().link.overfull_replica.node(),
+            Growth::New(_) => self.full_replica(),
+        };
+        if let Some(node) = objecting {
             let message = format!(
                 "the memory for stored state is full on node {node}, which holds a replica: delete data, or raise memory_bytes_max there"
             );

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_core::command::{Command, RequestKey};
 use laneway_core::ids::{LaneId, LeaseId, OFFSET_MAX, Offset, PartitionId, QueueId};
+use laneway_core::internal::BytesByKind;
 use laneway_core::internal::workflows::WorkflowCommand;
 use laneway_core::messages::MessageCommand;
 use laneway_core::reply::Reply;
@@ -167,6 +168,8 @@ pub struct PartitionHandle {
     pub dead_lettering: tokio::sync::Mutex<()>,
     /// Lanes with messages that had no payload location when the checkpoint was loaded.
     gaps: Mutex<Vec<LaneId>>,
+    /// The machine's memory after the last entry.
+    pub(crate) memory: Mutex<BytesByKind>,
 }
 
 impl PartitionHandle {
@@ -194,6 +197,7 @@ impl PartitionHandle {
             moving: tokio::sync::RwLock::default(),
             dead_lettering: tokio::sync::Mutex::default(),
             gaps: Mutex::default(),
+            memory: Mutex::default(),
         })
     }
 

@@ -1,5 +1,7 @@
 //! What a partition and its requests take of the node's memory account.
 
+use std::sync::PoisonError;
+
 use laneway_core::command::Command;
 use laneway_core::internal::Growth;
 use laneway_core::internal::state::MessagePart;
@@ -11,6 +13,7 @@ use super::{Ask, PushAsk};
 impl Running {
     pub(super) fn charge_memory(&mut self) {
         self.driver.charge_machine(self.machine.measure_memory());
+        *self.handle.memory.lock().unwrap_or_else(PoisonError::into_inner) = self.machine.memory_by_kind();
     }
 
     /// What the request may add to the machine.
@@ -29,9 +32,25 @@ impl Running {
         };
         let of_state = state.map_or(Growth::None, |part| machine.state_growth(part));
         let parts = request.state.iter().flat_map(|state| &state.messages);
-        parts
+        let growth = parts
             .map(MessagePart::growth)
-            .fold(of_lanes.and(of_state), Growth::and)
+            .fold(of_lanes.and(of_state), Growth::and);
+        if !request.has_acks || growth == Growth::None {
+            growth
+        } else if matches!(of_state, Growth::New(_)) || self.messages_add_rows(request) {
+            Growth::Draining(growth.bytes())
+        } else {
+            // Like a plain ack, it leaves only a kept reply.
+            Growth::None
+        }
+    }
+
+    /// Whether a transaction's messages take memory while they wait.
+    fn messages_add_rows(&self, request: &Request) -> bool {
+        let adds_rows = |push: &PushAsk| self.machine.push_adds_rows(push.queue.id, &push.lane);
+        let mut parts = request.state.iter().flat_map(|state| &state.messages);
+        matches!(&request.ask, Ask::Bundle(bundle) if bundle.pushes.iter().any(adds_rows))
+            || parts.any(|part| self.machine.send_adds_rows(part))
     }
 
     /// Replies that are kept for retries expire with the next entry, and a partition that rejects every write would have none.

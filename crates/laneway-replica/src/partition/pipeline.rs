@@ -15,7 +15,7 @@ use super::{Ask, Running};
 
 impl Running {
     /// Whether the plan for `ask` is right whatever becomes of the entries in flight.
-    pub(super) fn is_independent(&self, Request { ask, state }: &Request) -> bool {
+    pub(super) fn is_independent(&self, Request { ask, state, .. }: &Request) -> bool {
         let is_free = |key| self.overlay.stored(key).is_none();
         match ask {
             Ask::Push(push) => {

@@ -100,10 +100,11 @@ impl Replica for Running {
     }
 
     /// Under overload only new messages are rejected. Consumers are still served, because they relieve the partition.
-    fn on_request(&mut self, request: Request, caller: Caller) {
+    fn on_request(&mut self, mut request: Request, mut caller: Caller) {
         if request.ask.adds_messages() && self.is_overloaded() {
             drop(caller.answer(Err(overloaded("writes"))));
         } else {
+            caller.hold(self.admit_texts(&mut request.ask));
             let growth = self.growth(&request);
             self.driver.enqueue_within_memory(request, caller, growth);
         }
@@ -246,7 +247,12 @@ impl Running {
         leases && !self.machine.keeps_histories() && self.handle.may_keep_histories.load(Ordering::Relaxed)
     }
 
-    fn add_to_draft(&mut self, Request { ask, state }: Request, caller: Option<Caller>, draft: &mut Draft) {
+    fn add_to_draft(
+        &mut self,
+        Request { ask, state, .. }: Request,
+        caller: Option<Caller>,
+        draft: &mut Draft,
+    ) {
         if caller.as_ref().is_some_and(|caller| !caller.take_up()) {
             return;
         }

@@ -35,7 +35,18 @@ pub(crate) struct StateAsk {
 pub(super) type Releases = VecDeque<(u64, StoreChange)>;
 
 impl PartitionHandle {
-    /// [`Self::ask`] for a transaction that uses the state store or message queues, which name ranges of `frames`.
+    /// [`Self::ask`] for a transaction on lane queues. `has_acks` says whether any of its parts acks.
+    #[doc(hidden)]
+    pub async fn ask_bundle(&self, bundle: BundleAsk, has_acks: bool) -> Result<At<Reply>, RequestError> {
+        let bytes = bundle.bytes();
+        let request = Request {
+            has_acks,
+            ..Ask::Bundle(bundle).into()
+        };
+        self.submit(request, bytes)?.outcome(self.link.waits, self).await
+    }
+
+    /// [`Self::ask_bundle`] for a transaction that uses the state store or message queues, which name ranges of `frames`.
     #[doc(hidden)]
     pub async fn ask_with_state(
         &self,
@@ -43,6 +54,7 @@ impl PartitionHandle {
         part: StatePart,
         messages: Vec<MessagePart>,
         frames: Bytes,
+        has_acks: bool,
     ) -> Result<At<Reply>, RequestError> {
         let bytes = bundle.bytes() + listed_bytes(&part, &messages) + frames.len();
         let request = Request {
@@ -52,6 +64,7 @@ impl PartitionHandle {
                 messages,
                 frames,
             })),
+            has_acks,
         };
         self.submit(request, bytes)?.outcome(self.link.waits, self).await
     }
@@ -63,11 +76,17 @@ pub(crate) struct Request {
     pub(super) ask: Ask,
     /// Only with [`Ask::Bundle`].
     pub(super) state: Option<Box<StateAsk>>,
+    /// It is part of a transaction that acks messages, here or in another partition.
+    pub(super) has_acks: bool,
 }
 
 impl From<Ask> for Request {
     fn from(ask: Ask) -> Self {
-        Self { ask, state: None }
+        Self {
+            ask,
+            state: None,
+            has_acks: false,
+        }
     }
 }
 

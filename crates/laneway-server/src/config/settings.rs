@@ -61,8 +61,8 @@ pub(super) struct RawSettings {
     ///
     /// Unit: level, from 0. Default: `0`.
     pub feature_level_max: u16,
-    /// Memory for stored state, which may take half, and for requests in flight. At the limit, writes that add get 429. 0 uses three
-    /// fifths of the container's or the machine's memory. The default sizes of caches follow from it.
+    /// Memory for stored state, which may take half to three quarters, and for requests in flight. At the limit, writes that add
+    /// get 429. 0 uses three fifths of the container's or the machine's memory. The default sizes of caches follow from it.
     ///
     /// Unit: bytes, 0 or from 4194304. Default: `0`.
     pub memory_bytes_max: u64,

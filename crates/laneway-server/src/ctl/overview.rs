@@ -4,9 +4,10 @@ use std::fmt::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
+use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use laneway_client::Client;
-use laneway_client::wire::inspect::{OverviewReport, QueueHistory, RealmSubscription, Unsettled};
+use laneway_client::wire::inspect::{FullNode, OverviewReport, QueueHistory, RealmSubscription, Unsettled};
 
 use super::shown;
 use super::table::Table;
@@ -68,8 +69,16 @@ fn summary(overview: &OverviewReport) -> String {
             "\n{name:?} is both a lane queue and a message queue, and they share no messages"
         );
     }
+    for node in &overview.full_nodes {
+        let _ = write!(totals, "\n\n{}", full_memory(node).trim_end());
+    }
     if overview.attention.queues.is_empty() {
-        return format!("{totals}\nno queue needs attention\n");
+        let verdict = if overview.full_nodes.is_empty() {
+            "no queue needs attention\n"
+        } else {
+            ""
+        };
+        return format!("{totals}\n{verdict}");
     }
     let mut table = Table::new([
         "NEEDS ATTENTION",
@@ -93,6 +102,19 @@ fn summary(overview: &OverviewReport) -> String {
         ]);
     }
     format!("{totals}\n\n{table}")
+}
+
+fn full_memory(node: &FullNode) -> String {
+    let mut table = Table::new(["KIND", "MEMORY"]);
+    for part in &node.kinds {
+        table.row([part.kind.clone(), ByteSize(part.bytes).to_string()]);
+    }
+    format!(
+        "the memory of node {} is full: stored state takes {} of {}, so writes that add data get 429\n{table}",
+        node.node,
+        ByteSize(node.stored_bytes),
+        ByteSize(node.stored_bytes_max)
+    )
 }
 
 fn history(history: &QueueHistory) -> String {

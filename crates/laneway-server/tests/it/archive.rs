@@ -4,6 +4,7 @@
 
 mod bucket;
 mod failover;
+mod full;
 mod load;
 mod restore;
 mod secured;

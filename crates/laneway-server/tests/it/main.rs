@@ -24,6 +24,7 @@ mod encryption;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod flood;
+mod full_node;
 mod http;
 mod incidents;
 mod library;

@@ -100,6 +100,31 @@ pub struct OverviewReport {
     pub busiest: Vec<QueueReport>,
     /// The totals of the last hour, oldest first, except while partitions were down. Needs the monitor permission.
     pub timeline: Vec<TimelinePoint>,
+    /// The nodes whose memory for stored state is full. Needs the monitor permission. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub full_nodes: Vec<FullNode>,
+}
+
+/// A node whose stored state takes at least 95% of its limit. At the limit, writes that add data get 429.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct FullNode {
+    pub node: u16,
+    pub stored_bytes: u64,
+    pub stored_bytes_max: u64,
+    /// Largest first.
+    pub kinds: Vec<StoredKind>,
+}
+
+/// The memory of one kind of stored state.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct StoredKind {
+    /// For display, such as `lanes` or `dead letters`.
+    pub kind: String,
+    pub bytes: u64,
 }
 
 /// One consumer group on one queue.

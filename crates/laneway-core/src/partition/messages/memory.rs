@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::MessageTables;
-use crate::memory::{Growth, ROW_BYTES, content_bytes, count, row_bytes};
-use crate::messages::jobs::JobOperation;
+use crate::memory::{Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes};
+use crate::messages::jobs::{JobItem, JobOperation};
 use crate::messages::workflows::WorkflowCommand;
-use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch};
+use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch, SendItem, SendLane};
+use crate::parking::MessageAction;
 use crate::state::MessagePart;
 
 /// A queue's indexes.
@@ -37,6 +38,19 @@ const KEPT_BYTES: u64 = DELIVERY_BYTES + JOB_BYTES + RECORD_BYTES + ROW_BYTES;
 
 /// A step's counters and index entries.
 const STEP_BYTES: u64 = 256;
+
+impl WeighedKey for MessageKey {
+    fn row_kind(self) -> RowKind {
+        match self {
+            Self::LaneCounter | Self::Queue(_) | Self::JobQueue(_) | Self::Source(_) => RowKind::Definitions,
+            Self::Lane(_) | Self::KeyRate(_) => RowKind::Lanes,
+            Self::Page(_) | Self::Job(_) => RowKind::Messages,
+            Self::Acks(_) | Self::Reply(_) => RowKind::KeptResponses,
+            Self::Parking(_) => RowKind::Failures,
+            Self::JobRecord(_) | Self::Workflow(_) => RowKind::Jobs,
+        }
+    }
+}
 
 impl MessageTables {
     /// The estimated memory of a row with its index entries, or 0 if it does not exist.
@@ -80,6 +94,28 @@ impl MessageTables {
         }
     }
 
+    /// Whether a transaction's sends take memory while they wait. A standard queue's own few lanes do not count.
+    pub(in crate::partition) fn send_adds_rows(&self, part: &MessagePart) -> bool {
+        let (Some(state), Some(index)) = (self.queues.get(&part.queue), self.index.queues.get(&part.queue))
+        else {
+            return true;
+        };
+        let is_new = |lane: &SendLane| !lane.group.is_empty() && !index.names.contains_key(&lane.name());
+        let is_delayed =
+            |item: &SendItem| item.delay_seconds.unwrap_or(state.queue.settings.delay_seconds) > 0;
+        let has_controls = |job: &JobItem| {
+            let plain = JobItem {
+                seed: job.seed,
+                ..JobItem::default()
+            };
+            *job != plain
+        };
+        part.send.lanes.iter().any(is_new)
+            || part.items().any(is_delayed)
+            || part.jobs.iter().any(has_controls)
+            || part.keeps.iter().any(Option::is_some)
+    }
+
     pub(in crate::partition) fn has_kept_replies(&self) -> bool {
         !self.acks.rows().is_empty() || !self.replies.rows().is_empty()
     }
@@ -101,6 +137,16 @@ impl MessageCommand {
             Operation::Send(send) => send_growth(send, DELIVERY_BYTES),
             Operation::Job(JobOperation::Send(send, _)) => send_growth(send, DELIVERY_BYTES + JOB_BYTES),
             Operation::Job(JobOperation::SendKept(send, ..)) => send_growth(send, KEPT_BYTES),
+            Operation::Intervene(actions) => {
+                let growths = actions.iter().map(|(_, action)| match action {
+                    MessageAction::Resume(Some(correction)) => Growth::Urgent(count(correction.len())),
+                    MessageAction::Resume(None)
+                    | MessageAction::Retry
+                    | MessageAction::Delete
+                    | MessageAction::DeadLetter { .. } => Growth::None,
+                });
+                growths.fold(Growth::None, Growth::and)
+            }
             // These deliver, move or delete messages that are stored.
             Operation::Receive(_)
             | Operation::Settle(_)
@@ -114,7 +160,6 @@ impl MessageCommand {
             | Operation::ImportUnexpired(_)
             | Operation::FinishBatch(_)
             | Operation::Transfer(_)
-            | Operation::Intervene(_)
             | Operation::Job(
                 JobOperation::Receive(..)
                 | JobOperation::Fence(_)

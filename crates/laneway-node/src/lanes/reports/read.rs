@@ -53,7 +53,7 @@ impl AtLeader for FindMessage {
         let dead = partition.look(move |running| {
             let mut rows = running.machine.dead_letters_of_lane(lane);
             rows.by_ref()
-                .filter(|row| row.transaction_id == *wanted)
+                .filter(crate::lanes::dead_letters::has_transaction_id(&wanted))
                 .last()
                 .cloned()
         });

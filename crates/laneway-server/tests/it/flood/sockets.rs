@@ -1,6 +1,6 @@
 //! Floods of sockets on both ports, and of tyo-mq's events.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use super::table::{Declaration, Table};
 use crate::broker::eventually;
 use crate::tyo::socket::{Socket, http};
 
-/// More than fit, at 32 KiB each.
+/// More than fit, if each has a request or a large head.
 const SOCKETS: usize = 500;
 
 /// With the sockets that wait for probes.
@@ -68,6 +68,30 @@ fn unfinished_heads_are_bounded_on_both_ports() {
     node.check_peak();
 }
 
+/// In proportion, these are 5,000 connections to a process of 512 MiB, whose account has three fifths of that.
+#[test]
+fn idle_connections_are_charged_less_than_busy_ones() {
+    let node = start(&Table::read());
+    let head = format!("GET /v1/me HTTP/1.1\r\nhost: {}\r\n\r\n", node.address());
+    let serve = |mut socket: TcpStream| {
+        socket.write_all(head.as_bytes()).unwrap();
+        assert_eq!(status(&socket), 200);
+        let mut response = Vec::new();
+        while !response.ends_with(b"}") {
+            let mut buffer = [0; 4096];
+            let bytes = socket.read(&mut buffer).unwrap();
+            assert!(bytes > 0, "the node closed the connection");
+            response.extend_from_slice(&buffer[..bytes]);
+        }
+        socket
+    };
+    let count = 5_000 * TOTAL_BYTES / ((512 << 20) / 5 * 3);
+    let idle: Vec<_> = (0..count).map(|_| serve(node.connect())).collect();
+    let used_again: Vec<_> = idle.into_iter().map(serve).collect();
+    assert!(node.used("connections") >= count * (19 << 10));
+    drop(used_again);
+}
+
 #[test]
 fn parked_long_polls_are_refused() {
     let table = Table::read();
@@ -98,8 +122,8 @@ fn names_and_subscriptions_of_tyo_sockets_are_refused() {
     for event in events(&table, "connections") {
         let (leased, mut socket) = (node.prepare_essentials(), node.connect_tyo());
         // These leave room for a few hundred, which is below the limit of one socket.
-        let idle: Vec<_> = (0..240).map(|_| node.connect()).collect();
-        node.wait_for_use(event, "connections", |bytes| bytes > 240 * (32 << 10));
+        let idle: Vec<_> = (0..384).map(|_| node.connect()).collect();
+        node.wait_for_use(event, "connections", |bytes| bytes > 384 * (20 << 10));
         let is_refused = (0..900).any(|_| is_refusal(&call(&node, &mut socket, event)));
         assert!(is_refused, "{event} is never refused");
         node.wait_for_use(event, "connections", |bytes| bytes > TOTAL_BYTES / 4 - (64 << 10));
