@@ -61,20 +61,30 @@ pub(crate) async fn push_lanes(http: &Http, queue: &str, lanes: Range<u32>) {
     http.expect(201, &post("/api/v1/push", &body)).await;
 }
 
-/// Writes KV keys until not even one more fits.
-pub(crate) async fn fill_with_keys(http: &Http) {
-    let mut numbers = 0..;
-    for batch in [64, 8, 1] {
-        loop {
-            let put = |number: u32| json!({"op": "put", "ns": "n", "key": format!("{number:0500}"), "value": 1, "forever": true});
-            let puts = numbers.by_ref().take(batch).map(put).collect();
-            let (status, body) = http.send(&post("/api/v1/kv", &puts)).await;
-            if status == 429 && body.to_string().contains("memory_bytes_max") {
-                break;
-            }
-            assert!(status == 200 || status == 503, "{status}: {body}");
-        }
+/// Stores large schedules, which is quick, and then KV keys until not even one more fits.
+pub(crate) async fn fill(http: &Http) {
+    create_queue(http, "filler", "standard").await;
+    for bytes in [60_000, 8_000] {
+        let schedule =
+            json!({"cron": "0 0 29 2 *", "queue": "filler", "message": {"body": "x".repeat(bytes)}});
+        repeat_until_full(http, |number| {
+            format!("PUT /v1/schedules/s{bytes}-{number} {schedule}")
+        })
+        .await;
     }
+    let put = |number| format!(r#"PUT /api/v1/kv/n/{number} {{"value":1,"forever":true}}"#);
+    repeat_until_full(http, put).await;
+}
+
+async fn repeat_until_full(http: &Http, request: impl Fn(u32) -> String) {
+    for number in 0..1_000 {
+        let (status, body) = http.send(&request(number)).await;
+        if status == 429 && body.to_string().contains("memory_bytes_max") {
+            return;
+        }
+        assert!(status < 300 || status == 503, "{status}: {body}");
+    }
+    panic!("the memory was never full");
 }
 
 /// Leases up to 50 lanes.
@@ -154,7 +164,7 @@ async fn errors_of_nacks_are_shortened_when_memory_is_short() {
     );
     let (early, late) = ("a".repeat(1_000), "é".repeat(500));
     nack(&http, &receive(&http, "source", 1).await, &early).await;
-    fill_with_keys(&http).await;
+    fill(&http).await;
 
     let messages = receive(&http, "source", 49).await;
     let before = metric(&http, PARTITION_BYTES).await;
@@ -179,7 +189,7 @@ async fn dead_letters_keep_short_errors_and_ids_when_memory_is_short() {
         .await;
     let acks = acks(&pop(&http, "q").await, "dlq", &"e".repeat(5_000));
     assert_eq!(acks.len(), 10);
-    fill_with_keys(&http).await;
+    fill(&http).await;
 
     let before = metric(&http, PARTITION_BYTES).await;
     let body = json!({"acknowledgments": acks[..5]});
@@ -206,7 +216,7 @@ async fn workers_that_ack_and_send_in_one_transaction_drain_a_full_node() {
     let messages = (0..30).map(|group| in_group(&group.to_string()));
     assert_eq!(send(&http, "source", messages.collect()).await, 201);
     push_lanes(&http, "lanes", 0..30).await;
-    fill_with_keys(&http).await;
+    fill(&http).await;
 
     let mut moved = 0;
     while moved < 30 {
@@ -243,7 +253,7 @@ async fn transactions_that_ack_cannot_add_rows_without_end() {
         send(&http, "source", vec![json!({"body": "x"}); 100].into()).await,
         201
     );
-    fill_with_keys(&http).await;
+    fill(&http).await;
 
     let mut numbers = 0..;
     let mut received = receive(&http, "source", 1).await.remove(0);
@@ -259,7 +269,8 @@ async fn transactions_that_ack_cannot_add_rows_without_end() {
             received = receive(&http, "source", 1).await.remove(0);
         }
     }
-    let stored = metric(&http, PARTITION_BYTES).await;
+    let catalog = metric(&http, r#"laneway_memory_bytes{kind="catalog"}"#).await;
+    let stored = catalog + metric(&http, PARTITION_BYTES).await;
     assert!(
         (TOTAL_BYTES / 8 * 5..TOTAL_BYTES / 8 * 7).contains(&stored),
         "{stored}"

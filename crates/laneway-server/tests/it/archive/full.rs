@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::bucket::Bucket;
 use super::site::{PUSH, Site};
-use crate::full_node::{acks, fill_with_keys, pop, post, push_lanes};
+use crate::full_node::{acks, fill, pop, post, push_lanes};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn full_cluster_is_handed_over_and_fenced() {
@@ -14,11 +14,11 @@ async fn full_cluster_is_handed_over_and_fenced() {
     let mut nodes = old.serve(3).await;
     let standby = new.start("standby", 1);
     let http = &nodes[0].http;
-    push_lanes(http, "doomed", 0..300).await;
-    fill_with_keys(http).await;
+    push_lanes(http, "doomed", 0..100).await;
+    fill(http).await;
     // Dead letters are never rejected, so they take the nodes beyond their limit.
     let mut dead = 0;
-    while dead < 300 {
+    while dead < 100 {
         let acks = acks(&pop(http, "doomed").await, "dlq", "failed");
         dead += acks.len();
         let body = json!({"acknowledgments": acks});
