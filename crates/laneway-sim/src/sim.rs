@@ -109,7 +109,8 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         if options.seed % 5 == 1 {
             machine.spill_locations();
         }
-        if mode == Mode::Archive {
+        if let Some(bucket) = &bucket {
+            machine.has_small_memory.set(bucket.fills_memory);
             machine.pipelines.delay_exports();
         }
     }

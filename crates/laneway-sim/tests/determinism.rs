@@ -44,3 +44,12 @@ fn archive_restores_whole_moments_and_a_promotion_fences() {
         assert!(report["faults"][what].as_u64() > Some(0), "{what}: {report}");
     }
 }
+
+#[test]
+fn full_cluster_is_drained_and_then_fenced() {
+    let report = run(3, &["--archive", "true"]);
+    assert_eq!(report["failures"], serde_json::json!([]), "{report}");
+    for what in ["memory full", "jobs forwarded", "memory drained", "promotion"] {
+        assert!(report["faults"][what].as_u64() > Some(0), "{what}: {report}");
+    }
+}

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_core::ids::PartitionId;
+use laneway_node::memory::MemoryKind;
 use laneway_node::{
     Node, NodeOptions, NodeSettings, OpenWal, PeerNetOptions, Seams, WalDriver, read_journal,
 };
@@ -42,6 +43,12 @@ pub(super) const WAL_BYTES_MAX: u64 = 2 * WAL_SEGMENT_BYTES * (WAL_SEGMENTS_MAX 
 
 /// No run grows beyond this.
 const PARTITIONS_MAX: u16 = 32;
+
+/// The smallest total that a node file accepts.
+const SMALL_MEMORY_BYTES: u64 = 4 << 20;
+
+/// What a small memory leaves for stored state. The rest counts as taken, so that few messages fill it.
+const SMALL_STORED_BYTES: u64 = 384 << 10;
 
 const DATA_DIR: &str = "/data";
 
@@ -86,6 +93,7 @@ pub(super) struct Machine {
     pub(super) drift_ppm: Cell<i64>,
     spills: Cell<bool>,
     pub(super) has_topics: Cell<bool>,
+    pub(super) has_small_memory: Cell<bool>,
     pub(super) archive: RefCell<Option<Archive>>,
     pub(super) disk: Arc<DiskPace>,
     pub(super) pipelines: Arc<Pipelines>,
@@ -130,6 +138,7 @@ impl Machine {
             drift_ppm: Cell::new(0),
             spills: Cell::new(false),
             has_topics: Cell::new(false),
+            has_small_memory: Cell::new(false),
             archive: RefCell::new(None),
             disk: Arc::new(DiskPace::new(seed)),
             pipelines: Arc::new(Pipelines::new(seed)),
@@ -211,6 +220,10 @@ impl Machine {
         match Box::pin(Node::start_on_with(self.options(), self.settings(), self.seams())).await {
             Ok((node, recovered)) => {
                 tracing::info!(?recovered, "node is up");
+                let memory = node.memory();
+                let _taken = self.has_small_memory.get().then(|| {
+                    memory.charge(MemoryKind::Topics, memory.stored_bytes_max() - SMALL_STORED_BYTES)
+                });
                 let archive = self.archive.borrow().clone();
                 let _archiver = match archive {
                     Some(Archive { chain, settings }) => {
@@ -270,6 +283,9 @@ impl Machine {
         let mut settings = NodeSettings::default();
         settings.entries_in_flight_max = self.pipelines.depth();
         settings.pipeline_faults = Some(self.pipelines.clone());
+        if self.has_small_memory.get() {
+            settings.memory_bytes_max = SMALL_MEMORY_BYTES;
+        }
         let archive = self.archive.borrow();
         settings.archive_hold_bytes_max = archive.as_ref().map(|archive| archive.settings.hold_bytes_max);
         settings

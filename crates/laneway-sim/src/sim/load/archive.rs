@@ -1,8 +1,9 @@
 //! The archive under faults. The store breaks while leaders change and partitions split, and then a standby is promoted:
 //! after a hand-over on even seeds, and without one on odd seeds. At the end, listed times are restored and compared with what
-//! the clients were told.
+//! the clients were told. Some seeds first fill and drain the nodes' memory, and are promoted while it is full again.
 
 mod ledger;
+mod pressure;
 mod store;
 
 use std::cell::Cell;
@@ -42,6 +43,9 @@ pub(super) async fn run(
     let (mut client, ledger, chain) = (connect(), Ledger::default(), bucket.chain());
     let shared = Rc::clone(&client.broker.shared);
     ledger::prepare(&mut client).await?;
+    if bucket.fills_memory {
+        pressure::prepare(&mut client).await?;
+    }
     until("the first base", STEP_MAX, async || {
         chain.plan(None).await.map_err(|error| error.to_string())
     })
@@ -54,7 +58,15 @@ pub(super) async fn run(
         ledger.churn(connect()),
     );
     let operator = async {
-        let ended = Box::pin(end_cluster(bucket, &ledger, &mut client.broker)).await;
+        let ended = Box::pin(async {
+            if bucket.fills_memory {
+                pressure::run(connect).await?;
+            } else {
+                sleep(bucket.duration * 2 / 3).await;
+            }
+            end_cluster(bucket, &ledger, &mut client.broker).await
+        })
+        .await;
         ledger.stop();
         ended
     };
@@ -102,14 +114,17 @@ async fn grow(mut client: SimBroker, duration: Duration) {
 
 async fn end_cluster(bucket: &Bucket, ledger: &Ledger, client: &mut SimBroker) -> Result<(), String> {
     let shared = Rc::clone(&client.shared);
-    sleep(bucket.duration * 2 / 3).await;
     if bucket.hands_over {
         hand_over(client).await?;
         until("a resume", STEP_MAX, async || change_fence(client, false).await).await?;
         let resumed = now_us();
         let served = async || {
+            if bucket.fills_memory {
+                return pressure::serves_consumers(client).await;
+            }
             ledger
                 .acknowledged_since(resumed)
+                .map(drop)
                 .ok_or_else(|| "no write succeeds".to_owned())
         };
         until("serving after a resume", STEP_MAX, served).await?;
@@ -119,17 +134,7 @@ async fn end_cluster(bucket: &Bucket, ledger: &Ledger, client: &mut SimBroker) -
     until("the promotion", STEP_MAX, async || promote(&bucket.chain()).await).await?;
     shared.count("promotion");
     shared.healed().await;
-    for node in client.nodes() {
-        let is_superseded = async || {
-            let fence = client
-                .at_node(node, async |node| Ok(node.archive().fence()))
-                .await;
-            matches!(fence, Some(Ok(Some(Fence::Superseded))))
-                .then_some(())
-                .ok_or_else(|| format!("node {node} is not superseded: {fence:?}"))
-        };
-        until("the fence", Duration::from_secs(40), is_superseded).await?;
-    }
+    await_fence(client, "the fence").await?;
     let fenced = handed_over.unwrap_or_else(now_us);
     let resume = async |node: Node| {
         Ok(matches!(
@@ -149,12 +154,32 @@ async fn end_cluster(bucket: &Bucket, ledger: &Ledger, client: &mut SimBroker) -
     bucket.cut_off();
     drop(join_all(shared.machines.iter().map(|machine| hold_down(machine))).await);
     sleep(Duration::from_secs(8)).await;
+    // A full cluster rejects the ledger's writes anyway, so they alone would not show that it forgot the fence.
+    if bucket.fills_memory {
+        await_fence(client, "the fence after a restart").await?;
+    }
     match ledger.acknowledged_since(fenced) {
         Some(id) => Err(format!(
             "the old cluster acknowledged {id}, which was sent after it was fenced"
         )),
         None => Ok(()),
     }
+}
+
+/// Waits until every node is superseded.
+async fn await_fence(client: &mut SimBroker, what: &str) -> Result<(), String> {
+    for node in client.nodes() {
+        let is_superseded = async || {
+            let fence = client
+                .at_node(node, async |node| Ok(node.archive().fence()))
+                .await;
+            matches!(fence, Some(Ok(Some(Fence::Superseded))))
+                .then_some(())
+                .ok_or_else(|| format!("node {node} is not superseded: {fence:?}"))
+        };
+        until(what, Duration::from_secs(40), is_superseded).await?;
+    }
+    Ok(())
 }
 
 async fn hand_over(client: &mut SimBroker) -> Result<(), String> {

@@ -26,6 +26,8 @@ pub(in crate::sim) struct Bucket {
     /// How long the faults last.
     pub(super) duration: Duration,
     pub(super) hands_over: bool,
+    /// The nodes have little memory, and the workload fills it.
+    pub(in crate::sim) fills_memory: bool,
 }
 
 impl Bucket {
@@ -36,6 +38,7 @@ impl Bucket {
             seed,
             duration: Duration::from_secs(seconds),
             hands_over: seed.is_multiple_of(2),
+            fills_memory: matches!(seed % 8, 3 | 4),
         }
     }
 
