@@ -6,6 +6,7 @@ mod bucket;
 mod credentials;
 mod damage;
 mod failover;
+mod full;
 mod load;
 mod memory;
 mod permissions;
