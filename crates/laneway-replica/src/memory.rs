@@ -168,7 +168,10 @@ impl MemoryAccount {
             return Ok(charge);
         }
         let (share, remedy) = if kind.is_stored() {
-            ("stored state", "consume or delete data, or raise the limit")
+            (
+                "stored state",
+                "consume or delete data, delete finished jobs with laneway ctl job delete or workflow delete, or raise the limit",
+            )
         } else {
             ("requests in flight", "retry later")
         };

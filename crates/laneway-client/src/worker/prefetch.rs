@@ -20,9 +20,6 @@ const DEPTH_MAX: usize = 1_000;
 const MESSAGES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
 
-/// The broker fills a batch from one FIFO group if it can. After it has, this many receives ask for one message.
-const SINGLE_RECEIVES: u32 = 100;
-
 /// What a run held, and how long its handlers took.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
@@ -39,8 +36,6 @@ pub(super) struct Prefetch {
     /// The user's setting, which overrides hints and measurements.
     fixed: Option<usize>,
     hints: WorkerHints,
-    /// What is left of [`SINGLE_RECEIVES`].
-    single_receives: u32,
     /// The queue has no lanes or FIFO groups, so a batch spreads over all handlers.
     is_unordered: bool,
     runs: usize,
@@ -69,9 +64,8 @@ impl Prefetch {
             None => (self.depth(), self.concurrency * self.depth()),
         };
         let capacity = capacity.min(MESSAGES_MAX);
-        // An ordered batch may be all of one lane, and so go to one handler, unless the surplus can go back.
-        let spreads =
-            self.is_unordered || (self.takes_one_per_group(self.hints) && self.single_receives == 0);
+        // An ordered batch may be all of one lane, and so go to one handler.
+        let spreads = self.is_unordered || self.wants_one_per_group();
         let full = if spreads { capacity } else { depth }.min(self.batch_max);
         let room = capacity.saturating_sub(self.messages);
         let count = if self.messages >= MESSAGES_MAX || self.bytes >= BYTES_MAX {
@@ -91,18 +85,13 @@ impl Prefetch {
             0
         };
         self.receives += usize::from(count > 0);
-        self.single_receives = self.single_receives.saturating_sub((count > 0).into());
         self.messages += count;
         (count > 0).then_some(count)
     }
 
-    /// Whether to keep only the first message of each FIFO group in a response with these hints.
-    pub(super) fn takes_one_per_group(&self, hints: WorkerHints) -> bool {
-        self.fixed.is_none() && !hints.may_prefetch && hints.may_release
-    }
-
-    pub(super) fn got_surplus(&mut self) {
-        self.single_receives = SINGLE_RECEIVES;
+    /// Whether a second message of a FIFO group would be a prefetch that is not allowed, and the broker can leave it out.
+    pub(super) fn wants_one_per_group(&self) -> bool {
+        self.hints.one_per_group && self.fixed.map_or(!self.hints.may_prefetch, |fixed| fixed == 0)
     }
 
     /// How many messages to hold for each handler, with the one that it runs.

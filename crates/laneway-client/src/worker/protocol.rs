@@ -61,6 +61,7 @@ impl Worker {
         self: &Arc<Self>,
         mut client: Client,
         count: usize,
+        one_per_group: bool,
         acks: &[Ack],
     ) -> Result<(Vec<Run>, Vec<Verdict>), LanewayError> {
         client.wants_hints = true;
@@ -71,6 +72,7 @@ impl Worker {
         if self.queue.kind == Kind::Message {
             let mut request = ReceiveOptions::default();
             request.max_messages = Some(count);
+            request.one_per_group = one_per_group;
             request.wait_time = Some(wait_seconds);
             request.visibility_timeout = Some(self.lease_seconds);
             // The acks of a receive take no results.
@@ -164,7 +166,10 @@ impl Worker {
             return all_decided(ack_lanes(&client, &request).await?);
         }
         if rest < lease.receipts.len() {
-            self.release(client.clone(), &lease.receipts[rest..]).await?;
+            let results = self
+                .settle(&client, "release", lease.receipts[rest..].into())
+                .await?;
+            all_decided(results.into_iter().map(verdict))?;
         }
         let Some((failure, details)) = failure else {
             return Ok(());
@@ -179,12 +184,6 @@ impl Worker {
             "nack"
         };
         let results = self.fail(&client, verb, item, details).await?;
-        all_decided(results.into_iter().map(verdict))
-    }
-
-    /// Returns messages of a message queue without using an attempt.
-    pub(super) async fn release(&self, client: Client, receipts: &[String]) -> Result<(), LanewayError> {
-        let results = self.settle(&client, "release", receipts.into()).await?;
         all_decided(results.into_iter().map(verdict))
     }
 
@@ -381,12 +380,6 @@ impl Ack {
 }
 
 impl Run {
-    /// Keeps only the first message, and returns the receipts of the others.
-    pub(super) fn take_surplus(&mut self) -> Vec<String> {
-        self.messages.truncate(1);
-        self.lease.receipts.split_off(1)
-    }
-
     fn add(&mut self, receipt: String, message: Content) {
         self.lease.receipts.push(receipt);
         self.messages.push(message);

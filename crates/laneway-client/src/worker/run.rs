@@ -73,19 +73,12 @@ impl Run {
 
 impl Shared {
     /// Handles the runs of one response, and renews their leases until all are settled.
-    ///
-    /// It first releases the `surplus` receipts, because a handler that crashes would cost each of those an attempt.
     pub(super) async fn process(
         self: Arc<Self>,
         runs: Vec<Run>,
-        surplus: Vec<String>,
         stall_timeout: Option<Duration>,
     ) -> Result<(), LanewayError> {
         let (mut tasks, mut leases, received) = (JoinSet::new(), Vec::new(), Instant::now());
-        if !surplus.is_empty() {
-            let release = |client| self.worker.release(client, &surplus);
-            Box::pin(self.worker.queue.cluster.retry(None, None, release)).await?;
-        }
         for run in runs {
             let runner = Runner {
                 shared: Arc::clone(&self),

@@ -123,7 +123,7 @@ impl Scheduler {
     }
 
     fn on_event(&mut self, event: Event) {
-        let (asked, mut runs) = match event {
+        let (asked, runs) = match event {
             Event::Settled => return,
             Event::Polled(asked, runs) => {
                 self.is_polling = false;
@@ -145,35 +145,34 @@ impl Scheduler {
         if let Some(asked) = asked {
             self.prefetch.received(asked);
         }
-        let mut surplus = Vec::new();
-        for run in &mut runs {
-            if self.prefetch.takes_one_per_group(run.lease.hints) {
-                surplus.extend(run.take_surplus());
-            }
+        for run in &runs {
             self.prefetch
                 .run_started(run.usage(), run.lease.lane.is_some(), run.lease.hints);
         }
-        if !surplus.is_empty() {
-            self.prefetch.got_surplus();
-        }
         if !runs.is_empty() {
-            let settled = Arc::clone(&self.shared).process(runs, surplus, self.prefetch.stall_timeout());
+            let settled = Arc::clone(&self.shared).process(runs, self.prefetch.stall_timeout());
             self.tasks.spawn(async { settled.await.map(|()| Event::Settled) });
         }
     }
 
     fn start_requests(&mut self) {
+        let one_per_group = self.prefetch.wants_one_per_group();
         while self.requests < REQUESTS_MAX && !self.acks.is_empty() {
             let (acks, asked) = (self.next_acks(), self.reserve());
             self.requests += 1;
-            self.tasks
-                .spawn(send_acks(Arc::clone(&self.shared.worker), acks, asked));
+            self.tasks.spawn(send_acks(
+                Arc::clone(&self.shared.worker),
+                acks,
+                asked,
+                one_per_group,
+            ));
         }
         if !self.is_polling
             && let Some(asked) = self.reserve()
         {
             self.is_polling = true;
-            self.tasks.spawn(long_poll(Arc::clone(&self.shared), asked));
+            self.tasks
+                .spawn(long_poll(Arc::clone(&self.shared), asked, one_per_group));
         }
     }
 
@@ -200,13 +199,13 @@ impl Scheduler {
     }
 }
 
-async fn long_poll(shared: Arc<Shared>, asked: usize) -> Result<Event, LanewayError> {
+async fn long_poll(shared: Arc<Shared>, asked: usize, one_per_group: bool) -> Result<Event, LanewayError> {
     let (worker, started) = (&shared.worker, Instant::now());
     let stopped = async {
         shared.reaches(Phase::Stopping).await;
         sleep_until(started + POLL_GRACE).await;
     };
-    let receive = |client| worker.receive(client, asked, &[]);
+    let receive = |client| worker.receive(client, asked, one_per_group, &[]);
     tokio::select! {
         biased;
         received = worker.queue.cluster.retry(None, None, receive) => Ok(Event::Polled(asked, received?.0)),
@@ -220,12 +219,13 @@ async fn send_acks(
     worker: Arc<Worker>,
     mut acks: Vec<Ack>,
     asked: Option<usize>,
+    one_per_group: bool,
 ) -> Result<Event, LanewayError> {
     let cluster = &worker.queue.cluster;
     let (worker, sent) = (&worker, &acks);
     let request = |client: Client| async move {
         match asked {
-            Some(count) => worker.receive(client, count, sent).await,
+            Some(count) => worker.receive(client, count, one_per_group, sent).await,
             None => Ok((Vec::new(), worker.ack(client, sent).await?)),
         }
     };

@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
 use laneway_node::internal::workflows::JobContext;
 use laneway_node::internal::{Due, JobState, Unchanged};
@@ -105,7 +106,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     };
     if wants_hints && !received.is_empty() {
         let row = Box::pin(call.messages().resolve(&queue)).await;
-        response.hints = row.ok().map(|row| hints(&row));
+        response.hints = row.ok().map(|row| hints(&row, call.gateway.node.feature_level()));
     }
     let prefix = call.messages().attribute_prefix();
     response.messages = received
@@ -120,11 +121,11 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     Ok(json::response_of_size(StatusCode::OK, &response, bytes))
 }
 
-fn hints(queue: &Queue) -> wire::WorkerHints {
+fn hints(queue: &Queue, level: FeatureLevel) -> wire::WorkerHints {
     let limits_receives = queue.settings.dead_letter.is_some();
     let mut hints = wire::WorkerHints::default();
     hints.may_prefetch = !(limits_receives || queue.needs_grants() || queue.key_limit().is_set());
-    hints.may_release = queue.is_fifo() && !queue.limit().is_set() && !queue.key_limit().is_set();
+    hints.one_per_group = queue.is_fifo() && level >= FeatureLevel::RELEASE_0_5;
     hints.needs_backoff = queue.settings.retry.is_none();
     hints
 }

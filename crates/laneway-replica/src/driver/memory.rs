@@ -97,7 +97,7 @@ impl<R: Replica> Driver<R> {
         };
         if let Some(node) = objecting {
             let message = format!(
-                "the memory for stored state is full on node {node}, which holds a replica: delete data, or raise memory_bytes_max there"
+                "the memory for stored state is full on node {node}, which holds a replica: delete data, delete finished jobs with laneway ctl job delete or workflow delete, or raise memory_bytes_max there"
             );
             return Err(RequestError::of(
                 ErrorClass::Overloaded,

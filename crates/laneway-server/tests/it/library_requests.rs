@@ -92,30 +92,22 @@ async fn work(queue: Queue, together: usize, count: usize) -> Vec<(String, u32, 
 }
 
 #[tokio::test]
-async fn one_receive_fills_the_idle_handlers_of_a_fifo_queue_unless_it_has_limits() {
-    for (limits, expected) in [(Value::Null, 7), (json!({"maxInFlight": 100}), 1)] {
+async fn one_receive_fills_the_idle_handlers_from_fifo_groups_that_have_a_backlog() {
+    for limits in [Value::Null, json!({"maxInFlight": 100})] {
         let setup = Setup::start(limits).await;
-        setup.send(8, 1).await;
-        work(setup.proxied.message_queue("q"), 8, 8).await;
+        setup.send(8, 3).await;
+        let mut handled = work(setup.proxied.message_queue("q"), 8, 24).await;
+        handled.sort_by_key(|(lane, ..)| lane.clone());
+        let expected = (0..24).map(|n| ((n / 3).to_string(), n % 3, 1));
+        assert_eq!(handled, Vec::from_iter(expected));
         // The first response brings the hints.
         let receives = setup.requests("/receive");
         assert_eq!(
-            [0, 1].map(|at| receives[at]["maxMessages"].as_u64().unwrap()),
-            [1, expected]
+            [0, 1].map(|at| receives[at]["maxMessages"].as_u64()),
+            [Some(1), Some(7)]
         );
+        assert!(setup.requests("/release").is_empty());
     }
-}
-
-#[tokio::test]
-async fn surplus_messages_of_a_group_go_back_and_keep_their_order_and_attempts() {
-    let setup = Setup::start(Value::Null).await;
-    setup.send(2, 10).await;
-    let mut handled = work(setup.proxied.message_queue("q"), 2, 20).await;
-    handled.sort_by_key(|(lane, ..)| lane.clone());
-    let expected = (0..20).map(|n| ((n / 10).to_string(), n % 10, 1));
-    assert_eq!(handled, Vec::from_iter(expected));
-    let releases = setup.requests("/release").len();
-    assert!((1..=3).contains(&releases), "{releases}");
 }
 
 #[tokio::test]

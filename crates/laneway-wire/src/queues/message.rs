@@ -153,10 +153,9 @@ pub struct WorkerHints {
     pub may_prefetch: bool,
     /// The queue sets no backoff, so a failed message comes again at once unless the worker delays it.
     pub needs_backoff: bool,
-    /// No limit counts a message that is released unstarted. A worker that may not prefetch can then ask for one message
-    /// for each idle handler, and release those that share a group. Only in FIFO queues, and absent if false.
+    /// Every node accepts a receive with `onePerGroup` for this queue. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub may_release: bool,
+    pub one_per_group: bool,
 }
 
 /// One delivery of a message.

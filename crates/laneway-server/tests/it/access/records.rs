@@ -138,7 +138,10 @@ async fn finished_jobs_of_a_deleted_queue_are_deleted_on_a_full_node() {
     let (sent, _) = fill(&shop).await;
     shop.expect(204, "DELETE /v1/queues/q").await;
     let (_, refusal) = fill(&other).await;
-    assert!(refusal.contains("memory_bytes_max"), "{refusal}");
+    assert!(
+        refusal.contains("memory_bytes_max") && refusal.contains("ctl job delete"),
+        "{refusal}"
+    );
 
     let first = shop.expect(200, "DELETE /v1/jobs?dryRun=true").await;
     assert!(
