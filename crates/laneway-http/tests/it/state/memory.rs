@@ -297,7 +297,28 @@ async fn a_full_follower_stops_its_leader() {
     let taken = follower.charge(MemoryKind::Topics, 32 * TOTAL);
     let rejected = eventually(async || Some(push().await).filter(|answer| answer.status == 429)).await;
     assert_rejected(&rejected, "memory_bytes_max");
-    drop(taken);
+
+    // Workers go on until the follower has used up its reserve too.
+    let forward = async || {
+        let popped = broker.pop("q", "batch=1&subscriptionMode=all").await;
+        let message = &messages(&popped)[0];
+        let ack = json!({
+            "type": "ack",
+            "transactionId": message["transactionId"],
+            "partitionId": message["partitionId"],
+            "leaseId": message["leaseId"],
+        });
+        let item = json!({"queue": "q", "partition": message["transactionId"], "payload": 1});
+        let operations = json!([ack, {"type": "push", "items": [item]}]);
+        broker
+            .post("/api/v1/transaction", &json!({"operations": operations}))
+            .await
+    };
+    assert_eq!(forward().await.expect(200).json()["success"], true);
+    let reserve = follower.charge(MemoryKind::Topics, 16 * TOTAL);
+    let rejected = eventually(async || Some(forward().await).filter(|answer| answer.status == 429)).await;
+    assert_rejected(&rejected, "memory_bytes_max");
+    drop((taken, reserve));
     eventually(async || (push().await.status == 201).then_some(())).await;
     cluster.stop().await;
 }
