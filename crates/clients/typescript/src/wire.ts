@@ -55,6 +55,7 @@ export interface components {
     };
     ArchiveState: 'off' | 'starting' | 'ok' | 'failing' | 'foreign' | 'unsupported' | 'superseded';
     ArchiveStatus: {
+      baseRequested?: boolean;
       handedOver?: boolean;
       heldBytes: number;
       lastError?: string | null;
@@ -84,6 +85,9 @@ export interface components {
     };
     /** @enum {string} */
     Backoff: 'fixed' | 'exponential';
+    BaseRequest: {
+      startOver?: boolean;
+    };
     BulkRequest: {
       dryRun?: boolean | null;
       error?: string | null;
@@ -211,6 +215,7 @@ export interface components {
       backlog: number;
       busiest: components['schemas']['QueueSummary'][];
       deadLetters: number;
+      fullNodes?: components['schemas']['FullNode'][];
       inFlight: number;
       missingPartitions?: string[];
       oldestAgeMs: number;
@@ -365,6 +370,11 @@ export interface components {
       dryRun: boolean;
       pending: number;
     };
+    DeletedRecords: {
+      deleted: number;
+      dryRun: boolean;
+      nextCursor?: string | null;
+    };
     DeliveryMode: {
       busGroupsCount: number;
       hasQueueMode: boolean;
@@ -513,6 +523,12 @@ export interface components {
       state: string;
       uniqueKey?: string | null;
       waitingFor?: components['schemas']['WaitingFor'] | null;
+    };
+    FullNode: {
+      kinds: components['schemas']['StoredKind'][];
+      node: number;
+      storedBytes: number;
+      storedBytesMax: number;
     };
     GroupDigest: {
       applied_index: number;
@@ -1286,6 +1302,7 @@ export interface components {
       fenced: boolean;
       handedOver: boolean;
       lastPointAt?: string | null;
+      warnings?: string[];
     };
     PublishMessage: {
       attributes?: {
@@ -1614,6 +1631,7 @@ export interface components {
     ReceiveRequest: {
       ack?: string[];
       maxMessages?: number | null;
+      onePerGroup?: boolean;
       visibilityTimeout?: number | null;
       waitTime?: number | null;
     };
@@ -2019,6 +2037,10 @@ export interface components {
       dedup_bytes: number;
       wal_bytes: number;
       wal_syncs: number;
+    };
+    StoredKind: {
+      bytes: number;
+      kind: string;
     };
     StreamAck: {
       count?: number | null;
@@ -2589,6 +2611,7 @@ export interface components {
     WorkerHints: {
       mayPrefetch: boolean;
       needsBackoff: boolean;
+      onePerGroup?: boolean;
     };
     WorkerMetrics: {
       bucketMinutes: number;
@@ -2664,6 +2687,11 @@ export interface components {
     Routes: {
       /** Get the state of the archive and its newest point */
       'GET /admin/v1/archive': {
+        response: components['schemas']['ArchiveStatus'];
+      };
+      /** Ask for a new base; `baseRequested` is true until it is in the archive */
+      'POST /admin/v1/archive/base': {
+        body: components['schemas']['BaseRequest'];
         response: components['schemas']['ArchiveStatus'];
       };
       /** Stop serving and write a last point, so that a promotion loses nothing */
@@ -3627,6 +3655,16 @@ export interface components {
         };
         response: components['schemas']['BulkTask'];
       };
+      /** Delete a batch of finished jobs that are in no workflow */
+      'DELETE /v1/jobs': {
+        query: {
+          queue?: string;
+          olderThan?: number;
+          dryRun?: boolean;
+          cursor?: string;
+        };
+        response: components['schemas']['DeletedRecords'];
+      };
       /** Get a job, or wait for its end */
       'GET /v1/jobs/{id}': {
         path: {
@@ -4258,6 +4296,16 @@ export interface components {
         body: components['schemas']['TopicSubscriptionRequest'];
         response: components['schemas']['TopicSubscription'];
       };
+      /** Delete a batch of finished workflows with their jobs */
+      'DELETE /v1/workflows': {
+        query: {
+          queue?: string;
+          olderThan?: number;
+          dryRun?: boolean;
+          cursor?: string;
+        };
+        response: components['schemas']['DeletedRecords'];
+      };
       /** List workflows, newest first */
       'GET /v1/workflows': {
         query: {
@@ -4334,6 +4382,7 @@ export type AuditEvent = components['schemas']['AuditEvent'];
 export type AuditList = components['schemas']['AuditList'];
 export type AuditPage = components['schemas']['AuditPage'];
 export type Backoff = components['schemas']['Backoff'];
+export type BaseRequest = components['schemas']['BaseRequest'];
 export type BulkRequest = components['schemas']['BulkRequest'];
 export type BulkTask = components['schemas']['BulkTask'];
 export type BulkTasks = components['schemas']['BulkTasks'];
@@ -4375,6 +4424,7 @@ export type DeleteDeadLettersResponse = components['schemas']['DeleteDeadLetters
 export type DeleteGroupResponse = components['schemas']['DeleteGroupResponse'];
 export type DeleteQueueResponse = components['schemas']['DeleteQueueResponse'];
 export type DeletedMessages = components['schemas']['DeletedMessages'];
+export type DeletedRecords = components['schemas']['DeletedRecords'];
 export type DeliveryMode = components['schemas']['DeliveryMode'];
 export type DepthWithLaneCount = components['schemas']['DepthWithLaneCount'];
 export type DigestResponse = components['schemas']['DigestResponse'];
@@ -4397,6 +4447,7 @@ export type FetchedRecord = components['schemas']['FetchedRecord'];
 export type FilterScope = components['schemas']['FilterScope'];
 export type FinalizeResponse = components['schemas']['FinalizeResponse'];
 export type FoundMessage = components['schemas']['FoundMessage'];
+export type FullNode = components['schemas']['FullNode'];
 export type GroupDigest = components['schemas']['GroupDigest'];
 export type GroupLag = components['schemas']['GroupLag'];
 export type GroupLags = components['schemas']['GroupLags'];
@@ -4595,6 +4646,7 @@ export type StepCounts = components['schemas']['StepCounts'];
 export type StepRequest = components['schemas']['StepRequest'];
 export type StepState = components['schemas']['StepState'];
 export type StorageStatus = components['schemas']['StorageStatus'];
+export type StoredKind = components['schemas']['StoredKind'];
 export type StreamAck = components['schemas']['StreamAck'];
 export type StreamAcked = components['schemas']['StreamAcked'];
 export type StreamClaim = components['schemas']['StreamClaim'];

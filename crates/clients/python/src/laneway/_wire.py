@@ -46,6 +46,7 @@ ArchiveState: TypeAlias = Literal["off", "starting", "ok", "failing", "foreign",
 
 
 class ArchiveStatus(TypedDict):
+    baseRequested: NotRequired[bool]
     handedOver: NotRequired[bool]
     heldBytes: int
     lastError: NotRequired[str | None]
@@ -77,6 +78,10 @@ class AuditList(TypedDict):
 
 
 Backoff: TypeAlias = Literal["fixed", "exponential"]
+
+
+class BaseRequest(TypedDict):
+    startOver: NotRequired[bool]
 
 
 BulkRequest = TypedDict(
@@ -278,6 +283,12 @@ class DeletedMessages(TypedDict):
     deleted: int
     dryRun: bool
     pending: int
+
+
+class DeletedRecords(TypedDict):
+    deleted: int
+    dryRun: bool
+    nextCursor: NotRequired[str | None]
 
 
 class DeliveryMode(TypedDict):
@@ -934,6 +945,7 @@ class PromoteResponse(TypedDict):
     fenced: bool
     handedOver: bool
     lastPointAt: NotRequired[str | None]
+    warnings: NotRequired[list[str]]
 
 
 class PublishMessage(TypedDict):
@@ -1134,6 +1146,7 @@ class ReceiptsRequest(TypedDict):
 class ReceiveRequest(TypedDict):
     ack: NotRequired[list[str]]
     maxMessages: NotRequired[int | None]
+    onePerGroup: NotRequired[bool]
     visibilityTimeout: NotRequired[int | None]
     waitTime: NotRequired[int | None]
 
@@ -1456,6 +1469,11 @@ class StorageStatus(TypedDict):
     dedup_bytes: int
     wal_bytes: int
     wal_syncs: int
+
+
+class StoredKind(TypedDict):
+    bytes: int
+    kind: str
 
 
 class StreamAck(TypedDict):
@@ -1930,8 +1948,8 @@ class WorkerFigures(TypedDict):
 
 class WorkerHints(TypedDict):
     mayPrefetch: bool
-    mayRelease: NotRequired[bool]
     needsBackoff: bool
+    onePerGroup: NotRequired[bool]
 
 
 class WorkerPoint(TypedDict):
@@ -2144,6 +2162,13 @@ class FetchedEntry(TypedDict):
     partition: str
     queue: str
     records: list[FetchedRecord]
+
+
+class FullNode(TypedDict):
+    kinds: list[StoredKind]
+    node: int
+    storedBytes: int
+    storedBytesMax: int
 
 
 class GroupLag(TypedDict):
@@ -2872,6 +2897,7 @@ class ClusterOverview(TypedDict):
     backlog: int
     busiest: list[QueueSummary]
     deadLetters: int
+    fullNodes: NotRequired[list[FullNode]]
     inFlight: int
     missingPartitions: NotRequired[list[str]]
     oldestAgeMs: int

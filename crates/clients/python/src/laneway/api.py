@@ -14,6 +14,11 @@ def get_admin_v1_archive() -> Request[ArchiveStatus]:
     return Request("GET", "/admin/v1/archive", [], {})
 
 
+def post_admin_v1_archive_base(*, body: BaseRequest) -> Request[ArchiveStatus]:
+    """Ask for a new base; `baseRequested` is true until it is in the archive"""
+    return Request("POST", "/admin/v1/archive/base", [], {}, body)
+
+
 def post_admin_v1_archive_hand_over() -> Request[ArchiveStatus]:
     """Stop serving and write a last point, so that a promotion loses nothing"""
     return Request("POST", "/admin/v1/archive/hand-over", [], {})
@@ -1025,6 +1030,22 @@ def post_v1_dead_letters_tasks_task_cancel(
     return Request("POST", "/v1/dead-letters/tasks/{task}/cancel", [task], {"kind": kind, "queue": queue})
 
 
+def delete_v1_jobs(
+    *,
+    queue: str | None = None,
+    older_than: int | None = None,
+    dry_run: bool | None = None,
+    cursor: str | None = None,
+) -> Request[DeletedRecords]:
+    """Delete a batch of finished jobs that are in no workflow"""
+    return Request(
+        "DELETE",
+        "/v1/jobs",
+        [],
+        {"queue": queue, "olderThan": older_than, "dryRun": dry_run, "cursor": cursor},
+    )
+
+
 def get_v1_jobs_id(id: str, *, wait_time: int | None = None) -> Request[Job]:
     """Get a job, or wait for its end"""
     return Request("GET", "/v1/jobs/{id}", [id], {"waitTime": wait_time})
@@ -1668,6 +1689,22 @@ def patch_v1_topics_topic_subscriptions_subscription(
     """Update the given settings of a topic's subscription"""
     return Request(
         "PATCH", "/v1/topics/{topic}/subscriptions/{subscription}", [topic, subscription], {}, body
+    )
+
+
+def delete_v1_workflows(
+    *,
+    queue: str | None = None,
+    older_than: int | None = None,
+    dry_run: bool | None = None,
+    cursor: str | None = None,
+) -> Request[DeletedRecords]:
+    """Delete a batch of finished workflows with their jobs"""
+    return Request(
+        "DELETE",
+        "/v1/workflows",
+        [],
+        {"queue": queue, "olderThan": older_than, "dryRun": dry_run, "cursor": cursor},
     )
 
 
