@@ -30,8 +30,8 @@ const VISIBILITY_SECONDS: u32 = 3;
 /// The shortest time for which a job's record can be kept.
 const KEEP_SECONDS: u32 = 60;
 
-/// Outlasts the run.
-const LONG_DELAY_SECONDS: u32 = 3_600;
+/// Each takes over 1 KiB with its FIFO group and its record.
+const OVERFILL_JOBS: u64 = 400;
 
 pub(super) async fn prepare(client: &mut Client) -> Checked {
     for queue in [SOURCE, TARGET] {
@@ -54,9 +54,9 @@ pub(super) async fn run(connect: impl Fn() -> Client) -> Checked {
         while worker.broker.may_work().await {
             let jobs = receive(&mut worker.broker, SOURCE).await.unwrap_or_default();
             if worker.chance(40) {
-                drop(settle(&mut worker.broker, SOURCE, &jobs, failure(1)).await);
+                drop(settle(&mut worker.broker, SOURCE, &jobs, failure()).await);
             } else {
-                forward(&mut worker.broker, &jobs).await;
+                forward(&mut worker.broker, &jobs, 1).await;
             }
             worker.pause(500..=1_500).await;
         }
@@ -68,18 +68,27 @@ pub(super) async fn run(connect: impl Fn() -> Client) -> Checked {
     let mut waiting = BTreeSet::new();
     until("a send after the drain", STEP_MAX, async || {
         send(&mut producer, BATCH, &mut waiting).await;
-        (!waiting.is_empty())
+        (waiting.len() >= BATCH as usize)
             .then_some(())
             .ok_or_else(|| "it is rejected".to_owned())
     })
     .await?;
-    fill(&mut producer, &mut waiting).await?;
-    // Nacks are never rejected, so they take the nodes beyond their limit.
-    for _ in 0..waiting.len().div_ceil(BATCH as usize) {
-        let jobs = receive(&mut worker.broker, SOURCE).await.unwrap_or_default();
-        drop(settle(&mut worker.broker, SOURCE, &jobs, failure(LONG_DELAY_SECONDS)).await);
-    }
-    Ok(())
+    overfill(&mut worker.broker).await
+}
+
+/// Forwards many copies of jobs. They alone exceed the limit, so the cluster stays full when old records and replies expire.
+async fn overfill(broker: &mut SimBroker) -> Checked {
+    until("overfilling the memory", STEP_MAX, async || {
+        let jobs = receive(broker, SOURCE).await.map_err(text)?;
+        for job in jobs.chunks(1) {
+            if broker.count(TARGET).await.map_err(text)? >= OVERFILL_JOBS {
+                return Ok(());
+            }
+            forward(broker, job, OVERFILL_JOBS / 4).await;
+        }
+        Err("too few jobs were forwarded".to_owned())
+    })
+    .await
 }
 
 pub(super) async fn serves_consumers(broker: &mut SimBroker) -> Checked {
@@ -103,7 +112,7 @@ async fn fill(client: &mut Client, owed: &mut BTreeSet<Bytes>) -> Checked {
 async fn drain(broker: &mut SimBroker, owed: &BTreeSet<Bytes>) -> Checked {
     until("forwarding the jobs of a full cluster", STEP_MAX, async || {
         let jobs = receive(broker, SOURCE).await.map_err(text)?;
-        forward(broker, &jobs).await;
+        forward(broker, &jobs, 1).await;
         check_empty(broker, SOURCE).await
     })
     .await?;
@@ -188,9 +197,9 @@ async fn receive(broker: &mut SimBroker, queue: &str) -> Attempt<Vec<ReceivedMes
     received.await
 }
 
-fn failure(delay_seconds: u32) -> SettleAction {
+fn failure() -> SettleAction {
     SettleAction::Nack {
-        delay_seconds: Some(delay_seconds),
+        delay_seconds: Some(1),
         error: Some("e".repeat(1_000)),
     }
 }
@@ -217,8 +226,8 @@ async fn settle(
     settled.await.map(drop)
 }
 
-/// Tries once to ack the jobs and to send them to the target, in one transaction.
-async fn forward(broker: &mut SimBroker, jobs: &[ReceivedMessage]) {
+/// Tries once to ack the jobs and to send copies of each to the target, in one transaction.
+async fn forward(broker: &mut SimBroker, jobs: &[ReceivedMessage], copies: u64) {
     if jobs.is_empty() {
         return;
     }
@@ -228,11 +237,17 @@ async fn forward(broker: &mut SimBroker, jobs: &[ReceivedMessage]) {
     };
     let mut state = StateRequest::default();
     for received in jobs {
-        let copy = job(&String::from_utf8_lossy(&received.message.body));
-        state.messages.extend([
-            on(SOURCE, MessageOpAction::Ack(received.receipt.to_string())),
-            on(TARGET, MessageOpAction::Send(Box::new(copy))),
-        ]);
+        let name = String::from_utf8_lossy(&received.message.body);
+        state
+            .messages
+            .push(on(SOURCE, MessageOpAction::Ack(received.receipt.to_string())));
+        for number in 0..copies {
+            let mut copy = job(&name);
+            copy.0.group_id = Some(format!("{name}-{number}"));
+            state
+                .messages
+                .push(on(TARGET, MessageOpAction::Send(Box::new(copy))));
+        }
     }
     let sent =
         broker.call(async move |node| node.state().transact(&TransactRequest::default(), &state).await);
