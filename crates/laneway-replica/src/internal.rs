@@ -8,7 +8,6 @@ use laneway_core::ids::PartitionId;
 
 pub use crate::fence::Fence;
 pub use crate::hold::{Hold, Shipped};
-pub use crate::partition::texts::shortened_id;
 
 /// The background tasks of [`crate::Replicas`].
 #[derive(Clone, Copy, Debug)]

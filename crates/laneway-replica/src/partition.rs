@@ -25,7 +25,7 @@ mod scan;
 mod split;
 mod state;
 pub(crate) mod table;
-pub(crate) mod texts;
+mod texts;
 mod timers;
 
 pub use crate::driver::LogPosition;
@@ -35,6 +35,8 @@ pub use ask::{Ask, ClaimAsk, PartitionHandle, PushAsk, PushAskItem};
 pub use bundle::BundleAsk;
 pub use running::Running;
 pub use scan::LaneVisitor;
+#[doc(hidden)]
+pub use texts::shortened_id;
 
 type Caller = crate::driver::Caller<Running>;
 

@@ -528,7 +528,7 @@ async fn find(
 
 /// Also matches a dead letter whose id was shortened for lack of memory.
 pub(crate) fn has_transaction_id(id: &str) -> impl Fn(&&DeadLetter) -> bool {
-    let shortened = laneway_replica::internal::shortened_id(id);
+    let shortened = laneway_replica::partition::shortened_id(id);
     move |row| row.transaction_id == id || row.transaction_id == shortened
 }
 

@@ -60,6 +60,7 @@ impl Running {
 }
 
 /// The transaction id of a dead letter that was made while memory was short. The hash keeps different ids apart.
+#[doc(hidden)]
 pub fn shortened_id(id: &str) -> String {
     if id.len() <= ID_BYTES_MAX {
         return id.to_owned();
