@@ -70,7 +70,10 @@ def test_one_receive_fills_the_idle_handlers_from_fifo_groups(proxy, proxied, na
         queue.fill([1, 2], group)
     all_running = threading.Barrier(8, lambda: before or before.extend(receives(proxy)))
     with queue.working(lambda message: all_running.wait(WAIT), concurrency=8):
-        wait_until(lambda: before and not any(queue.api.info()["approximate"][key] for key in ("visible", "inFlight")))
+        wait_until(
+            lambda: before
+            and not any(queue.api.info()["approximate"][key] for key in ("visible", "inFlight"))
+        )
     # The first tells the worker what kind of queue it has.
     assert before == [1, 7]
 

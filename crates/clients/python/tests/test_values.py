@@ -16,7 +16,7 @@ from conftest import WAIT, Queue
 from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, ConfigDict, Field
-from test_job_functions import error_of, working
+from test_job_functions import working
 from typing_extensions import TypedDict
 from values import EDGES, examples, json_values, sample, strictly
 
@@ -130,18 +130,12 @@ class Note:
     ("kind", "value"),
     [
         (str, b"hello"),
-        (Any, b"hello"),
         (str | None, bytearray(b"hello")),
         (list[str], [b"hello"]),
         (set[str], {b"hello"}),
-        (dict[str, int], {b"hello": 1}),
         (Note, Note(b"hello")),
         (Note, {"text": b"hello"}),
-        (Text, {"text": b"hello"}),
-        (Text, Text(text=b"hello")),
         (Text, Text(text=float("inf"))),
-        (bytes, "text"),
-        (float, 2**53 + 1),
         (Any, {1: "a", "1": "b"}),
         (swapped := model(a={"validation_alias": "b"}, b={"validation_alias": "a"}), swapped(b=True)),
     ],
@@ -167,6 +161,12 @@ class SignedNote(Note):
         (Any, [date(2030, 1, 2)], "value[0] is sent as date"),
         (Any, {1: 2}, "a key of value is sent as int"),
         (Any, {1}, "arrives as a list"),
+        (Any, b"hello", "base64"),
+        (dict[str, int], {b"hello": 1}, "base64"),
+        (Text, {"text": b"hello"}, "base64"),
+        (Text, Text(text=b"hello"), "base64"),
+        (bytes, "aGk=", "base64"),
+        (float, 2**53 + 1, "rounded to a float"),
         (set[int], [1, 1], "loses 1 of its items"),
         (Note, {"text": "a", "urgnet": True}, "value['urgnet'] is dropped"),
         (Note, SignedNote("a", by="b"), "sent as SignedNote, and arrives as Note"),
@@ -192,7 +192,7 @@ def test_an_annotation_may_ask_for_a_richer_type(caplog):
     assert caplog.messages == []
 
 
-def test_a_result_or_progress_that_would_change_fails_its_job(client, name):
+def test_a_result_or_progress_that_changes_is_logged_and_its_job_succeeds(client, name, caplog):
     queue = client.message_queue(name)
 
     @queue.job
@@ -206,8 +206,10 @@ def test_a_result_or_progress_that_would_change_fails_its_job(client, name):
     report = queue.job(name="report")(lambda job: job.progress([b"hello"]))
     with working(queue):
         assert binary.send().result(WAIT) == b"hello"
-        assert "the result would change" in error_of(text.send()).error
-        assert "the progress[0] would change" in error_of(report.send()).error
+        assert text.send().result(WAIT) == "aGVsbG8="
+        report.send().result(WAIT)
+    result, progress = (message for message in caplog.messages if "base64" in message)
+    assert "the result" in result and "the progress[0]" in progress
 
 
 def test_a_payloads_keys_do_not_change_silently(client, name, caplog):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import json
 import logging
@@ -21,6 +22,8 @@ _log = logging.getLogger("laneway")
 # The broker's limits.
 _RESULT_BYTES_MAX = 64 << 10
 _PROGRESS_BYTES_MAX = 4 << 10
+
+_BINARY = (bytes, bytearray, memoryview)
 
 
 def _plain(value: object) -> object:
@@ -55,17 +58,36 @@ def _convert(value: object, kind: Any) -> Any:
     return value if kind is Any else msgspec.convert(value, kind, dec_hook=_custom, str_keys=True)
 
 
+def _reject_bytes_for_text(name: str, value: object, kind: Any) -> None:
+    """In JSON, bytes are base64 and so pass for a `str`."""
+    try:
+        kept = msgspec.to_builtins(value, enc_hook=_json.plain, builtin_types=_BINARY, str_keys=True)
+    except TypeError:
+        return
+    try:
+        _convert(kept, kind)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"{name!r}: {error}") from None
+
+
 def encode_progress(value: object) -> bytes:
     text = _encode_value("progress", value, _PROGRESS_BYTES_MAX)
-    _compare_or_dead_letter("progress", value, json.loads(text))
+    if change := _describe_change("the progress", value, json.loads(text)):
+        _warn_once(change)
     return text
 
 
-def _compare_or_dead_letter(what: str, sent: object, arrived: object) -> str | None:
+@functools.lru_cache
+def _warn_once(text: str) -> None:
+    _log.warning("%s", text)
+
+
+def _describe_change(what: str, sent: object, arrived: object) -> str | None:
+    """For a result or progress. The handler has done its work by then, so a change must not fail the job."""
     try:
-        return _changes.compare(f"the {what}", sent, arrived)
+        return _changes.compare(what, sent, arrived)
     except ValueError as error:
-        raise DeadLetter(str(error)) from None
+        return str(error)
 
 
 def _encode_value(what: str, value: object, bytes_max: int) -> bytes:
@@ -141,7 +163,9 @@ class Signature:
             values: dict[str, Any] = json.loads(_dumps(given).encode())
             for name, arrived in self._check(values).items():
                 parameter = name if name in self.types else self._others
-                self._report_once(parameter, _changes.compare(name, given[name], arrived))
+                if change := _changes.compare(name, given[name], arrived):
+                    _reject_bytes_for_text(name, given[name], self.types[parameter])
+                    self._report_once(parameter, change)
         except (TypeError, ValueError) as error:
             lacks_job = self._first in kwargs or len(args) > len(self._parameters)
             hint = f" (its first parameter, {self._first!r}, gets the Job)" if lacks_job else ""
@@ -171,14 +195,14 @@ class Signature:
         return checked
 
     def encode_result(self, value: object) -> bytes:
-        """Raises `DeadLetter` if the broker cannot store it, or `result` would misread it."""
+        """Raises `DeadLetter` if the broker cannot store it."""
         text = _encode_value("result", value, _RESULT_BYTES_MAX)
         try:
             arrived = self.result(json.loads(text))
         except Exception:
             # `result` raises the same for its caller. Other readers can still use the JSON value.
             arrived = json.loads(text)
-        self._report_once("return", _compare_or_dead_letter("result", value, arrived))
+        self._report_once("return", _describe_change("the result", value, arrived))
         return text
 
     def _report_once(self, parameter: str, change: str | None) -> None:

@@ -30,7 +30,7 @@ class _Changed(ValueError):
 def compare(name: str, sent: object, arrived: object) -> str | None:
     """Raises `ValueError` if a part arrives as another value.
 
-    Otherwise it describes a part, if any, that loses its type, that the reader's type has no place for, or
+    Otherwise it describes a part, if any, that takes the reader's type, that this type has no place for, or
     that a class's own code changes. Programs rely on these, as on a `UUID` that arrives as its text.
     """
     remarks: list[str] = []
@@ -60,12 +60,12 @@ def _parts(where: str, sent: Any, arrived: Any, remarks: list[str]) -> Iterator[
     if isinstance(sent, _BYTES) or isinstance(arrived, _BYTES):
         # They travel as base64, which only a reader that expects bytes decodes.
         if sent != arrived:
-            raise ValueError(
-                f"{where} would change: bytes need the annotation `bytes`, which takes only bytes"
-            )
+            remarks.append(f"{where} is not the same after the conversion between bytes and base64 text")
     elif type(sent) in _JSON:
         # The reader's annotation may ask for a richer type, such as a `date` for its text.
-        if type(arrived) in _JSON and sent != arrived:
+        if type(sent) is int and type(arrived) is float and sent != arrived:
+            remarks.append(f"{where} is rounded to a float")
+        elif type(arrived) in _JSON and sent != arrived:
             raise _Changed(where)
     elif isinstance(sent, Mapping):
         yield from _members(where, sent, arrived, remarks)
@@ -120,7 +120,7 @@ def _items(where: str, sent: Any, arrived: Any, remarks: list[str]) -> Iterator[
     elif isinstance(arrived, _SETS):
         # Only text can stand for bytes.
         if any(isinstance(each, _BYTES) for each in arrived) and any(isinstance(each, str) for each in sent):
-            raise _Changed(where)
+            remarks.append(f"{where} has text that arrives as bytes")
         unmatched = (each for each in sent if not isinstance(each, bytes) or each not in arrived)
         yield from ((f"an item of {where}", each, _UNKNOWN) for each in unmatched)
     else:

@@ -46,7 +46,7 @@ class JobSource(MessageSource):
         self.on_lost: Callable[[Message], None] = lambda _: None
 
     async def exchange(
-        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
+        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
     ) -> tuple[Rejections, list[Message]]:
         if not self._is_prepared:
             await self._prepare()
@@ -60,7 +60,7 @@ class JobSource(MessageSource):
         if any(each.has_result for each in settlements):
             rejections = await self._post("ack", _receipts([_ack(each.message) for each in settlements]))
         else:
-            rejections, messages = await super().exchange(settlements, count, lease, wait)
+            rejections, messages = await super().exchange(settlements, count, lease, wait, one_per_group)
         for settlement, rejection in zip(settlements, rejections, strict=True):
             if settlement.message._started and not (rejection and rejection.retryable):
                 _log_attempt(settlement, rejection, ended)
