@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::background::Task;
-use laneway_node::internal::archive::{ArchiveState, Fence, Shipped};
+use laneway_node::internal::archive::{ARCHIVE_MISSING, ArchiveState, Fence, Shipped};
 use laneway_node::{Node, RequestError};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -141,7 +141,7 @@ impl Context {
         let url = &self.settings.url;
         if head.number() == 0 && self.node.archive().has_archived_at(url) {
             return Err(Error::Store(format!(
-                "the archive is missing from {url}: mount it, or run `laneway ctl archive base --start-over` if it is gone for good"
+                "{ARCHIVE_MISSING} from {url}: mount it, or run `laneway ctl archive base --start-over` if it is gone for good"
             )));
         }
         Ok(())

@@ -37,6 +37,11 @@ impl AuditNote {
         self.on(result.unwrap_or_else(|error| error.into().into_response()))
     }
 
+    /// Like [`Self::on_result`], with the error in the form of `/v1`.
+    pub(crate) fn on_v1_result(self, result: Result<Response, impl Into<ApiError>>) -> Response {
+        self.on_result(result.map_err(|error| error.into().on_v1()))
+    }
+
     pub(crate) fn on(self, mut response: Response) -> Response {
         response.extensions_mut().insert(self);
         response

@@ -38,7 +38,7 @@ pub use crate::waiting::workers::{Consumer, Worker, as_worker};
 pub mod archive {
     pub use laneway_replica::internal::{Fence, Shipped};
 
-    pub use crate::backup::archive::{ArchiveReport, ArchiveState, Archiving};
+    pub use crate::backup::archive::{ARCHIVE_MISSING, ArchiveReport, ArchiveState, Archiving};
     pub use crate::backup::cut::Moment;
     pub use crate::backup::hand_over::{FenceRow, HandOverError};
 }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::{RestoreError, base};
 use crate::read_ahead::ReadAhead;
+use crate::time::next_ms;
 use crate::{Chain, Error, Plan, Position};
 
 /// What an entry counts at least in a batch, which is appended with one sync.
@@ -22,22 +23,31 @@ const ENTRY_BYTES_MIN: usize = 128;
 /// Batches and commits that are decoded ahead.
 const PREFETCH: usize = 2;
 
-/// Unpacks the base of `plan` for a standby, or an older one that is still newer than the standby's state.
+/// Unpacks the base of `plan` for a standby, or an older one that is still newer than the standby's state. If that state
+/// `is_damaged`, the older base's points need only reach it.
 ///
 /// It fails soon after `cancel` resolves.
 pub(crate) async fn unpack(
     chain: &Chain,
     plan: &Plan,
     unpacker: Unpacker,
+    is_damaged: bool,
     cancel: impl Future<Output: Send> + Send,
 ) -> Result<Unpacked, RestoreError> {
     let replaces = unpacker.replaces();
-    let is_newer = move |older: &Plan| Some(older.start.time) > replaces;
+    let is_useful = move |older: &Plan| {
+        let time = if is_damaged {
+            next_ms(older.time)
+        } else {
+            older.start.time
+        };
+        Some(time) > replaces
+    };
     base::unpack_or_older(
         &chain.patient(),
         &mut plan.clone(),
         &unpacker,
-        is_newer,
+        is_useful,
         cancel.map(drop),
     )
     .await

@@ -217,8 +217,9 @@ impl Runner {
         let reason = fault.map(|fault| fault.to_string());
         tracing::info!(base = format_time(plan.start.time), reason, "loading a base");
         let (unpacker, (cancel, cancelled)) = (self.follower.unpacker().await?, oneshot::channel());
-        let (chain, base) = (self.chain.clone(), plan.clone());
-        let task = tokio::spawn(async move { apply::unpack(&chain, &base, unpacker, cancelled).await });
+        let (chain, base, is_damaged) = (self.chain.clone(), plan.clone(), self.damage.is_some());
+        let task =
+            tokio::spawn(async move { apply::unpack(&chain, &base, unpacker, is_damaged, cancelled).await });
         self.loading = Some(Loading {
             plan,
             task,

@@ -96,7 +96,7 @@ impl Runner {
         self.set_damage(defects.damage);
         match &self.damage {
             Some(damage) if !(request.force && request.without_fence) => Err(no_point(format!(
-                "{damage}: repeat when it has loaded the archive again; if that is lost, --force with --without-fence promotes what is left"
+                "{damage}: repeat when it has loaded the archive again; if that is lost, --force with --without-fence promotes what is left, unless the log is damaged"
             ))),
             _ => Ok(defects.missing_key),
         }

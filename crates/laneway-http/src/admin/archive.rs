@@ -45,6 +45,20 @@ pub(crate) async fn request_base(gateway: Gateway, request: Request) -> Result<R
         let why = report.last_error.unwrap_or_default();
         return Err(to_api_error(HandOverError::NotWorking(why)));
     }
+    // A request that waited for the store could later replace an archive that is only unmounted.
+    if let Some(why) = report
+        .last_error
+        .filter(|why| options.start_over && !why.contains(node::ARCHIVE_MISSING))
+    {
+        let message = format!(
+            "nothing was done: to start over, create the archive's directory and leave it empty; now {why}"
+        );
+        return Err(ApiError::with_code(
+            StatusCode::CONFLICT,
+            codes::NO_ARCHIVE,
+            message,
+        ));
+    }
     archive.request_base(options.start_over).await?;
     Ok(json::response(StatusCode::OK, &describe(archive)))
 }

@@ -9,8 +9,8 @@ use laneway_node::access::Permission;
 use laneway_node::internal::workflows::JobContext;
 use laneway_node::internal::{Due, JobState, Unchanged};
 use laneway_node::messages::{
-    Message, MessageId, MessageState, NewMessage, PeekedMessage, Queue, ReceiveRequest, ReceivedMessage,
-    WallTime,
+    Message, MessageId, MessageState, NewMessage, PeekedMessage, Queue, QueueRef, ReceiveRequest,
+    ReceivedMessage, WallTime,
 };
 use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;
@@ -77,10 +77,8 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     };
     let (key, shutdown) = (call.idempotency_key()?, call.gateway.closing());
     let mut response = wire::Deliveries::default();
-    if body.one_per_group && (key.is_some() || !call.messages().resolve(&queue).await?.is_fifo()) {
-        return Err(ApiError::bad_request(
-            "onePerGroup needs a FIFO queue, and a request without an Idempotency-Key; nothing was done",
-        ));
+    if body.one_per_group {
+        check_one_per_group(&call, &queue, key).await?;
     }
     let received = if body.ack.is_empty() && body.one_per_group {
         Box::pin(call.messages().receive_one_per_group(&queue, request, shutdown)).await?
@@ -119,6 +117,17 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         .map(|delivery| delivery.message.body.len() + MESSAGE_OVERHEAD_BYTES)
         .sum();
     Ok(json::response_of_size(StatusCode::OK, &response, bytes))
+}
+
+async fn check_one_per_group(call: &Call, queue: &QueueRef, key: Option<&str>) -> Result<(), ApiError> {
+    let problem = if key.is_some() {
+        "onePerGroup cannot have an Idempotency-Key; nothing was done"
+    } else if !call.messages().resolve(queue).await?.is_fifo() {
+        "onePerGroup needs a FIFO queue; nothing was done"
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::bad_request(problem))
 }
 
 fn hints(queue: &Queue, level: FeatureLevel) -> wire::WorkerHints {

@@ -59,7 +59,7 @@ async fn delete(call: Call, kind: RecordKind) -> Result<Response, ApiError> {
                 .map_or_else(|_| String::new(), |batch| format!(" deleted {}", batch.count)),
         },
     };
-    Ok(note.on_result(batch.map(|batch| {
+    Ok(note.on_v1_result(batch.map(|batch| {
         let mut body = DeletedRecords::default();
         (body.deleted, body.dry_run, body.next_cursor) = (batch.count, dry_run, batch.next_cursor);
         json::response(StatusCode::OK, &body)

@@ -41,7 +41,7 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
         queue: record.queue_name.into(),
         detail: String::new(),
     };
-    Ok(note.on_result(status.map(|status| json::response(StatusCode::OK, &disclose(&call, status)))))
+    Ok(note.on_v1_result(status.map(|status| json::response(StatusCode::OK, &disclose(&call, status)))))
 }
 
 /// The job for a response. A result or progress is the user's data, so reading one is audited.

@@ -98,7 +98,7 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
         queue: id.to_string(),
         detail: String::new(),
     };
-    Ok(note.on_result(status.map(|status| json::response(StatusCode::OK, &view::workflow(status)))))
+    Ok(note.on_v1_result(status.map(|status| json::response(StatusCode::OK, &view::workflow(status)))))
 }
 
 pub(crate) async fn list_jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

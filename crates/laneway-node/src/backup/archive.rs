@@ -24,6 +24,9 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::cluster::Cluster;
 use crate::routing::{AtLeader, Router};
 
+/// Part of the report's error while the archive's directory can be read, and is empty.
+pub const ARCHIVE_MISSING: &str = "the archive is missing";
+
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Variants are only ever appended.

@@ -75,6 +75,38 @@ async fn standby_with_a_damaged_backlog_file_reloads_before_it_is_promoted() {
 }
 
 #[tokio::test]
+async fn damaged_standby_reloads_through_an_older_base_if_the_newest_is_damaged_too() {
+    let bucket = Bucket::directory();
+    let (old, new) = (Site::new(1, &bucket, FREQUENT_BASES), Site::new(1, &bucket, ""));
+    let node = old.serve(1).await.remove(0);
+    for payload in 0..20 {
+        push(&node, payload).await;
+    }
+    next_base(&node).await;
+    let first_bases = objects_in(&bucket, "bases");
+    next_base(&node).await;
+    next_base(&node).await;
+    let standby = new.start("standby", 1);
+    standby.applied().await;
+    old.ctl(&node, "archive hand-over", 0, "Handed over");
+    drop((node, standby));
+
+    let mut files = files_under(&new.path("1"));
+    files.retain(|file| file.extension().is_some_and(|ending| ending == "backlog"));
+    assert!(!files.is_empty());
+    files.extend(objects_in(&bucket, "bases"));
+    files.retain(|file| !first_bases.contains(file));
+    files.iter().for_each(|file| corrupt(file));
+    let standby = new.start("standby", 1);
+    let promote = "POST /admin/v1/standby/promote {}";
+    standby.http.until(200, "\"handedOver\":true", promote).await;
+    assert_eq!(
+        lane_payloads(&standby.http, "q", "Default").await,
+        Vec::<u32>::from_iter(0..20)
+    );
+}
+
+#[tokio::test]
 async fn standby_without_the_key_of_a_base_is_promoted_only_by_force() {
     let bucket = Bucket::directory();
     let settings = format!("{FREQUENT_BASES}encryption_key_file = 'data.key'");

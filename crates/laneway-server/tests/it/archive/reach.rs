@@ -116,3 +116,26 @@ async fn emptied_directory_takes_no_promotion_and_a_new_archive_only_on_request(
     node.archived().await;
     standby.applied().await;
 }
+
+#[tokio::test]
+async fn starting_over_is_refused_until_the_directory_can_be_read() {
+    let bucket = Bucket::directory();
+    let site = Site::new(1, &bucket, "");
+    let node = site.serve(1).await.remove(0);
+    node.archived().await;
+    fs::rename(bucket.path(), bucket.path().with_extension("away")).unwrap();
+    node.http
+        .until(200, "does not exist", "GET /admin/v1/archive")
+        .await;
+    site.ctl(
+        &node,
+        "archive base --start-over --yes",
+        1,
+        "create the archive's directory",
+    );
+
+    fs::create_dir(bucket.path()).unwrap();
+    node.http.until(200, "is missing", "GET /admin/v1/archive").await;
+    site.ctl(&node, "archive base --start-over --yes", 0, "requested");
+    node.archived().await;
+}
