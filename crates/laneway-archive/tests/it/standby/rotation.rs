@@ -129,7 +129,8 @@ fn archive_key_rotates_with_a_new_prefix() {
             Chain::new(Arc::new(prefixes[prefix].clone()), Key::new(&[key; 32]).ok())
         };
         let mut jobs = Vec::new();
-        for chain in [open(0, b'a'), open(1, b'b')] {
+        for (url, chain) in [("file:///a", open(0, b'a')), ("file:///b", open(1, b'b'))] {
+            settings.url = url.to_owned();
             jobs.push(send_job(&node).await);
             finish_job(&node).await;
             let _archiver = Archiver::start(node.clone(), chain.clone(), &settings, false).await;
