@@ -47,9 +47,12 @@ fn archive_restores_whole_moments_and_a_promotion_fences() {
 
 #[test]
 fn full_cluster_is_drained_and_then_fenced() {
-    let report = run(3, &["--archive", "true"]);
-    assert_eq!(report["failures"], serde_json::json!([]), "{report}");
-    for what in ["memory full", "jobs forwarded", "memory drained", "promotion"] {
-        assert!(report["faults"][what].as_u64() > Some(0), "{what}: {report}");
+    // The second hands over before the promotion.
+    for seed in [3, 4] {
+        let report = run(seed, &["--archive", "true"]);
+        assert_eq!(report["failures"], serde_json::json!([]), "{report}");
+        for what in ["memory full", "jobs forwarded", "memory drained", "promotion"] {
+            assert!(report["faults"][what].as_u64() > Some(0), "{what}: {report}");
+        }
     }
 }
