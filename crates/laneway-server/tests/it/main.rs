@@ -43,7 +43,9 @@ mod outage;
 mod outbox;
 mod overrides;
 mod proxy;
+#[cfg(feature = "queen-client")]
 mod queen_client;
+#[cfg(feature = "queen-client")]
 mod queen_nodes;
 mod recovery;
 mod refusals;
