@@ -1,86 +1,32 @@
-//! The steps of `.ci/run`.
+//! Runs the steps of `.ci/run` or of the release check.
 //!
 //! The workspace is compiled once, in the profile `ci`, and every step runs those binaries. Tests of real clusters spend much of
-//! their time waiting, so the steps that only compute run beside them at the lowest priority.
+//! their time waiting, so two series of them run at once, and the steps that only compute run beside them at the lowest priority.
 
 mod output;
+pub(crate) mod steps;
 
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use clap::builder::PossibleValuesParser;
 
-use self::Phase::{Background, Build, Foreground, Lint, Source};
+use self::Phase::{Background, Build, Clients, Lint, Source, Tests};
 use self::Program::{Cargo, Check, Xtask};
 use self::output::{StepFailure, run_step};
 use crate::repo::{self, say};
 
-const STEPS: &[Step] = &[
-    Step::new("tidy", Source, Xtask("tidy")),
-    Step::new("scripts", Source, Xtask("lint-scripts")),
-    Step::new("licenses", Source, Xtask("licenses")),
-    // Packages and features must match those of `test`, or cargo compiles again.
-    Step::new(
-        "build",
-        Build,
-        Cargo("test --workspace --features failpoints --no-run"),
-    ),
-    Step::new(
-        "test",
-        Foreground,
-        Cargo("test --workspace --features failpoints --no-fail-fast"),
-    ),
-    Step::new("dist", Foreground, Xtask("dist --check")),
-    Step::new("walkthrough", Foreground, Xtask("walkthrough")),
-    Step::new("clients", Foreground, Xtask("clients --nodes 1")),
-    Step::new("libraries", Foreground, Xtask("libraries")),
-    Step::new("console", Foreground, Xtask("console")),
-    Step::new("deploy", Foreground, Xtask("deploy-check")),
-    Step::new("chaos", Foreground, Xtask("chaos --smoke")),
-    // Fixed seeds, so that a failure comes from the change and not from the draw.
-    Step::new("sim", Background, Xtask("sim 50 --seed 1 --seconds 20")),
-    Step::new(
-        "splits",
-        Background,
-        Xtask("sim 3 --seed 0 --nodes 3 --seconds 10 --splits --skip-regressions"),
-    ),
-    Step::new(
-        "overlap",
-        Background,
-        Xtask("sim 12 --seed 1 --seconds 20 --overlap --skip-regressions"),
-    ),
-    Step::new(
-        "topics",
-        Background,
-        Xtask("sim 6 --seed 1 --seconds 20 --topics --skip-regressions"),
-    ),
-    Step::new(
-        "archive",
-        Background,
-        Xtask("sim 4 --seed 1 --seconds 20 --archive --skip-regressions"),
-    ),
-    Step::new(
-        "determinism",
-        Background,
-        Xtask("sim 4 --seed 1 --seconds 10 --twice --skip-regressions"),
-    ),
-    Step::new(
-        "clippy",
-        Lint,
-        Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
-    ),
-    Step::new("api", Lint, Xtask("api")),
-    // The shared build has test features on, which could hide an error in what users compile.
-    Step::new("default-features", Lint, Check("laneway-server")),
-];
+/// The steps of one series run in order. The series run side by side.
+const SERIES: [&[Phase]; 3] = [&[Tests], &[Clients], &[Background, Lint]];
 
 #[derive(Args, Debug)]
 pub(crate) struct CiArgs {
     /// Only these steps, and `build` if they need it.
-    #[arg(value_parser = PossibleValuesParser::new(STEPS.iter().map(|step| step.name)))]
     steps: Vec<String>,
+    /// Print the steps, and run nothing.
+    #[arg(long)]
+    list: bool,
     /// Run one step at a time.
     #[arg(long)]
     serial: bool,
@@ -94,11 +40,13 @@ enum Phase {
     /// Reads source files only.
     Source,
     Build,
-    /// Depends on real time.
-    Foreground,
+    /// Depends on real time, and may use the broker's default ports.
+    Tests,
+    /// Depends on real time, and uses free ports only.
+    Clients,
     /// Gives the same result however little CPU it gets.
     Background,
-    /// Follows `Background` at the same priority, and needs no binaries.
+    /// Like `Background`, and needs no binaries.
     Lint,
 }
 
@@ -112,7 +60,7 @@ enum Program {
 }
 
 #[derive(Clone, Copy)]
-struct Step {
+pub(crate) struct Step {
     name: &'static str,
     phase: Phase,
     program: Program,
@@ -124,10 +72,14 @@ struct Report {
     failure: Option<StepFailure>,
 }
 
-/// Runs the chosen steps and prints how long each took. Only a failed build stops the run early.
-pub(crate) fn run_all(args: &CiArgs) -> Result<()> {
+/// Runs the chosen steps of `task` and prints how long each took. Only a failed build stops the run early.
+pub(crate) fn run_all(task: &str, all: &[Step], args: &CiArgs) -> Result<()> {
     let started = Instant::now();
-    let steps = chosen(&args.steps);
+    let steps = chosen(all, &args.steps)?;
+    if args.list {
+        steps.iter().for_each(|step| say(step.name));
+        return Ok(());
+    }
     let run = |phases: &[Phase]| -> Result<Vec<Report>> {
         steps
             .iter()
@@ -140,31 +92,41 @@ pub(crate) fn run_all(args: &CiArgs) -> Result<()> {
     let is_built = build.iter().all(|report| report.failure.is_none());
     reports.extend(build);
     if is_built {
-        let (foreground, background) = if args.serial {
-            (run(&[Foreground]), run(&[Background, Lint]))
+        let series = if args.serial {
+            SERIES.map(run)
         } else {
             std::thread::scope(|scope| {
-                let background = scope.spawn(|| run(&[Background, Lint]));
-                (run(&[Foreground]), background.join().expect("steps do not panic"))
+                let threads = SERIES.map(|phases| scope.spawn(move || run(phases)));
+                threads.map(|thread| thread.join().expect("steps do not panic"))
             })
         };
-        reports.extend(foreground?.into_iter().chain(background?));
+        for finished in series {
+            reports.extend(finished?);
+        }
     }
-    summarize(&reports, started)?;
+    summarize(task, &reports, started)?;
     if args.fuzz_seconds > 0 {
         crate::fuzz::run_each(args.fuzz_seconds)?;
     }
     Ok(())
 }
 
-fn chosen(names: &[String]) -> Vec<Step> {
+fn chosen(all: &[Step], names: &[String]) -> Result<Vec<Step>> {
+    let known: Vec<_> = all.iter().map(|step| step.name).collect();
+    for name in names {
+        ensure!(
+            known.contains(&name.as_str()),
+            "there is no step {name:?}; the steps are {}",
+            known.join(", ")
+        );
+    }
     let is_named = |step: &Step| names.is_empty() || names.iter().any(|name| name == step.name);
-    let needs_build = STEPS.iter().any(|step| is_named(step) && step.needs_build());
+    let needs_build = all.iter().any(|step| is_named(step) && step.needs_build());
     let is_chosen = |step: &Step| is_named(step) || (needs_build && step.phase == Build);
-    STEPS.iter().copied().filter(is_chosen).collect()
+    Ok(all.iter().copied().filter(is_chosen).collect())
 }
 
-fn summarize(reports: &[Report], started: Instant) -> Result<()> {
+fn summarize(task: &str, reports: &[Report], started: Instant) -> Result<()> {
     let mut failed = Vec::new();
     for report in reports {
         if let Some(failure) = &report.failure {
@@ -183,7 +145,7 @@ fn summarize(reports: &[Report], started: Instant) -> Result<()> {
     }
     ensure!(
         failed.is_empty(),
-        "to repeat the failed steps: cargo xtask ci {}",
+        "to repeat the failed steps: cargo xtask {task} {}",
         failed.join(" ")
     );
     Ok(())
@@ -195,7 +157,7 @@ impl Step {
     }
 
     fn needs_build(&self) -> bool {
-        matches!(self.phase, Foreground | Background)
+        matches!(self.phase, Tests | Clients | Background)
     }
 
     fn run(&self) -> Result<Report> {
@@ -247,13 +209,21 @@ mod tests {
 
     #[test]
     fn build_is_added_only_for_steps_that_run_its_binaries() {
-        let names =
-            |name: &str| -> Vec<_> { chosen(&[name.to_owned()]).iter().map(|step| step.name).collect() };
-        assert_eq!(names("tidy"), ["tidy"]);
-        assert_eq!(names("clippy"), ["clippy"]);
-        assert_eq!(names("api"), ["api"]);
-        assert_eq!(names("sim"), ["build", "sim"]);
-        assert_eq!(names("chaos"), ["build", "chaos"]);
-        assert_eq!(chosen(&[]).len(), STEPS.len());
+        let names = |all: &[Step], name: &str| -> Vec<_> {
+            let steps = chosen(all, &[name.to_owned()]).unwrap();
+            steps.iter().map(|step| step.name).collect()
+        };
+        assert_eq!(names(steps::CI, "tidy"), ["tidy"]);
+        assert_eq!(names(steps::CI, "clippy"), ["clippy"]);
+        assert_eq!(names(steps::CI, "sim"), ["build", "sim"]);
+        assert_eq!(names(steps::RELEASE, "api"), ["api"]);
+        assert_eq!(names(steps::RELEASE, "chaos"), ["build", "chaos"]);
+        assert_eq!(chosen(steps::CI, &[]).unwrap().len(), steps::CI.len());
+    }
+
+    #[test]
+    fn unknown_step_is_refused() {
+        let error = chosen(steps::CI, &["chaos".to_owned()]).err().unwrap();
+        assert!(error.to_string().contains("the steps are tidy, "), "{error}");
     }
 }

@@ -42,7 +42,7 @@ struct Args {
 #[derive(Subcommand)]
 enum Task {
     /// Checks what no compiler checks: format, dependency arrows, module layers, top-level folders, mutant patches, golden
-    /// files, doc links, log-message style, the configuration reference. Lists the largest files. Seconds.
+    /// files, doc links, log-message style, the configuration reference, the shared build. Lists the largest files. Seconds.
     Tidy,
     /// Runs ruff and mypy on Python files, tsc and eslint on JavaScript files. Installs the tools under `target/`.
     LintScripts,
@@ -118,6 +118,10 @@ enum Task {
     ConfigReference,
     /// Runs the steps of `.ci/run`, or only those named.
     Ci(ci::CiArgs),
+    /// Runs the slow checks that a release must pass besides `.ci/run`, or only those named. Takes hours on two cores.
+    ///
+    /// Needs the git history, and what `.ci/run` installs.
+    ReleaseCheck(ci::CiArgs),
 }
 
 fn main() -> ExitCode {
@@ -141,7 +145,8 @@ fn main() -> ExitCode {
         Task::Sim(args) => sim::run(&args),
         Task::Walkthrough { show } => walkthrough::run_all(show),
         Task::ConfigReference => config_reference::write(),
-        Task::Ci(args) => ci::run_all(&args),
+        Task::Ci(args) => ci::run_all("ci", ci::steps::CI, &args),
+        Task::ReleaseCheck(args) => ci::run_all("release-check", ci::steps::RELEASE, &args),
         Task::LintScripts => lint_scripts::run_all(),
     };
     match result {

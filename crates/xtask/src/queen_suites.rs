@@ -57,7 +57,8 @@ pub(crate) fn run_all(args: QueenSuitesArgs) -> Result<()> {
 fn rust_suite(work: &Path) -> Result<Command> {
     let source = work.join("rust");
     if !source.exists() {
-        let metadata = repo::output(cargo().args(["metadata", "--format-version", "1", "--locked"]))?;
+        let metadata =
+            repo::output(cargo().args(["metadata", "--format-version", "1", "--locked", "--all-features"]))?;
         let metadata: serde_json::Value = serde_json::from_str(&metadata)?;
         let mut packages = metadata["packages"].as_array().into_iter().flatten();
         let manifest = packages

@@ -47,7 +47,8 @@ fn program(path_in_target: &str, build_options: &str) -> Result<PathBuf> {
     let root = source()?;
     let path = root.join("target").join(path_in_target);
     if !path.exists() {
-        let mut cargo = repo::cargo();
+        // The cargo on PATH: in the release check, $CARGO only starts prebuilt binaries.
+        let mut cargo = repo::command("cargo");
         cargo.args(["build", "--locked", "--target-dir", "target"]);
         run(cargo.args(build_options.split(' ')).current_dir(&root))?;
     }

@@ -10,13 +10,15 @@ mod largest;
 mod layers;
 mod links;
 mod messages;
+mod shared_build;
 mod top_level;
 
 /// Runs every check, prints each breach on a line and the largest files; fails when there was a breach.
 pub(crate) fn run() -> Result<()> {
-    let checks: [(&str, Check); 8] = [
+    let checks: [(&str, Check); 9] = [
         ("dependency arrows", arrows::check),
         ("module layers", layers::check),
+        ("shared build", shared_build::check),
         ("top-level folders", top_level::check),
         ("mutant patches", crate::mutants::check),
         ("golden files", golden::check),

@@ -102,6 +102,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("laneway-bench", &["laneway-client", "laneway-rig"]),
     ("xtask", &["laneway-rig"]),
     ("base2histogram", &[]),
+    ("test-features", &["laneway-node"]),
     (
         "laneway-fuzz",
         &[

@@ -1,0 +1,88 @@
+//! What `.ci/run` and `cargo xtask release-check` run.
+
+use super::Phase::{Background, Build, Clients, Lint, Source, Tests};
+use super::Program::{Cargo, Check, Xtask};
+use super::Step;
+
+/// Packages and features must match those of `test`, or cargo compiles again.
+const BUILD: Step = Step::new(
+    "build",
+    Build,
+    Cargo("test --workspace --features failpoints,queen-client --no-run"),
+);
+
+/// What every change must pass.
+pub(crate) const CI: &[Step] = &[
+    Step::new("tidy", Source, Xtask("tidy")),
+    Step::new("scripts", Source, Xtask("lint-scripts")),
+    Step::new("licenses", Source, Xtask("licenses")),
+    BUILD,
+    Step::new(
+        "test",
+        Tests,
+        Cargo("test --workspace --features failpoints,queen-client --no-fail-fast"),
+    ),
+    Step::new("walkthrough", Tests, Xtask("walkthrough")),
+    Step::new("clients", Tests, Xtask("clients --nodes 1")),
+    Step::new("deploy", Tests, Xtask("deploy-check")),
+    Step::new("libraries", Clients, Xtask("libraries")),
+    Step::new("dist", Clients, Xtask("dist --check")),
+    Step::new("console", Clients, Xtask("console")),
+    Step::new(
+        "clippy",
+        Lint,
+        Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
+    ),
+    // Fixed seeds, so that a failure comes from the change and not from the draw.
+    simulation("sim", "sim 20 --seed 1 --seconds 20"),
+    simulation(
+        "overlap",
+        "sim 4 --seed 1 --seconds 20 --overlap --skip-regressions",
+    ),
+    simulation(
+        "topics",
+        "sim 2 --seed 1 --seconds 20 --topics --skip-regressions",
+    ),
+    simulation(
+        "archive",
+        "sim 4 --seed 1 --seconds 20 --archive --skip-regressions",
+    ),
+];
+
+/// What a release must pass besides: checks that take long, and seldom find a fault.
+pub(crate) const RELEASE: &[Step] = &[
+    BUILD,
+    Step::new("chaos", Tests, Xtask("chaos --smoke")),
+    Step::new("clients", Tests, Xtask("clients")),
+    Step::new("upgrade", Tests, Xtask("upgrade")),
+    Step::new("api", Lint, Xtask("api")),
+    // Every other build has test features on, which could hide an error in what the packages are built from.
+    Step::new("default-features", Lint, Check("laneway-server")),
+    // With 100 seeds, it also fails if some kind of fault never occurred.
+    simulation("sim", "sim 100 --seed 1 --seconds 30"),
+    simulation(
+        "splits",
+        "sim 3 --seed 0 --nodes 3 --seconds 10 --splits --skip-regressions",
+    ),
+    simulation(
+        "overlap",
+        "sim 24 --seed 1 --seconds 20 --overlap --skip-regressions",
+    ),
+    simulation(
+        "topics",
+        "sim 12 --seed 1 --seconds 20 --topics --skip-regressions",
+    ),
+    simulation(
+        "archive",
+        "sim 12 --seed 1 --seconds 20 --archive --skip-regressions",
+    ),
+    simulation(
+        "determinism",
+        "sim 4 --seed 1 --seconds 10 --twice --skip-regressions",
+    ),
+    Step::new("mutants", Lint, Xtask("mutants")),
+];
+
+const fn simulation(name: &'static str, task: &'static str) -> Step {
+    Step::new(name, Background, Xtask(task))
+}
