@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::Result;
 use laneway_client::{Client, Cluster, Failure, Message, NewMessage, Producer};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::broker::{Broker, Tally, payload};
@@ -69,26 +70,29 @@ impl Broker for Library {
         self.consume_all(vec![client], queue, tally).await
     }
 
-    /// One worker stands for all the clients. It does not report confirmed acks, so a message counts when its handler returns.
+    /// One worker stands for all the clients.
     async fn consume_all(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
+        let receiving = Arc::clone(&tally);
         let handle = move |message: &Message| {
-            tally
+            receiving
                 .received(message.data::<&str>()?.as_bytes())
                 .map_err(std::io::Error::other)?;
-            tally.acked(1);
             Ok::<_, Failure>(())
         };
+        let (counts, mut confirmed) = mpsc::unbounded_channel();
         let worker = self
             .cluster
             .lane_queue(&queue)
             .worker()
             .group(GROUP)
-            .concurrency(clients.len());
-        Ok(worker
-            .run(
-                move |message| std::future::ready(handle(&message)),
-                std::future::pending(),
-            )
-            .await?)
+            .concurrency(clients.len())
+            .report_confirmed_acks(counts);
+        let count_acks = async move {
+            while let Some(count) = confirmed.recv().await {
+                tally.acked(count);
+            }
+        };
+        let handler = move |message| std::future::ready(handle(&message));
+        Ok(worker.run(handler, count_acks).await?)
     }
 }

@@ -19,6 +19,8 @@ mod transaction;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
+
 use crate::handle::{Kind, whole_seconds};
 use crate::{LanewayError, Queue, Start};
 
@@ -52,6 +54,7 @@ pub struct Worker {
     shutdown_timeout: Duration,
     /// Set once it runs.
     identity: Option<Arc<str>>,
+    confirmed_acks: Option<mpsc::UnboundedSender<usize>>,
 }
 
 impl Queue {
@@ -68,6 +71,7 @@ impl Queue {
             timeout: None,
             shutdown_timeout: Duration::from_secs(25),
             identity: None,
+            confirmed_acks: None,
         }
     }
 }
@@ -125,6 +129,13 @@ impl Worker {
         self
     }
 
+    /// For benchmarks: sends the number of messages of each ack that the broker has confirmed.
+    #[doc(hidden)]
+    pub fn report_confirmed_acks(mut self, counts: mpsc::UnboundedSender<usize>) -> Self {
+        self.confirmed_acks = Some(counts);
+        self
+    }
+
     /// Like [`Self::run`], and stops on SIGTERM or SIGINT. These signals no longer end the process afterwards.
     pub async fn work<F>(
         self,
@@ -154,6 +165,13 @@ impl Worker {
         let identity = Some(self.new_identity());
         let worker = Self { identity, ..self };
         schedule::run(worker, Box::new(move |message| Box::pin(handler(message))), stop).await
+    }
+
+    fn count_confirmed(&self, messages: usize) {
+        if let Some(counts) = &self.confirmed_acks {
+            // The receiver may have stopped counting.
+            let _ = counts.send(messages);
+        }
     }
 
     fn first_retry_delay(&self) -> Duration {

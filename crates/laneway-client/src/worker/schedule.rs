@@ -271,11 +271,16 @@ fn drop_decided(acks: &mut Vec<Ack>, verdicts: Vec<Verdict>) -> Result<(), Lanew
             if lease.handled.load(SeqCst) == messages.end && !lease.in_transaction.load(SeqCst) {
                 let queue = &lease.worker.queue.name;
                 tracing::warn!(%queue, lane = lease.lane, %error, "ack was rejected, so its messages may come again");
+            } else {
+                lease.worker.count_confirmed(messages.len());
             }
             lease.lose();
             false
         }
-        _ => false,
+        _ => {
+            lease.worker.count_confirmed(messages.len());
+            false
+        }
     });
     result
 }
