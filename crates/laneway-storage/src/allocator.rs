@@ -1,9 +1,9 @@
-//! Gives memory back from mimalloc, which the binary uses. With another allocator, an allocation merely fails.
+//! Makes mimalloc, the binary's allocator, return free memory. With another allocator this has no effect.
 
-/// Returns the free pages of this thread's heap to the system. An idle thread would keep them for good.
+/// Returns the free pages of this thread's heap to the system. An idle thread would otherwise keep them.
 ///
-/// mimalloc has no safe call for that, but does it before it fails an allocation. This size exceeds the address space, and is
-/// just small enough for mimalloc to try.
+/// mimalloc has no safe call for that, but does it before it fails an allocation. This size exceeds the
+/// address space, and is just small enough for mimalloc to try.
 pub fn release_free_pages() {
     let bytes = usize::try_from((1_u64 << 48) - (1 << 32)).unwrap_or(usize::MAX);
     let mut never_touched = Vec::<u8>::new();

@@ -1,18 +1,19 @@
-//! Backlog files: payloads that outlived their WAL segment. Immutable.
+//! Backlog files: immutable files with the payloads that outlived their WAL segment. This file defines the
+//! format and reads it. See `docs/internals/payload-store.md`.
 //!
 //! ```text
-//! header   "LWbl" ‖ u8 version ‖ u32 bytes of body ‖ body ‖ u32 CRC of all before
-//!          body: u16 partition ‖ u64 file number ‖ varint n ‖ n varint numbers of the files that this one replaces
-//! blocks   u32 CRC of (file number ‖ position ‖ body) ‖ u32 bytes of body ‖ body
-//!          body: varint lane ‖ varint first offset ‖ varint n ‖ n × (varint messages ‖ varint wall stamp, as difference) ‖ frames
-//! index    sections, each u32 CRC of (file number ‖ position ‖ body) ‖ u32 bytes of body ‖ body
-//!          body: varint n ‖ n × entry (see `index.rs`); blocks lie back to back, in the order of the entries
-//! footer   u64 position of the index ‖ u64 blocks ‖ u64 messages ‖ u32 CRC of (file number ‖ the three) ‖ "lbWL"
+//! header   "LWbl" ‖ u8 version ‖ u32 body length ‖ body ‖ u32 CRC of all before
+//!          body: u16 partition ‖ u64 file number ‖ varint n ‖ n varint numbers of replaced files
+//! blocks   each: u32 CRC of (file number ‖ position ‖ body) ‖ u32 body length ‖ body
+//!          body: varint lane ‖ varint first offset ‖ varint n
+//!                ‖ n × (varint messages ‖ varint wall time delta) ‖ frames
+//! index    sections, framed like blocks; body: varint n ‖ n × entry (see `backlog/index.rs`)
+//! footer   u64 index position ‖ u64 blocks ‖ u64 messages ‖ u32 CRC of (file number ‖ those three) ‖ "lbWL"
 //! ```
 //!
-//! Numbers are little-endian. Blocks are sorted by lane and offset; each holds neighbouring messages of one lane, of one or
-//! several pushes. A file that replaces others holds every message of theirs that was alive, so when both are found
-//! after a crash, the replaced ones are leftovers.
+//! Integers are little-endian. Blocks are contiguous, and sorted by lane and offset like their index entries.
+//! Each holds consecutive messages of one lane, from one or more pushes. A file contains all live messages of
+//! the files that it replaces, so any of those that survive a crash can be deleted.
 
 mod block;
 mod index;
@@ -33,7 +34,6 @@ pub(crate) use block::Block;
 pub(crate) use index::{BacklogEntry, IndexReader};
 pub(crate) use writer::{BacklogMessage, BacklogWriter};
 
-/// Ending of a backlog file's name.
 pub(crate) const BACKLOG_ENDING: &str = ".backlog";
 
 const MAGIC: &[u8; 4] = b"LWbl";
@@ -52,10 +52,10 @@ pub(crate) const FORMAT: Format = Format {
 /// Bytes of the header before its body.
 const HEADER_FIXED_BYTES: u64 = 9;
 
-/// Most files that one may replace.
+/// The most files that one file may replace.
 pub(crate) const REPLACES_MAX: usize = 1 << 16;
 
-/// Longest header body that is believed.
+/// A longer header body is treated as corrupt.
 const HEADER_BODY_BYTES_MAX: u32 = 1 << 20;
 
 const FOOTER_BYTES: u64 = 32;
@@ -63,10 +63,10 @@ const FOOTER_BYTES: u64 = 32;
 /// Bytes before the body of a block or index section.
 const SECTION_HEADER_BYTES: u64 = 8;
 
-/// Most bytes of an index section that are believed.
+/// A longer index section is treated as corrupt.
 const INDEX_SECTION_BYTES_MAX: u32 = 1 << 20;
 
-/// CRC of something at a place in a file, so that bytes which strayed from elsewhere do not pass.
+/// A CRC that also covers the file number and position, so that it detects misdirected writes.
 fn crc_at(number: u64, at: u64, body: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&number.to_le_bytes());
@@ -75,7 +75,7 @@ fn crc_at(number: u64, at: u64, body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A complete backlog file, opened.
+/// An open backlog file.
 #[derive(Clone, Debug)]
 pub(crate) struct BacklogFile {
     pub(crate) number: u64,
@@ -92,9 +92,9 @@ pub(crate) struct BacklogFile {
 }
 
 impl BacklogFile {
-    /// Opens a file by name and checks header and footer.
+    /// Opens a file and validates its header and footer.
     ///
-    /// Errors: `Io`, and `Damaged` when it is not a whole backlog file of this number, written by a partition of `lineage`.
+    /// Errors: `Io`, or `Damaged` unless it is backlog file `number` of a partition in `lineage`.
     pub(crate) fn open(
         vfs: &dyn Vfs,
         path: &Path,
@@ -177,8 +177,8 @@ impl BacklogFile {
         Block::decode(raw).map_err(|_| FileError::damaged(&self.path, at, "a block is malformed"))
     }
 
-    /// Checks the block or index section at `at` (0: the first), which all have the same frame. Returns where the next
-    /// one is, or `None` behind the last.
+    /// Verifies the block or index section at `at`, where 0 means the first. Returns the position of the next
+    /// one, or `None` if `at` is the end.
     pub(crate) fn check_section(&self, at: u64) -> Result<Option<u64>, FileError> {
         let at = if at == 0 { self.blocks_at } else { at };
         let footer_at = self.bytes - FOOTER_BYTES;
@@ -204,7 +204,7 @@ impl BacklogFile {
         Ok(Some(next))
     }
 
-    /// The body of a section whose whole length is known.
+    /// Reads and verifies the section of `bytes` bytes at `at`, and returns its body.
     fn section(&self, at: u64, bytes: u64, mismatch: &'static str) -> Result<Bytes, FileError> {
         let raw = sealed::read_within(&*self.file, &self.path, self.bytes, at, bytes)?;
         let mut cursor = Cursor::new(&raw);
@@ -254,9 +254,9 @@ fn decode_footer(footer: &[u8], number: u64) -> Result<(u64, u64, u64), Malforme
     Ok(fields)
 }
 
-/// Reads arbitrary bytes as a backlog file: header, footer, index, every block and every frame. For fuzzing; never panics.
+/// Parses arbitrary bytes as a backlog file, down to every frame. For fuzzing; never panics.
 ///
-/// Returns the number of messages. Errors: [`FileError::Damaged`] for anything but a whole, consistent file.
+/// Returns the number of messages. Errors: [`FileError::Damaged`] unless the file is complete and consistent.
 pub fn check_backlog_bytes(bytes: &[u8]) -> Result<u64, FileError> {
     let path = Path::new("bytes");
     let (_, file) = BacklogFile::read(Arc::new(BytesFile(Bytes::copy_from_slice(bytes))), path)?;

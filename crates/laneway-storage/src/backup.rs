@@ -1,7 +1,8 @@
-//! The backup file: a header, then for each partition and last for the catalog a snapshot and the entries after it.
+//! The backup file format: a header, then a snapshot and the later entries of each partition and the catalog.
 //!
 //! ```text
-//! "LWbk" ‖ u8 version ‖ records;   record = u32 length ‖ encoded `Record` ‖ u64 xxh3, seeded with the previous one
+//! file    "LWbk" ‖ u8 version ‖ records
+//! record  u32 length ‖ encoded `Record` ‖ u64 xxh3, seeded with the previous record's
 //! ```
 //!
 //! It is written and read as a stream. The chained checksum also detects missing and reordered records.
@@ -42,7 +43,7 @@ impl BackupHeader {
     }
 }
 
-/// Variants are only ever appended.
+/// One record of the file. Variants are stored by position, so add new ones only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
     Header(BackupHeader),

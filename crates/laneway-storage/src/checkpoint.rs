@@ -1,13 +1,13 @@
-//! Checkpoints: a partition's machine at one applied index, on disk.
+//! Checkpoints: a partition's state machine at one applied index, saved so that the log can be purged.
 //!
-//! One base file holds all rows, up to [`DELTAS_MAX`] delta files the rows changed since, each together with locations of
-//! payloads in the WAL. One manifest names them, the dedup files, the applied index and the membership: replacing it by
-//! rename is the one atomic step of a checkpoint.
+//! A *base* file holds all rows, and up to [`DELTAS_MAX`] *delta* files hold the rows that changed since.
+//! Both also hold the locations of payloads in the WAL. The *manifest* lists these files, the dedup files,
+//! the applied index and the membership. Renaming a new manifest into place commits a checkpoint atomically.
 //!
-//! **Invariants.** What the manifest names is durable before the manifest is. A file that it names and that is missing or
-//! damaged is an error; nothing is served from it. Rows are opaque here.
+//! **Invariants.** A file is durable before a manifest lists it. A listed file that is missing or corrupt is
+//! an error, and nothing is served from it.
 //!
-//! **Deliberately absent**: when to make a checkpoint, and purging the log up to it; the node does both.
+//! Rows are opaque bytes here. The caller decides when to take a checkpoint, and purges the log afterwards.
 
 mod file;
 mod inspect;
@@ -34,43 +34,39 @@ pub(crate) use inspect::find_unknown_row;
 pub(crate) use manifest::MANIFEST_FORMAT;
 pub use manifest::{MANIFEST_NAME, Manifest, check_manifest_bytes};
 
-/// Deltas after which a checkpoint is written whole.
+/// After this many deltas, the next checkpoint must be a full one.
 pub const DELTAS_MAX: usize = 8;
 
 /// A checkpoint could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
-    /// A file failed or is damaged.
+    /// An I/O error or corruption in a file.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A file that the manifest names is not there.
+    /// A file that the manifest lists is missing.
     #[error("{} names {file}, which is missing; restore the data directory from a backup, or move it aside and start empty", manifest.display())]
     Missing {
-        /// The manifest.
         manifest: PathBuf,
-        /// What it names.
         file: CheckpointFileName,
     },
-    /// The machine refused a row.
+    /// The state machine rejected a row.
     #[error("{} holds an invalid row: {error}; restore the data directory from a backup, or move it aside and start empty", file.display())]
     Row {
-        /// The file.
         file: PathBuf,
-        /// Why.
         error: Box<dyn Error + Send + Sync>,
     },
     /// There is no base for a delta, or there are [`DELTAS_MAX`] deltas.
     #[error("the next checkpoint must be a full one")]
     NeedsFull,
-    /// Another checkpoint was finished since this one was begun.
+    /// Another checkpoint finished after this one began.
     #[error("another checkpoint was finished in the meantime")]
     Overtaken,
 }
 
-/// Takes one row, or the key of a removed one.
+/// A callback for each row's key and value. The value of a removed row is `None`.
 pub type EachRow<'a> = dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), Box<dyn Error + Send + Sync>> + 'a;
 
-/// The checkpoint of one partition, or of the catalog. A cheap handle; calls block.
+/// The checkpoint files of a partition or the catalog. The handle is cheap to clone, and its calls block.
 #[derive(Clone, Debug)]
 pub struct CheckpointStore {
     shared: Arc<Shared>,
@@ -87,7 +83,6 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     manifest: Option<Manifest>,
-    /// Length of the base and of all deltas.
     base_bytes: u64,
     delta_bytes: u64,
     /// Number of the next file.
@@ -95,11 +90,11 @@ struct State {
 }
 
 impl CheckpointStore {
-    /// Opens the store of `partition` in `dir`, which is made if missing and belongs to it. Returns the newest complete
-    /// checkpoint. Leftovers of interrupted ones are deleted.
+    /// Opens the store of `partition` in `dir`, which is created if missing. Returns the manifest of the
+    /// latest checkpoint, and deletes the leftovers of interrupted ones.
     ///
-    /// Errors: the manifest is damaged, or a file that it names is missing or damaged in its header; the rest is checked
-    /// by [`CheckpointStore::load`].
+    /// Errors: the manifest is corrupt, or a listed file is missing or has a corrupt header.
+    /// [`CheckpointStore::load`] verifies the rest.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         dir: PathBuf,
@@ -138,13 +133,13 @@ impl CheckpointStore {
         let manifest = store.state().manifest.clone();
         if let Some(manifest) = &manifest {
             store.measure(manifest)?;
-            store.remove_unnamed(manifest)?;
+            store.remove_unlisted(manifest)?;
         }
         Ok((store, manifest))
     }
 
-    /// Whether the next checkpoint should be a full one: there is no base yet, there are [`DELTAS_MAX`] deltas, or they
-    /// outgrew the base.
+    /// Whether the next checkpoint should be a full one: there is no base yet, there are [`DELTAS_MAX`]
+    /// deltas, or they outgrew the base.
     pub fn wants_full(&self) -> bool {
         let state = self.state();
         let deltas = state
@@ -154,16 +149,16 @@ impl CheckpointStore {
         deltas >= DELTAS_MAX || state.delta_bytes > state.base_bytes
     }
 
-    /// Length of all files of the checkpoint in bytes, dedup files not counted.
+    /// Total length of the base and the deltas, without the dedup files.
     pub fn bytes(&self) -> u64 {
         let state = self.state();
         state.base_bytes + state.delta_bytes
     }
 
-    /// Begins a checkpoint: `full`, or of what changed since the last one.
+    /// Begins a full checkpoint, or a delta of the changes since the last one.
     ///
-    /// Nothing is seen of it before [`CheckpointWriter::finish`]; dropping it leaves everything as it was.
-    /// Errors: [`CheckpointError::NeedsFull`], or the file system refused.
+    /// It has no effect until [`CheckpointWriter::finish`], so dropping the writer is safe. Errors:
+    /// [`CheckpointError::NeedsFull`], or an I/O error.
     pub fn begin(&self, full: bool) -> Result<CheckpointWriter, CheckpointError> {
         let (number, parent) = {
             let mut state = self.state();
@@ -193,10 +188,11 @@ impl CheckpointStore {
         })
     }
 
-    /// Reads a checkpoint: base rows first, then those of each delta in order, a removed row as `None`.
+    /// Reads and verifies a checkpoint. Passes the base's rows to `each_row`, then those of each delta in
+    /// order.
     ///
-    /// Each file is checked on the way. Errors: [`CheckpointError::File`] and [`CheckpointError::Missing`] name what is
-    /// damaged; [`CheckpointError::Row`] is an error of `each_row`. What was read before an error must be thrown away.
+    /// Errors: [`CheckpointError::File`] and [`CheckpointError::Missing`] name the bad file, and
+    /// [`CheckpointError::Row`] wraps an error of `each_row`. After an error, discard the rows already read.
     pub fn load(
         &self,
         manifest: &Manifest,
@@ -228,7 +224,7 @@ impl CheckpointStore {
         }
     }
 
-    /// Opens every file of a manifest and notes how long they are.
+    /// Opens the base and the deltas, and records their lengths.
     fn measure(&self, manifest: &Manifest) -> Result<(), CheckpointError> {
         let base = self.open_file(manifest.base)?.bytes;
         let mut deltas = 0;
@@ -241,8 +237,8 @@ impl CheckpointStore {
         Ok(())
     }
 
-    /// Removes every checkpoint file that the manifest does not name.
-    fn remove_unnamed(&self, manifest: &Manifest) -> Result<(), CheckpointError> {
+    /// Removes every checkpoint file that the manifest does not list.
+    fn remove_unlisted(&self, manifest: &Manifest) -> Result<(), CheckpointError> {
         let shared = &self.shared;
         let names = shared
             .vfs
@@ -283,14 +279,14 @@ pub struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    /// Adds a row, or that a row is gone. Rows may come in any order; of the same key the last one counts.
+    /// Adds a row, or its removal for `None`. Rows may come in any order, and the last one for a key wins.
     pub fn row(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CheckpointError> {
         Ok(self.out.row(key, value)?)
     }
 
-    /// Adds the locations of payloads in the WAL: all of them in a full checkpoint, else those stored since the last one.
+    /// Adds the locations of payloads in the WAL: all for a full checkpoint, and the new ones for a delta.
     ///
-    /// `cut` must have been made at the machine's cut or later. Once per checkpoint.
+    /// Call it once per checkpoint. `cut` must not be older than the state that the rows describe.
     pub fn payload_cut(&mut self, cut: &PayloadCut) -> Result<(), CheckpointError> {
         let from = match (self.out.kind, &self.parent) {
             (FileKind::Delta { .. }, Some(parent)) => parent.payload_end,
@@ -302,13 +298,13 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// Ends the checkpoint, which then is the newest one: `applied` (index, term, leader) is the entry that the machine was
-    /// cut behind, `membership` raft's own, `dedup` the list that [`DedupStore::write`](crate::dedup::DedupStore::write)
-    /// returned for this cut.
+    /// Commits the checkpoint. `applied` is the last entry that its rows reflect, `membership` is Raft's
+    /// encoded membership, and `dedup` is what [`DedupStore::write`](crate::dedup::DedupStore::write)
+    /// returned for it.
     ///
-    /// Durability: after `Ok` it survives power loss, and the log may be purged up to `applied`. After an error either
-    /// the old or the new one is found at the next start; both are complete. Then files that are no longer named are removed;
-    /// an error of that is logged, and they go with the next checkpoint.
+    /// After `Ok` it is durable, and the log may be purged up to `applied`. After an error, the next start
+    /// finds either the old or the new checkpoint, complete. Failing to delete obsolete files is only logged,
+    /// and the next checkpoint tries again.
     pub fn finish(
         self,
         applied: LogPosition,
@@ -359,14 +355,13 @@ impl CheckpointWriter {
         }
         state.manifest = Some(manifest.clone());
         drop(state);
-        if let Err(error) = store.remove_unnamed(&manifest) {
+        if let Err(error) = store.remove_unlisted(&manifest) {
             tracing::warn!(partition = %shared.partition, %error, "could not remove files of an old checkpoint");
         }
         Ok(manifest)
     }
 }
 
-/// Where the file is.
 fn path_of(dir: &Path, name: CheckpointFileName) -> PathBuf {
     dir.join(name.to_string())
 }

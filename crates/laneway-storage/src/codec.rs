@@ -1,7 +1,7 @@
-//! What persisted values look like, and the only user of bincode.
+//! Encodes and decodes stored values: log entries, message frames and rows. Only this module uses bincode.
 //!
-//! Every value begins with a version byte. Bytes are decoded as hostile: no panic, and no allocation out of proportion
-//! to the input. Numbers in here are persisted and never reused.
+//! Every value starts with a version byte. Decoding treats its input as untrusted: it never panics, and
+//! allocates only in proportion to the input. Tags and version numbers are stored, so never reuse one.
 
 mod catalog;
 mod checksum;
@@ -27,10 +27,10 @@ pub use frame::{
 /// Version of values made by [`encode`].
 const VALUE_VERSION: u8 = 1;
 
-/// Enough for most requests between nodes.
+/// The initial buffer size, which is enough for most requests between nodes.
 const VALUE_BYTES_GUESS: usize = 128;
 
-/// Bytes that could not be decoded. Nothing of them was used.
+/// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// Fewer bytes than the value needs.
@@ -38,43 +38,28 @@ pub enum DecodeError {
     Truncated,
     /// More bytes than the value needs.
     #[error("{bytes} bytes follow the value")]
-    Trailing {
-        /// How many.
-        bytes: usize,
-    },
+    Trailing { bytes: usize },
     /// Written by a version of the program that this one does not know.
     #[error("format version {found} is unknown")]
-    Version {
-        /// The version byte.
-        found: u8,
-    },
-    /// An entry of another kind than asked for.
+    Version { found: u8 },
+    /// A partition's entry where the catalog's was expected, or the reverse.
     #[error("entry kind {found} is not the one expected")]
-    Kind {
-        /// The kind byte.
-        found: u8,
-    },
+    Kind { found: u8 },
     /// A command that this version of the program does not know.
     #[error("command tag {found} is unknown")]
-    Tag {
-        /// The tag byte.
-        found: u8,
-    },
+    Tag { found: u8 },
     /// A block that lies outside its entry's blob.
     #[error("a payload block lies outside the entry's blob")]
     Block,
-    /// A frame whose parts do not fit it.
+    /// A frame whose lengths are inconsistent.
     #[error("a frame's lengths contradict each other")]
     Frame,
     /// Text that is not UTF-8.
     #[error("a transaction id is not UTF-8")]
     Text,
-    /// The value itself.
+    /// Bincode rejected the value.
     #[error("the value is malformed: {reason}")]
-    Value {
-        /// What bincode found.
-        reason: String,
-    },
+    Value { reason: String },
 }
 
 /// Encodes a plain value: version byte, then bincode.
@@ -87,7 +72,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     out
 }
 
-/// Decodes what [`encode`] made, all of it.
+/// Decodes the output of [`encode`]. Trailing bytes are an error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     match bytes.split_first() {
         Some((&VALUE_VERSION, rest)) => decode_from(rest),

@@ -1,7 +1,7 @@
-//! What was found damaged while in use: by a reader, or by a scrub that reads every file once.
+//! Tracks the files that were found corrupt at run time, by a read or by a scrub.
 //!
-//! Files are checked block by block as they are read, so damage in a block that nobody reads stays unknown, while the
-//! copy that could replace it may still exist. A scrub looks for it in small steps.
+//! Blocks are verified only when they are read. A *scrub* reads every file in small steps, so that corruption
+//! in rarely read blocks is found while another replica still has a good copy.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,9 +13,8 @@ use crate::sealed::FileError;
 /// A file that does not hold what was written to it, or cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedFile {
-    /// The file.
     pub file: PathBuf,
-    /// What was found first: names the file and the position.
+    /// The first error found, which names the file and the position.
     pub what: String,
 }
 
@@ -25,12 +24,12 @@ impl fmt::Display for DamagedFile {
     }
 }
 
-/// How far a scrub of one store is. It looks at the files that were there when it began.
+/// The progress of a scrub of one store. It covers the files that existed when it began.
 #[derive(Debug)]
 pub struct ScrubCursor {
-    /// Numbers of the files to look at, the next one last.
+    /// The numbers of the remaining files, in reverse order.
     pub(crate) files: Vec<u64>,
-    /// Where to go on in that one; 0 is its beginning. The store's own unit.
+    /// Where to resume in the current file: a byte position or a page number, depending on the store.
     pub(crate) at: u64,
 }
 
@@ -40,13 +39,12 @@ impl ScrubCursor {
         Self { files, at: 0 }
     }
 
-    /// Done with a file.
     pub(crate) fn next_file(&mut self) {
         self.files.pop();
         self.at = 0;
     }
 
-    /// Whether every file was looked at.
+    /// Whether every file was scrubbed.
     pub fn is_done(&self) -> bool {
         self.files.is_empty()
     }
@@ -59,25 +57,25 @@ pub(crate) struct Damage {
 }
 
 impl Damage {
-    /// Keeps what was found first of a file.
-    pub(crate) fn found(&self, file: &Path, what: &dyn fmt::Display) {
+    /// Records a damaged file. Only its first error is kept.
+    pub(crate) fn record(&self, file: &Path, what: &dyn fmt::Display) {
         self.lock()
             .entry(file.to_owned())
             .or_insert_with(|| what.to_string());
     }
 
-    pub(crate) fn found_in(&self, error: &FileError) {
+    pub(crate) fn record_error(&self, error: &FileError) {
         if let FileError::Damaged { file, .. } = error {
-            self.found(file, error);
+            self.record(file, error);
         }
     }
 
-    /// The file is no longer in use.
-    pub(crate) fn gone(&self, file: &Path) {
+    /// Forgets a file that is no longer in use.
+    pub(crate) fn forget(&self, file: &Path) {
         self.lock().remove(file);
     }
 
-    pub(crate) fn holds(&self, file: &Path) -> bool {
+    pub(crate) fn contains(&self, file: &Path) -> bool {
         self.lock().contains_key(file)
     }
 
@@ -91,7 +89,7 @@ impl Damage {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
-        // Each change is one call: there is nothing half-done in it.
+        // Every change is a single map operation, so a panic cannot leave the map inconsistent.
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

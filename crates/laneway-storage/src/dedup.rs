@@ -1,17 +1,17 @@
-//! Which transaction ids were stored lately, and where: one row per message, for as long as its queue's window; and one row
-//! per push, for as long as its gateway may send it again.
+//! The dedup store, which remembers recent pushes so that the leader can detect duplicates.
 //!
-//! The newest rows are in memory. With each checkpoint they are frozen and written to an immutable sorted file with a
-//! filter; files are merged with those not much larger, so that there are rarely more than a dozen. The checkpoint's
-//! manifest names the files: rows behind it come again when the log is replayed.
+//! It has one row per transaction id, kept for the queue's dedup window, and one row per push, kept while a
+//! gateway may retry it. The leader decides what is a duplicate. See `docs/internals/push-deduplication.md`.
 //!
-//! **In memory** a row takes 32 bytes in a hash table; of a file there are 10 bits per row (the filter) and 8 bytes per
-//! page of 127 rows. **On disk** a row takes 32 bytes and its share of filter and index: about 33.5.
+//! It is a small LSM tree. New rows are in memory. Each checkpoint freezes them and writes them to an
+//! immutable sorted file with a Bloom filter. Files of similar size are merged, so there are rarely more than
+//! a dozen. The checkpoint's manifest lists the files, and replaying the log restores the later rows.
 //!
-//! **Invariants.** A look-up finds the newest row of a key that is not older than asked for, wherever it is. A row is
-//! dropped only when its window is over or its queue is deleted.
+//! A row takes 32 bytes in memory, and about 33.5 in a file. An open file keeps its filter (10 bits per row)
+//! and its index (8 bytes per page of 127 rows) in memory.
 //!
-//! **Deliberately absent**: the decision what is a duplicate. The leader makes it, from here and from its own plans.
+//! **Invariants.** A lookup finds a key's newest row, whether it is in memory or in a file. A row is dropped
+//! only when its window has ended or its queue is deleted.
 
 mod file;
 mod filter;
@@ -37,7 +37,7 @@ use crate::vfs::Vfs;
 pub(crate) use file::{DEDUP_ENDING, FORMAT};
 use file::{DedupFile, DedupFileWriter, Layout};
 pub use file::{DedupFileName, check_dedup_bytes};
-use memory::{MemoryRows, Place, Row};
+use memory::{MemoryRows, Row, RowValue};
 use purge::QueueTag;
 
 /// Key of a row: a hash of queue incarnation, lane name and transaction id.
@@ -47,9 +47,9 @@ pub struct DedupKey(pub u128);
 /// Limits of a dedup store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DedupOptions {
-    /// Bytes of all files and of the rows in memory, beyond which the store is full. Default 1 GiB.
+    /// The store is full when its files and in-memory rows reach this many bytes. Default 1 GiB.
     pub bytes_max: u64,
-    /// Rows in memory beyond which the store is full: a checkpoint is overdue. Default 4 000 000.
+    /// The store is full at this many rows in memory, which means a checkpoint is overdue. Default 4 000 000.
     pub rows_in_memory_max: u64,
 }
 
@@ -62,12 +62,12 @@ impl Default for DedupOptions {
     }
 }
 
-/// A bound of a dedup store.
+/// The limit that a full dedup store has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DedupBound {
-    /// [`DedupOptions::bytes_max`]: there is room when rows have expired.
+    /// [`DedupOptions::bytes_max`]. Space is freed when rows expire.
     Bytes,
-    /// [`DedupOptions::rows_in_memory_max`]: there is room when a checkpoint was written.
+    /// [`DedupOptions::rows_in_memory_max`]. Space is freed by the next checkpoint.
     RowsInMemory,
 }
 
@@ -76,39 +76,39 @@ pub enum DedupBound {
 pub struct DedupStats {
     /// Rows in memory, frozen ones included.
     pub rows_in_memory: u64,
-    /// Rows in files, those whose window is over and that are not dropped yet included.
+    /// Rows in files, including expired rows that are not dropped yet.
     pub rows_in_files: u64,
     /// Files in use.
     pub files: u64,
-    /// Their length in bytes.
+    /// Total length of those files.
     pub file_bytes: u64,
     /// Bytes of memory taken by rows, filters and page indexes, roughly.
     pub memory_bytes: u64,
 }
 
-/// A dedup file failed or is damaged.
+/// A dedup file could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum DedupError {
-    /// A file failed or is damaged.
+    /// An I/O error or corruption in a file.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A file that the checkpoint names is not there.
+    /// A file that the checkpoint lists is missing.
     #[error("dedup file {} is missing; restore the data directory from a backup, or move it aside and start empty", .0.display())]
     Missing(PathBuf),
 }
 
-/// Rows frozen at a checkpoint's cut; shared with the store, nothing is copied.
+/// The in-memory rows at the moment of a checkpoint. They are shared with the store, not copied.
 #[derive(Clone, Debug)]
 pub struct FrozenDedup {
-    /// The queues that existed at the cut. `None` keeps the rows of all queues.
+    /// The queues that existed at that moment. `None` keeps the rows of all queues.
     live: Option<BTreeSet<QueueTag>>,
     rows: Vec<Arc<MemoryRows>>,
 }
 
-/// The dedup rows of one partition. A cheap handle.
+/// The dedup rows of one partition. The handle is cheap to clone.
 ///
-/// [`insert`](Self::insert) is for the thread that applies entries, [`get`](Self::get) for any: it reads at most one page
-/// of each file whose filter says that the key may be there. [`write`](Self::write) is for the maintenance thread.
+/// The thread that applies entries calls [`insert`](Self::insert), and the maintenance thread calls
+/// [`write`](Self::write). Any thread may call [`get`](Self::get).
 #[derive(Clone, Debug)]
 pub struct DedupStore {
     shared: Arc<Shared>,
@@ -120,7 +120,7 @@ struct Shared {
     dir: PathBuf,
     options: DedupOptions,
     state: RwLock<State>,
-    /// Number of the next file. Held while files are written.
+    /// The number of the next file. Its lock is held while files are written.
     next_file: Mutex<u64>,
     damage: Damage,
 }
@@ -132,17 +132,18 @@ struct State {
     frozen: Vec<Arc<MemoryRows>>,
     /// By age of their rows, oldest first.
     files: Vec<Arc<DedupFile>>,
-    /// The newest stamp of any row: the store's idea of now.
+    /// The latest timestamp seen, which the store uses as the current time.
     wall: WallTime,
     /// Rows older than this may be dropped.
     expired_before: WallTime,
 }
 
 impl DedupStore {
-    /// Opens the store in `dir`, which is made if missing and belongs to it, with the files that the checkpoint's
-    /// manifest names. Other files in it are deleted.
+    /// Opens the store in `dir`, which is created if missing, with the `files` that the checkpoint's manifest
+    /// lists. Other dedup files there are deleted.
     ///
-    /// Errors: a named file is missing or damaged. Filters and page indexes are read and checked here, rows when they are used.
+    /// Errors: a listed file is missing or corrupt. Filters and indexes are verified now, and pages when
+    /// read.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         dir: PathBuf,
@@ -197,7 +198,7 @@ impl DedupStore {
         DedupKey(hash_parts(&parts, 0))
     }
 
-    /// The key of a push that may be sent again. Its row tells where the first message that it stored is.
+    /// The key of a push that may be retried. Its row has the offset of the push's first message.
     pub fn push_key(queue: QueueId, lane: &str, push: &RequestKey) -> DedupKey {
         let id: [&[u8]; 2] = if push.is_of_gateway() {
             [&[], &[]]
@@ -209,16 +210,17 @@ impl DedupStore {
             push.part.to_le_bytes(),
             push.content.to_le_bytes(),
         );
-        // With a seed of their own they are not those of transaction ids.
+        // A different seed keeps these keys apart from those of transaction ids.
         DedupKey(hash_parts(
             &[&queue, &part, &content, id[0], id[1], lane.as_bytes()],
             1,
         ))
     }
 
-    /// Notes that a message was stored. Memory only. Of several rows of a key the one with the newest stamp counts.
+    /// Records a stored message, in memory only. If a key has several rows, the newest one wins.
     ///
-    /// `wall` is exact up to the year 2112, `offset` up to 40 bits. A row is kept for at least `window_seconds`.
+    /// `wall` is exact up to the year 2112, `offset` up to 40 bits. A row is kept for at least
+    /// `window_seconds`.
     pub fn insert(&self, key: DedupKey, offset: Offset, wall: WallTime, window_seconds: u64) {
         self.insert_tagged(None, key, offset, wall, window_seconds);
     }
@@ -243,15 +245,15 @@ impl DedupStore {
         wall: WallTime,
         window_seconds: u64,
     ) {
-        let place = Place::new(offset, wall, window_seconds);
+        let value = RowValue::new(offset, wall, window_seconds);
         let mut state = self.write_state();
         state.wall = state.wall.max(wall);
-        state.current.insert(Row { key, place, queue });
+        state.current.insert(Row { key, value, queue });
     }
 
-    /// The newest row of `key`, if it is stamped `not_before` or later: offset and stamp of the message.
+    /// The offset and timestamp in the newest row of `key`, unless that is older than `not_before`.
     ///
-    /// May block on a disk: mostly not, a filter answers for files without the key. Errors: a page could not be read.
+    /// It blocks to read a page from each file whose filter matches. Errors: a page could not be read.
     pub fn get(&self, key: DedupKey, not_before: WallTime) -> Result<Option<(Offset, WallTime)>, DedupError> {
         let (mut newest, files) = {
             let state = self.read_state();
@@ -268,13 +270,13 @@ impl DedupStore {
             (newest, files.cloned().collect::<Vec<_>>())
         };
         for file in files {
-            let found = file.get(key).map_err(|error| self.noted(error))?;
+            let found = file.get(key).map_err(|error| self.note_damage(error))?;
             newest = newest.into_iter().chain(found).max_by_key(|(_, wall)| *wall);
         }
         Ok(newest.filter(|(_, wall)| *wall >= not_before))
     }
 
-    /// Which bound leaves no room for more rows, if one does: refuse pushes until there is.
+    /// The limit that the store has reached, if any. The caller should reject pushes while it is full.
     pub fn full(&self) -> Option<DedupBound> {
         let stats = self.stats();
         let rows_bytes = stats.rows_in_memory * memory::ROW_BYTES;
@@ -287,8 +289,8 @@ impl DedupStore {
         }
     }
 
-    /// Freezes the rows in memory, at a checkpoint's cut. Cheap. They can still be looked up; rows inserted later are not
-    /// among them. What was frozen before and is not written yet is.
+    /// Freezes the in-memory rows for a checkpoint, cheaply. Lookups still find them. The result includes
+    /// rows that were frozen earlier and are not written yet.
     pub fn freeze(&self) -> FrozenDedup {
         let mut state = self.write_state();
         if !state.current.is_empty() {
@@ -301,11 +303,12 @@ impl DedupStore {
         }
     }
 
-    /// Writes frozen rows to a file, merges and drops files, and returns the list for the checkpoint's manifest.
+    /// Writes frozen rows to a file, then drops and merges files. Returns the list for the checkpoint's
+    /// manifest.
     ///
-    /// Durability: every listed file is durable. Files that are no longer listed stay until
-    /// [`DedupStore::remove_unlisted`] is called with a list that a durable manifest has.
-    /// Errors: the rows stay in memory, to be frozen again by the next checkpoint.
+    /// Every listed file is durable. Obsolete files stay on disk until [`DedupStore::remove_unlisted`] is
+    /// called with the list of a durable manifest. After an error, unwritten rows stay in memory for the next
+    /// checkpoint.
     pub fn write(&self, frozen: FrozenDedup) -> Result<Vec<DedupFileName>, DedupError> {
         let mut next_file = self
             .shared
@@ -327,7 +330,7 @@ impl DedupStore {
         purged
             .and_then(|()| self.merge(&mut next_file))
             .map_err(|error| match error {
-                DedupError::File(error) => DedupError::File(self.noted(error)),
+                DedupError::File(error) => DedupError::File(self.note_damage(error)),
                 missing @ DedupError::Missing(_) => missing,
             })?;
         Ok(self.read_state().files.iter().map(|file| file.name).collect())
@@ -363,10 +366,11 @@ impl DedupStore {
         Ok(Some(Arc::new(DedupFile::open(&*self.shared.vfs, &path, name)?)))
     }
 
-    /// Allows rows to be dropped whose own window is over `now`, or that are older than `before`: now less the longest
-    /// window of any queue.
+    /// Lets the store drop the rows whose window has ended by `now`, and those older than `before`, which is
+    /// `now` minus the longest window of any queue.
     ///
-    /// Files go with the next [`DedupStore::write`] if nothing else is in them, single rows when files are merged.
+    /// The next [`DedupStore::write`] drops files that have only expired rows. Other rows go when files
+    /// merge.
     pub fn expire(&self, before: WallTime, now: WallTime) {
         let mut state = self.write_state();
         state.expired_before = state.expired_before.max(before);
@@ -381,9 +385,9 @@ impl DedupStore {
             .retain(|file| file.wall_max >= before && file.kept_until >= now);
     }
 
-    /// Deletes files that neither `listed` (the newest durable manifest) nor the store itself names.
+    /// Deletes the files that are neither in `listed`, from the latest durable manifest, nor in use.
     pub fn remove_unlisted(&self, listed: &[DedupFileName]) -> Result<(), DedupError> {
-        // Nothing is being written meanwhile, so every file is known.
+        // With this lock no file is being written, so none is deleted before the store knows of it.
         let _writing = self
             .shared
             .next_file
@@ -403,7 +407,7 @@ impl DedupStore {
                 let path = shared.dir.join(&name);
                 sealed::remove(&*shared.vfs, &path)?;
                 failpoint::hit("dedup-unlisted-removed");
-                shared.damage.gone(&path);
+                shared.damage.forget(&path);
             }
         }
         Ok(())
@@ -414,10 +418,11 @@ impl DedupStore {
         ScrubCursor::new(self.read_state().files.iter().map(|file| file.name.0).collect())
     }
 
-    /// Checks the next pages, about `bytes_max` bytes of them (at least one). Returns the bytes read.
+    /// Verifies about `bytes_max` more bytes, at least one page. Returns the bytes read.
     ///
-    /// Damage is told by [`DedupStore::damaged`]; the scrub goes on with the next file. Blocks on the disk, but keeps
-    /// nobody waiting. Indexes and filters were checked when the files were opened, and are in memory.
+    /// A corrupt file is reported by [`DedupStore::damaged`], and the scrub continues with the next file.
+    /// This blocks on the disk, but holds no lock meanwhile. Indexes and filters were verified when they were
+    /// loaded.
     pub fn scrub(&self, cursor: &mut ScrubCursor, bytes_max: u64) -> u64 {
         let mut read = 0;
         while let Some(&number) = cursor.files.last()
@@ -435,25 +440,24 @@ impl DedupStore {
             cursor.at += 1;
             read += file.layout.page_bytes();
             if let Err(error) = file.page(page) {
-                self.shared.damage.found(file.path(), &error);
+                self.shared.damage.record(file.path(), &error);
                 cursor.next_file();
             }
         }
         read
     }
 
-    /// Files that were found damaged and are still needed. Rows elsewhere are found as before.
+    /// The files that are corrupt and still needed. Rows in other files stay readable.
     pub fn damaged(&self) -> Vec<DamagedFile> {
         self.shared.damage.list()
     }
 
-    /// Remembers which file an error is of.
-    fn noted(&self, error: FileError) -> FileError {
-        self.shared.damage.found_in(&error);
+    /// If `error` reports corruption, records its file as damaged. Returns the error unchanged.
+    fn note_damage(&self, error: FileError) -> FileError {
+        self.shared.damage.record_error(&error);
         error
     }
 
-    /// What the store holds.
     pub fn stats(&self) -> DedupStats {
         let state = self.read_state();
         let memory = state.frozen.iter().map(|rows| &**rows).chain([&state.current]);

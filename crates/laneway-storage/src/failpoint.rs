@@ -1,17 +1,16 @@
-//! Named points at which a test kills the process (feature `failpoints`, absent from release builds).
+//! Failpoints: named points at which a crash test kills the process, to check each step of a durable write.
 //!
-//! With the feature on, [`arm`] makes the process abort at the `count`-th time (from 1) that the named point is reached.
-//! Without it there is nothing to arm, and [`hit`] is empty. [`names`] lists all points; a test compares them with the code, and
-//! looks for syncs and renames that have none.
+//! They exist only with the feature `failpoints`, which release builds lack. With it, [`arm`] makes the
+//! process abort when it reaches a point for the n-th time. Without it, [`hit`] is empty. A test checks that
+//! [`names`] matches the code, and that every sync and rename has a point.
 
-/// Whether this build has points at all: never that of a release.
+/// Whether this build has failpoints.
 pub const ENABLED: bool = cfg!(feature = "failpoints");
 
-/// The points of a file that is put in its place whole: its temporary file is written; is synced; has the final name; the name is
-/// synced.
+/// The points of an atomic file replacement: after the write, the sync, the rename and the directory sync.
 pub type Steps = [&'static str; 4];
 
-/// Of a backlog file.
+/// A backlog file.
 pub const BACKLOG: Steps = [
     "backlog-written",
     "backlog-synced",
@@ -19,7 +18,7 @@ pub const BACKLOG: Steps = [
     "backlog-dir-synced",
 ];
 
-/// Of a checkpoint file.
+/// A checkpoint's base or delta.
 pub const CHECKPOINT: Steps = [
     "checkpoint-written",
     "checkpoint-synced",
@@ -27,7 +26,7 @@ pub const CHECKPOINT: Steps = [
     "checkpoint-dir-synced",
 ];
 
-/// Of the last trusted time.
+/// The file with the last trusted time.
 pub const CLOCK: Steps = [
     "clock-written",
     "clock-synced",
@@ -35,7 +34,7 @@ pub const CLOCK: Steps = [
     "clock-dir-synced",
 ];
 
-/// Of the note that the data must not be used any more.
+/// The marker that the node's data must not be used any more.
 pub const CONDEMNED: Steps = [
     "condemned-written",
     "condemned-synced",
@@ -43,7 +42,7 @@ pub const CONDEMNED: Steps = [
     "condemned-dir-synced",
 ];
 
-/// Of the file that says which generation of a replica counts: the switch to a received snapshot, and its end.
+/// The file `current`, which selects a replica's generation. Tombstones use these points too.
 pub const CURRENT: Steps = [
     "current-written",
     "current-synced",
@@ -51,7 +50,7 @@ pub const CURRENT: Steps = [
     "current-dir-synced",
 ];
 
-/// Of a file of dedup rows.
+/// A dedup file.
 pub const DEDUP: Steps = [
     "dedup-written",
     "dedup-synced",
@@ -59,7 +58,7 @@ pub const DEDUP: Steps = [
     "dedup-dir-synced",
 ];
 
-/// Of the identity.
+/// The node's identity file.
 pub const IDENTITY: Steps = [
     "identity-written",
     "identity-synced",
@@ -67,7 +66,7 @@ pub const IDENTITY: Steps = [
     "identity-dir-synced",
 ];
 
-/// Of a checkpoint's manifest.
+/// A checkpoint's manifest.
 pub const MANIFEST: Steps = [
     "manifest-written",
     "manifest-synced",
@@ -75,7 +74,7 @@ pub const MANIFEST: Steps = [
     "manifest-dir-synced",
 ];
 
-/// Of the list of a snapshot's files, on either side.
+/// The list of a snapshot's files, on the sender or the receiver.
 pub const OFFER: Steps = [
     "offer-written",
     "offer-synced",
@@ -83,7 +82,7 @@ pub const OFFER: Steps = [
     "offer-dir-synced",
 ];
 
-/// Of the number of voters.
+/// The file with the number of voters.
 pub const VOTERS: Steps = [
     "voters-written",
     "voters-synced",
@@ -163,7 +162,7 @@ const SINGLE: &[&str] = &[
     "vote-saved",
 ];
 
-/// Every point that the code has.
+/// The names of all failpoints.
 pub fn names() -> impl Iterator<Item = &'static str> {
     WHOLE_FILES.into_iter().flatten().chain(SINGLE.iter().copied())
 }
@@ -182,22 +181,16 @@ mod armed {
     pub enum ArmError {
         /// It is not of the form `name:count`.
         #[error("failpoint {text:?} is not of the form name:count, with a count from 1")]
-        Malformed {
-            /// What was given.
-            text: String,
-        },
+        Malformed { text: String },
         /// The code has no such point.
         #[error("there is no failpoint {name:?}: laneway-storage/src/failpoint.rs lists them")]
-        Unknown {
-            /// As given.
-            name: String,
-        },
-        /// One point per process.
+        Unknown { name: String },
+        /// Only one point can be armed per process.
         #[error("a failpoint is armed already")]
         Armed,
     }
 
-    /// Makes the process abort at a point, given as `name:count`. Once per process; counts from when it is called.
+    /// Given `name:count`, makes the process abort when it reaches that point for the `count`-th time.
     pub fn arm(text: &str) -> Result<(), ArmError> {
         let malformed = || ArmError::Malformed {
             text: text.to_owned(),
@@ -215,8 +208,8 @@ mod armed {
         ARMED.set((name.to_owned(), count)).map_err(|_| ArmError::Armed)
     }
 
-    /// Has `observer` called with the name of each point that is reached from now on, before an armed one ends the process: a
-    /// simulation stops one of its nodes there. Once per process; false if there is one already.
+    /// Calls `observer` at every point from now on, before any abort. The simulation uses this to crash a
+    /// node. Returns `false` if the process already has an observer.
     pub fn observe(observer: impl Fn(&'static str) + Send + Sync + 'static) -> bool {
         OBSERVER.set(Box::new(observer)).is_ok()
     }

@@ -1,4 +1,4 @@
-//! Writing the directory of a partition that a split creates.
+//! Writes the directory of the new partition that a split creates.
 //!
 //! It is built under a temporary name and published by one rename. It then opens like a received snapshot.
 
@@ -34,8 +34,9 @@ pub struct Fork<'a> {
 impl Fork<'_> {
     /// Creates `dir`, unless it exists. Blocking; the parent must apply nothing meanwhile.
     ///
-    /// The child refers to payloads in the WAL, so no segment may be recycled from this call until the child is open.
-    /// Durability: after `Ok` the directory survives power loss. After an error the call can be repeated.
+    /// The child refers to payloads in the WAL, so no segment may be recycled from this call until the child
+    /// is open. Durability: after `Ok` the directory survives power loss. After an error the call can be
+    /// repeated.
     pub fn write(
         self,
         vfs: &Arc<dyn Vfs>,

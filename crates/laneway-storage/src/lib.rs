@@ -1,14 +1,15 @@
 //! Durable storage of a Laneway node.
 //!
-//! One write-ahead log per node carries the entries of all partitions ([`wal::Wal`]); everything else on disk is
-//! derived from it or tied to it by a checkpoint. Files are reached through [`vfs::Vfs`] only, and every persisted
-//! byte is made and read by [`codec`] or by the format modules of the stores.
+//! One write-ahead log per node ([`wal::Wal`]) holds the entries of all partitions. Each partition also has a
+//! [`checkpoint`] of its state, a [`payload`] store and a [`dedup`] store, and can be sent to a peer as a
+//! [`snapshot`]. File access goes through [`vfs::Vfs`], so that tests can simulate crashes. The design is
+//! described in `docs/internals/`.
 //!
-//! **Invariants.** What was reported durable survives power loss. A failed sync is final: it is never retried, for the
-//! kernel may have dropped the pages. Bytes from disk are checked before they are believed; bad ones are an error that
-//! names the file, never a panic. Every persisted format begins with a version byte and has a golden file.
+//! **Invariants.** What was reported durable survives power loss. A failed sync is never retried, because the
+//! kernel may have dropped the pages. Bytes from disk are validated before use: invalid ones cause an error
+//! that names the file, never a panic. Every stored format has a version and a golden test.
 //!
-//! **Deliberately absent**: Raft's rules (the log stores what it is told), clocks that decide anything, and retries.
+//! This crate does not enforce Raft's rules, base decisions on a clock, or retry.
 
 mod allocator;
 mod backlog;

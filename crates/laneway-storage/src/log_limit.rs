@@ -1,18 +1,18 @@
-//! Keeps what happens over and over from filling the log: one line in a while, with the number of those left out.
+//! Rate-limits repeated log messages, and counts those that were suppressed.
 //!
-//! Here because this is the lowest crate that logs.
+//! It is in this crate because this is the lowest one that logs.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Between two lines about the same host, node or partition for the same kind of reason.
+/// The minimum time between two messages with the same subject and kind.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
-/// Pairs of whom and kind told apart at a time. All others share one line.
+/// The most (subject, kind) pairs to track. Any others share one limit.
 const KEYS_MAX: usize = 64;
 
-/// When each kind of line was last written, by whom it is about.
+/// Remembers when each kind of message was last logged about each subject.
 #[derive(Debug, Default)]
 pub struct LogLimit(Mutex<HashMap<(String, &'static str), Written>>);
 
@@ -23,11 +23,11 @@ struct Written {
 }
 
 impl LogLimit {
-    /// Whether a line about `whom` (an address as `host:port`, or the name of a node or partition) for this kind of reason is
-    /// due; if so, how many were left out since the last.
-    pub fn due_at(&self, now: Instant, whom: &str, kind: &'static str) -> Option<u64> {
-        // Each connection comes from another port.
-        let host = whom.rsplit_once(':').map_or(whom, |(host, _)| host);
+    /// If a message of this `kind` about `subject` may be logged now, returns how many were suppressed since
+    /// the last one. `subject` is a `host:port` address, or the name of a node or partition.
+    pub fn due_at(&self, now: Instant, subject: &str, kind: &'static str) -> Option<u64> {
+        // Ignore the port, because each connection has a different one.
+        let host = subject.rsplit_once(':').map_or(subject, |(host, _)| host);
         let mut written = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut key = (host.to_owned(), kind);
         if written.len() >= KEYS_MAX && !written.contains_key(&key) {

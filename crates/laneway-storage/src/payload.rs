@@ -1,21 +1,16 @@
-//! Where the payloads of one partition are, and how to read them.
+//! A partition's payload store: it tracks where each payload is, and reads it.
 //!
-//! A payload is written once, in its log entry; the store only remembers where. Before a WAL segment is recycled, what
-//! is still alive in it is copied to a backlog file ([`PayloadStore::evacuate`]); files that are mostly dead are written
-//! anew ([`PayloadStore::compact`]). What is alive the partition's machine says: everything from a lane's head on, and
-//! pinned messages (those of dead letters) wherever they are.
+//! A payload is written once, in its log entry. Before a WAL segment is recycled, its live payloads are
+//! copied to a backlog file ([`PayloadStore::evacuate`]). Backlog files that are mostly dead are rewritten
+//! ([`PayloadStore::compact`]). The partition's state machine decides what is live: everything from a lane's
+//! head on, and pinned messages, such as dead letters.
 //!
-//! **In memory**: one run of 32 bytes per push that is still in the WAL, and per block of up to 64 KiB in backlog files.
-//! Beyond [`PayloadOptions::runs_in_memory_max`] the runs of whole backlog files go to the row store, oldest first; they
-//! can be rebuilt from the files' own indexes.
+//! The index has one *run* of 32 bytes for each push in the WAL, and for each block in a backlog file. Beyond
+//! [`PayloadOptions::runs_in_memory_max`], the runs of the oldest backlog files *spill* to the row store.
 //!
-//! **Invariants.** A location changes only after its new file and that file's name are durable; an old file goes only
-//! after every location has changed. A reader that overlaps such a change notices and looks up again.
-//! Files may overlap, but a message is in at most one run in memory and at most one row. Readers prefer the run.
-//!
-//! **Deliberately absent**: any knowledge of queues, groups or cursors, and durable state of its own beside the backlog
-//! files: locations in the WAL are part of the partition's checkpoint ([`PayloadCut`]), and later ones come again when
-//! the log is replayed.
+//! The store knows nothing of queues, groups or cursors, and its only durable state is the backlog files.
+//! Locations in the WAL are saved in the partition's checkpoint ([`PayloadCut`]), and replaying the log adds
+//! the later ones. See `docs/internals/payload-store.md` for the terms and invariants.
 
 mod cut;
 mod evacuate;
@@ -51,18 +46,18 @@ pub use cut::PayloadCut;
 pub(crate) use cut::{CutRun, CutSection, WalPosition};
 pub use evacuate::{CompactReport, EvacuateReport};
 pub use export::ExportReport;
-use index::{Index, PlaceKind};
+use index::{FileId, Index};
 use read::OpenFiles;
 
 /// Limits of a payload store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PayloadOptions {
-    /// Runs of backlog files kept in memory, beyond which those of whole files go to the row store. Default 500 000 (about
-    /// 20 MB). Runs that are still in the WAL are always in memory; their number is bounded by its size.
+    /// How many runs of backlog files stay in memory before whole files spill to the row store. Default 500
+    /// 000 (about 20 MB). Runs in the WAL always stay in memory; the WAL's size limits them.
     pub runs_in_memory_max: usize,
-    /// Most bytes of frames that are gathered into one block of a backlog file; a longer message has one alone. Default 64 KiB.
+    /// Bytes of frames per block of a backlog file. A longer message gets its own block. Default 64 KiB.
     pub block_bytes_max: usize,
-    /// Compaction gathers no more than this into one file, in bytes. Default 64 MiB.
+    /// The most live bytes that compaction merges into one file. Default 64 MiB.
     pub backlog_file_bytes_max: u64,
 }
 
@@ -79,65 +74,59 @@ impl Default for PayloadOptions {
 /// A block of frames inside a WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalBlock {
-    /// The segment.
     pub segment: u64,
-    /// Position of the block's first byte in it; below 4 GiB.
+    /// Position of the block's first byte in the segment, below 4 GiB.
     pub at: u64,
-    /// Length in bytes.
     pub bytes: u32,
 }
 
 /// A message as it was stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredMessage {
-    /// Its offset.
     pub offset: Offset,
-    /// Its wall stamp.
+    /// When it was stored.
     pub wall: WallTime,
-    /// Its transaction id; empty if the client gave none.
+    /// Empty if the client gave none.
     pub transaction_id: String,
-    /// What the client's own tracing calls it.
+    /// The trace id that the client supplied.
     pub trace_id: Option<u128>,
-    /// Who sent it, as its token said.
+    /// The sender, as named by its token.
     pub producer: Option<String>,
-    /// Its payload, a slice of the block that it lies in.
+    /// Usually a slice of the block that was read.
     pub payload: Bytes,
 }
 
 /// What identifies a stored message, without its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredHeader {
-    /// Its offset.
     pub offset: Offset,
-    /// Its wall stamp.
+    /// When it was stored.
     pub wall: WallTime,
-    /// Its transaction id; empty if the client gave none.
+    /// Empty if the client gave none.
     pub transaction_id: String,
 }
 
 /// What a store holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PayloadStats {
-    /// Backlog files.
     pub backlog_files: u64,
-    /// Their length in bytes.
+    /// Total length of the backlog files.
     pub backlog_bytes: u64,
-    /// Bytes of them that are alive, by whole blocks.
+    /// Live bytes in backlog files, counted in whole blocks.
     pub backlog_live_bytes: u64,
     /// Live bytes in WAL segments.
     pub wal_live_bytes: u64,
     /// Lanes with runs in memory.
     pub lanes_in_memory: u64,
-    /// Runs in memory.
     pub runs_in_memory: u64,
-    /// Runs in the row store.
+    /// Runs that were spilled to the row store.
     pub runs_in_rows: u64,
 }
 
 /// A payload could not be read, or files could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum PayloadError {
-    /// A backlog file failed or is damaged.
+    /// An I/O error or corruption in a backlog file.
     #[error(transparent)]
     File(#[from] FileError),
     /// The WAL could not be read.
@@ -149,7 +138,6 @@ pub enum PayloadError {
     /// The row store lost rows; they are rebuilt with the next evacuation or compaction.
     #[error("payload locations of lane {lane} are missing from offset {offset} on, until they are rebuilt")]
     RowsMissing {
-        /// The lane.
         lane: LaneId,
         /// The first offset without a location.
         offset: Offset,
@@ -159,16 +147,13 @@ pub enum PayloadError {
         "segment {segment} is corrupt at byte {at}: the payloads of lane {lane} from offset {offset} on are malformed"
     )]
     Damaged {
-        /// The segment.
         segment: u64,
-        /// Position in it.
         at: u64,
-        /// The lane.
         lane: LaneId,
         /// The first message of the run.
         offset: Offset,
     },
-    /// [`PayloadStore::restore`] must come first.
+    /// The store has backlog files, and [`PayloadStore::restore`] was not called yet.
     #[error("the payload store has files of an earlier run and was not told yet what of them is alive")]
     NotRestored,
 }
@@ -176,16 +161,17 @@ pub enum PayloadError {
 /// A payload store could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum PayloadOpenError {
-    /// A file failed or is damaged.
+    /// An I/O error or corruption in a backlog file.
     #[error(transparent)]
     File(#[from] FileError),
 }
 
-/// The payloads of one partition. A cheap handle; calls block.
+/// The payloads of one partition. The handle is cheap to clone, and its calls block.
 ///
-/// [`stored`](Self::stored), [`head_moved`](Self::head_moved), [`pinned`](Self::pinned), [`unpinned`](Self::unpinned) and
-/// [`lane_dropped`](Self::lane_dropped) touch memory only and are meant for the thread that applies entries, in log
-/// order. [`evacuate`](Self::evacuate) and [`compact`](Self::compact) are for one maintenance thread; reads for any.
+/// [`stored`](Self::stored), [`head_moved`](Self::head_moved), [`pinned`](Self::pinned),
+/// [`unpinned`](Self::unpinned) and [`lane_dropped`](Self::lane_dropped) change only memory. Call them in log
+/// order, from the thread that applies entries. One maintenance thread calls [`evacuate`](Self::evacuate) and
+/// [`compact`](Self::compact). Any thread may read.
 #[derive(Clone)]
 pub struct PayloadStore {
     shared: Arc<Shared>,
@@ -197,21 +183,21 @@ struct Shared {
     rows: Arc<dyn RowStore>,
     dir: PathBuf,
     partition: PartitionId,
-    /// The partitions whose backlog files the store accepts.
+    /// This partition and those it was split from. The store accepts their backlog files.
     lineage: Vec<PartitionId>,
     options: PayloadOptions,
     index: Mutex<Index>,
     maintenance: Mutex<Maintenance>,
     /// Generation of the row store in which this partition's rows were written.
     rows_generation: AtomicU64,
-    /// Messages of the longest run that was ever put in a row.
+    /// The most messages that any row has held. It limits how far back a lookup must search.
     longest_row: AtomicU32,
     open_files: OpenFiles,
     failed_read: Mutex<Option<recheck::FailedRead>>,
     damage: Damage,
 }
 
-/// What only the maintenance thread needs. Its lock is taken before the index's, never after.
+/// The state of evacuation and compaction. Its lock is taken before the index's, never after.
 #[derive(Debug)]
 struct Maintenance {
     /// Number of the next backlog file.
@@ -230,12 +216,11 @@ impl fmt::Debug for PayloadStore {
 }
 
 impl PayloadStore {
-    /// Opens the store of `partition` in `dir`, which is made if missing and belongs to it: no other store may work on
-    /// it at the same time.
+    /// Opens the store of `partition` in `dir`, which is created if missing. No other store may use `dir`.
     ///
-    /// Interrupted and replaced files are deleted. If complete ones are found, [`PayloadStore::restore`] must be called
-    /// before anything else. `rows` is shared by all partitions of the node; rows of this partition in it are dropped.
-    /// Errors: a file under its final name is not whole, or the file system refused.
+    /// Unfinished and replaced files are deleted. If backlog files remain, call [`PayloadStore::restore`]
+    /// before anything else. All partitions of the node share `rows`, and this partition's rows are dropped.
+    /// Errors: a backlog file is corrupt, or an I/O error.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         wal: Wal,
@@ -263,7 +248,7 @@ impl PayloadStore {
         let files = find_files(&*vfs, &dir, &lineage)?;
         let mut index = Index::default();
         for file in &files {
-            index.slot_of(PlaceKind::File(file.number), file.bytes);
+            index.register(FileId::Backlog(file.number), file.bytes);
         }
         let maintenance = Maintenance {
             next_file: files.last().map_or(1, |file| file.number + 1),
@@ -289,36 +274,36 @@ impl PayloadStore {
         let store = Self {
             shared: Arc::new(shared),
         };
-        // A replica that was deleted leaves its rows behind, and an empty store need not be restored.
+        // Drop the rows that a deleted replica left behind. `restore` may never run for an empty store.
         if let Err(error) = store.shared.rows.remove_prefix(&partition.0.to_be_bytes()) {
             store.rows_failed(&mut store.maintenance(), &error.into());
         }
         Ok(store)
     }
 
-    /// Notes that `count` messages from `offset_first` on, all stamped `wall`, are the frames of `block`.
+    /// Records that `block` holds `count` messages from `offset_first` on, all stored at `wall`.
     ///
-    /// Doing it again, as a replay of the log does, changes nothing. Durability: none; the log has it.
+    /// It is idempotent, so the log can be replayed. It writes nothing, because the log has this information.
     pub fn stored(&self, lane: LaneId, offset_first: Offset, count: u32, wall: WallTime, block: WalBlock) {
         self.index().stored(lane, offset_first, count, wall, block);
     }
 
-    /// Notes that messages below `head` are deleted, but for pinned ones.
+    /// Records that the messages below `head` are deleted, except for pinned ones.
     pub fn head_moved(&self, lane: LaneId, head: Offset) {
         self.index().head_moved(lane, head);
     }
 
-    /// Notes that a dead letter holds a message that is still there: it outlives the lane's head.
+    /// Pins an existing message, such as a dead letter, so that it stays readable below the lane's head.
     pub fn pinned(&self, lane: LaneId, offset: Offset) {
         self.index().pinned(lane, offset);
     }
 
-    /// Notes that no dead letter holds the message any more.
+    /// Removes a message's pin.
     pub fn unpinned(&self, lane: LaneId, offset: Offset) {
         self.index().unpinned(lane, offset);
     }
 
-    /// Notes that the lane is gone with all its messages, pinned ones too.
+    /// Records that the lane is deleted with all its messages, including pinned ones.
     pub fn lane_dropped(&self, lane: LaneId) {
         self.index().lane_dropped(lane);
     }
@@ -349,7 +334,7 @@ struct FoundFile {
     bytes: u64,
 }
 
-/// Finds all complete backlog files, by number; deletes interrupted ones and those that a complete one replaces.
+/// Lists the backlog files in order. Deletes unfinished files, and those that another file replaces.
 fn find_files(vfs: &dyn Vfs, dir: &Path, lineage: &[PartitionId]) -> Result<Vec<FoundFile>, FileError> {
     let mut files = Vec::new();
     let mut replaced = BTreeSet::new();

@@ -1,19 +1,18 @@
-//! Rows that outgrow memory: an ordered map of bytes on disk.
+//! The row store: an ordered key-value map on disk, for payload locations that do not fit in memory.
 //!
-//! **A row store holds only what can be rebuilt** from files that are durable by our own rules, for sled's flush does not
-//! reach the disk's medium. So nothing in it outlives the process: a store begins empty, whatever an earlier process left,
-//! and whoever fills it can fill it again when it fails.
+//! **It holds only what can be rebuilt** from other files, because sled's flush does not guarantee
+//! durability. A store always starts empty, and its users refill it after a failure.
 
 mod sled_store;
-mod twin;
+mod vfs_store;
 
 use std::fmt;
 use std::io;
 
 pub use sled_store::SledRowStore;
-pub use twin::VfsRowStore;
+pub use vfs_store::VfsRowStore;
 
-/// Most changes that reach the database at once: large batches cost sled memory.
+/// The most changes per database batch, because large batches make sled use much memory.
 pub const ROW_BATCH_MAX: usize = 1000;
 
 /// A key and its new value, or `None` to remove it.
@@ -26,16 +25,13 @@ pub type StoredRow = (Vec<u8>, Vec<u8>);
 #[derive(Debug, thiserror::Error)]
 #[error("the row store failed: {error}")]
 pub struct RowStoreError {
-    /// What the database or the file system said.
     #[from]
     pub error: io::Error,
 }
 
-/// The seam to the database. All calls block; keys are ordered as bytes.
+/// The interface to the database, which the simulation replaces. All calls block. Keys sort bytewise.
 pub trait RowStore: Send + Sync + fmt::Debug + 'static {
-    /// Applies changes in order, [`ROW_BATCH_MAX`] at a time; each such part is seen as a whole or not at all.
-    ///
-    /// Durability: none promised.
+    /// Applies changes in order, in atomic batches of up to [`ROW_BATCH_MAX`]. They are not durable.
     fn put_batch(&self, changes: &[RowChange]) -> Result<(), RowStoreError>;
 
     /// The value of a key.
@@ -50,10 +46,10 @@ pub trait RowStore: Send + Sync + fmt::Debug + 'static {
     /// Removes every row whose key begins with `prefix`.
     fn remove_prefix(&self, prefix: &[u8]) -> Result<(), RowStoreError>;
 
-    /// Removes everything, of all who share the store, and begins anew, also after a failure.
+    /// Removes the rows of all partitions, and makes the store usable again after a failure.
     fn clear(&self) -> Result<(), RowStoreError>;
 
-    /// Grows with each [`RowStore::clear`]: rows written under another generation are gone.
+    /// Increases with each [`RowStore::clear`], so that users can tell that their rows are gone.
     fn generation(&self) -> u64;
 
     /// Bytes on disk, as far as known.

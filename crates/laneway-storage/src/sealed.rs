@@ -1,6 +1,6 @@
-//! Immutable files: written once under a temporary name, synced, renamed, and only then known to anybody.
+//! Helpers for *sealed* files, which are written once under a temporary name, synced, and then renamed.
 //!
-//! A file under its final name is therefore complete; one that does not check out is damaged, never half-written.
+//! A file under its final name is therefore complete. If it fails validation it is corrupt, not half-written.
 
 pub(crate) mod cursor;
 
@@ -14,34 +14,30 @@ use crate::failpoint;
 use crate::sealed::cursor::Malformed;
 use crate::vfs::{Vfs, VfsFile};
 
-/// Ending of the name that a file has while it is written.
+/// The suffix of a file's name while it is written.
 const TEMPORARY_ENDING: &str = ".tmp";
 
-/// `EIO`: the disk cannot read what it has.
+/// `EIO`, which a read from a bad sector returns.
 const BAD_SECTOR: i32 = 5;
 
-/// Bytes gathered before they are handed to the file system.
 const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 
-/// What went wrong with one file.
+/// An I/O error or corruption in one file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The file system refused.
+    /// A file system call failed.
     #[error("{}: {error}", file.display())]
     Io {
         /// The file or directory.
         file: PathBuf,
-        /// Why.
         error: io::Error,
     },
-    /// The bytes are not what was once written.
+    /// The file is corrupt.
     #[error("{} is corrupt at byte {at}: {what}; restore the data directory from a backup, or move it aside and start empty", file.display())]
     Damaged {
-        /// The file.
         file: PathBuf,
-        /// Where in it.
+        /// The byte position.
         at: u64,
-        /// What does not fit.
         what: &'static str,
     },
 }
@@ -62,7 +58,7 @@ impl FileError {
         }
     }
 
-    /// Whether the file is not what was written, or gone, as opposed to not being readable just now.
+    /// Whether the error is permanent (corruption, a missing file or a bad sector) and not transient.
     pub fn is_lasting(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
@@ -72,12 +68,11 @@ impl FileError {
         }
     }
 
-    /// Whether the file is not there.
     pub(crate) fn is_missing(&self) -> bool {
         matches!(self, Self::Io { error, .. } if error.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Whether the disk has no room.
+    /// Whether the disk is full.
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Io { error, .. } if crate::vfs::is_full(error))
     }
@@ -99,9 +94,7 @@ pub(crate) fn decode_checked<T>(
     decode(body).map_err(|_| damaged("it is malformed, or of an unknown version"))
 }
 
-/// Writes one immutable file from front to back.
-///
-/// Dropped before [`SealedWriter::publish`], it takes its temporary file away again.
+/// Writes a sealed file sequentially. Dropping it before [`SealedWriter::publish`] discards the file.
 #[derive(Debug)]
 pub(crate) struct SealedWriter {
     vfs: Arc<dyn Vfs>,
@@ -169,10 +162,9 @@ impl SealedWriter {
         Ok(())
     }
 
-    /// Makes the file durable under its final name; returns its length in bytes.
+    /// Makes the file durable under its final name, and returns its length.
     ///
-    /// After `Ok` name and content survive power loss. After an error the file may or may not exist under that name,
-    /// but if it does, it is complete.
+    /// After an error the file may or may not exist under that name, but if it does, it is complete.
     pub(crate) fn publish(mut self) -> Result<u64, FileError> {
         let [written, synced, renamed, dir_synced] = self.steps;
         self.flush()?;
@@ -205,7 +197,7 @@ impl Drop for SealedWriter {
     }
 }
 
-/// Removes what interrupted writers left in `dir`; returns the names of all other files, sorted.
+/// Removes the temporary files in `dir`, and returns the names of all other files, sorted.
 pub(crate) fn list_sealed(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<String>, FileError> {
     let mut names = vfs.list(dir).map_err(|error| FileError::io(dir, error))?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY_ENDING)) {
@@ -215,7 +207,7 @@ pub(crate) fn list_sealed(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<String>, File
     Ok(names)
 }
 
-/// Removes a file; one that is gone already is fine.
+/// Removes a file if it exists.
 pub(crate) fn remove(vfs: &dyn Vfs, path: &Path) -> Result<(), FileError> {
     match vfs.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileError::io(path, error)),
@@ -223,7 +215,7 @@ pub(crate) fn remove(vfs: &dyn Vfs, path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Reads `bytes` bytes at `at` of a file of `length` bytes; a length from a damaged file never makes us allocate more.
+/// Reads `bytes` bytes at `at`. It checks the range against the file's `length` before it allocates.
 pub(crate) fn read_within(
     file: &dyn VfsFile,
     path: &Path,
@@ -245,7 +237,7 @@ pub(crate) fn read_within(
     Ok(Bytes::from(buffer))
 }
 
-/// Name of a numbered file: sixteen hexadecimal digits and an ending.
+/// The name of a numbered file: sixteen hexadecimal digits and a suffix.
 pub(crate) fn numbered_name(number: u64, ending: &str) -> String {
     format!("{number:016x}{ending}")
 }
@@ -257,7 +249,7 @@ pub(crate) fn number_of(name: &str, ending: &str) -> Option<u64> {
     (numbered_name(number, ending) == name).then_some(number)
 }
 
-/// A file of bytes in memory, so that the readers can be fuzzed without a file system.
+/// A read-only file in memory, so that the readers can be fuzzed without a file system.
 #[derive(Debug)]
 pub(crate) struct BytesFile(pub(crate) Bytes);
 

@@ -1,20 +1,22 @@
-//! Snapshots: what one replica hands to another, as a folder of immutable files.
+//! The files of a snapshot, which is a directory of immutable files that one replica sends to another.
 //!
-//! The sender makes a folder `outgoing-<id>` with a checkpoint of its own, links to dedup and backlog files, and copies of the
-//! payloads that are only in the log ([`OutgoingSnapshot`]). The links are the pins: what is linked stays readable whatever
-//! compaction removes. A folder counts once its file `offer` is there.
+//! The sender builds `outgoing-<id>` ([`OutgoingSnapshot`]) from a new checkpoint, hard links to the dedup
+//! and backlog files, and copies of the payloads that are only in the WAL. The links keep files readable if
+//! compaction deletes them. The directory is complete once it has the file `offer`, which lists the others.
 //!
-//! The receiver gathers the same files in a folder `snapshot-<id>` ([`IncomingSnapshot`]), from where it stopped if it was
-//! interrupted. When all are checked, replacing the file `current` by rename makes that folder the replica's
-//! ([`Generation::switch`]): that is the one atomic step. Without that file a replica lives in its base folder itself.
+//! The receiver downloads into `snapshot-<id>` ([`IncomingSnapshot`]), and can resume. Once all files are
+//! verified, it atomically replaces the file `current` ([`Generation::switch`]), which names the replica's
+//! directory, its *generation*. Without `current`, the replica uses its base directory.
 //!
-//! **States after a crash.** `current` names the old generation, or is not there: the switch did not happen, what was received is
-//! gone on with. `current` names the new one and says where its log restarts: the switch happened, the log may still hold
-//! entries from before; whoever opens the replica makes it restart there and then calls [`Generation::settle`]. `current` says no
-//! such thing: all done, but for old files, which settling removes again. There is no state in which files of two
-//! generations are mixed.
+//! After a crash, `current` is in one of three states, and files of two generations are never mixed:
 //!
-//! **Deliberately absent**: the transfer, when to make a snapshot, and how long to keep it.
+//! - It is missing or names the old generation. The download resumes.
+//! - It names the new generation and a restart position. The log may still have older entries, so the
+//!   caller restarts the log there and then calls [`Generation::settle`].
+//! - It names the new generation only. `settle` removes any old files that remain.
+//!
+//! The transfer, and when to create or delete a snapshot, are up to the caller. See
+//! `docs/internals/snapshots.md`.
 
 mod generation;
 mod incoming;
@@ -40,16 +42,16 @@ use crate::vfs::Vfs;
 /// Bytes read or copied at a time.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Name of the file that lists what is in a snapshot's folder.
+/// The file that lists a snapshot's other files.
 const OFFER_NAME: &str = "offer";
 
-/// Whether a replica's own folder may hold a file of this name: the manifest, or a numbered file.
+/// Whether `name` is a manifest, or a checkpoint, dedup or backlog file.
 fn is_replica_file(name: &str) -> bool {
     let numbered = [CHECKPOINT_ENDING, DEDUP_ENDING, BACKLOG_ENDING];
     name == MANIFEST_NAME || numbered.iter().any(|ending| number_of(name, ending).is_some())
 }
 
-/// Gives a file a second name in another folder, or copies it where the file system has no such thing.
+/// Hard-links a file, or copies it if the file system does not allow that.
 pub(crate) fn link(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<(), FileError> {
     match vfs.hard_link(from, to) {
         Err(error)

@@ -1,4 +1,4 @@
-//! The file that remains beside the directory of a deleted replica.
+//! The tombstone: a small file beside a deleted replica's directory, so that the deletion survives a crash.
 //!
 //! ```text
 //! "LWtb" ‖ u8 version ‖ u8 returned ‖ [u64 index ‖ u64 term ‖ u64 leader] ‖ u32 CRC of all before

@@ -1,7 +1,8 @@
-//! Tells data of a newer version of Laneway from corrupt data, without writing anything.
+//! Detects data that a newer version of Laneway wrote, so that it is not mistaken for corruption.
 //!
-//! Opening a store repairs and deletes files, and a node with peers replaces corrupt data. Neither may happen to data
-//! that a newer binary can still read, so this check runs first. It ignores corruption and I/O errors, which opening reports.
+//! Opening a store repairs and deletes files, and a node with peers replaces corrupt data. Neither may happen
+//! to data that a newer binary can still read, so this read-only check runs first. It ignores corruption and
+//! I/O errors, which opening reports.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,6 @@ const HEADER_BYTES_MAX: u64 = 2 << 20;
     file.display()
 )]
 pub struct TooNew {
-    /// The file.
     pub file: PathBuf,
     /// What is unknown in it.
     pub what: String,
@@ -53,8 +53,8 @@ impl Format {
         bytes.starts_with(self.magic) && bytes.get(4).is_some_and(|found| *found > self.version)
     }
 
-    /// A newer header may have any layout, so its CRC cannot be verified. But if the CRC matches once a known version is
-    /// put back, the version byte is merely corrupt.
+    /// A newer header may have any layout, so its CRC cannot be verified. But if the CRC matches once a known
+    /// version is put back, the version byte is merely corrupt.
     pub(crate) fn find_unknown(&self, bytes: &[u8]) -> Option<String> {
         let matches_as = |version: u8| {
             let (covered, crc) = bytes.get(..(self.header_bytes)(bytes)?)?.split_last_chunk()?;
@@ -68,8 +68,8 @@ impl Format {
     }
 }
 
-/// Checks the version of every file in the WAL and below `replica_dirs`, every checkpoint row, and every log entry that
-/// would be replayed. Blocking.
+/// Checks the version of every file in the WAL and below `replica_dirs`, every checkpoint row, and every log
+/// entry that would be replayed. Blocking.
 pub fn check_versions(vfs: &dyn Vfs, wal_dir: &Path, replica_dirs: &[PathBuf]) -> Result<(), TooNew> {
     let mut checkpointed = BTreeMap::new();
     for dir in replica_dirs {
@@ -84,7 +84,7 @@ pub fn check_versions(vfs: &dyn Vfs, wal_dir: &Path, replica_dirs: &[PathBuf]) -
     Ok(())
 }
 
-/// Also records in `checkpointed` up to which index each log will not be replayed.
+/// Checks the files below `dir`. Also records in `checkpointed` the index after which each log is replayed.
 fn check_dir(
     vfs: &dyn Vfs,
     dir: &Path,

@@ -1,18 +1,17 @@
-//! The write-ahead log of a node: one for all partitions, one writer, one `fdatasync` per drain.
+//! The node's write-ahead log (WAL). All partitions share it, so one `fdatasync` serves them all.
 //!
-//! Callers queue records and are told when they are durable. A *drain* is everything that is queued when the writer looks:
-//! gathered, written, synced, then all its callers are told, in order. The next drain is not written before that, so a
-//! crash can only tear the last one, and whatever is torn nobody was told of.
+//! Callers queue records and get a callback when they are durable. The writer takes everything that is queued
+//! as one *batch*: it writes it, syncs it, and runs the callbacks in order. Only then does it write the next
+//! batch, so a crash can tear only the last batch, which was never acknowledged. Readers see an entry as soon
+//! as it is queued.
 //!
-//! Segments are preallocated files, recycled through a pool. Each begins with the small facts of every
-//! partition (vote, committed position, purge position, last index), so that a segment holds the only copy of nothing but
-//! entries, and can go once those are purged and their payloads are elsewhere. A small file names the newest segment, so
-//! that a start notices when files are gone from the end of the log.
+//! The log is a series of preallocated segment files. Each starts with every partition's metadata, so an old
+//! segment can be recycled once its entries are purged and its live payloads are copied elsewhere.
 //!
-//! The view that readers get runs ahead of the disk: a queued entry can be read at once.
+//! See `docs/internals/wal.md` for the terms, invariants and order of syncs.
 
+mod batch;
 mod buffer;
-mod drain;
 mod error;
 mod format;
 mod fuzz;
@@ -60,28 +59,29 @@ pub const ENTRY_BYTES_MAX: u32 = 512 * 1024 * 1024;
 /// Largest vote or committed position, in bytes.
 pub const SMALL_RECORD_BYTES_MAX: usize = 1024;
 
-/// Bounds of [`WalOptions::segment_bytes`].
+/// The smallest allowed [`WalOptions::segment_bytes`].
 pub const SEGMENT_BYTES_MIN: u64 = 16 * 1024;
-/// See [`SEGMENT_BYTES_MIN`].
+/// The largest allowed [`WalOptions::segment_bytes`].
 pub const SEGMENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// Index, term and leader (Raft node id) of an entry.
 pub type LogPosition = (u64, u64, u64);
 
-/// Told once, when what was asked is durable or has failed.
+/// Called once, when an operation is durable or has failed.
 pub type Done = Box<dyn FnOnce(Result<(), WalError>) + Send>;
 
-/// Told each time that something was queued in a log of [`Wal::open_undriven`].
+/// Called whenever an operation is queued in a log opened by [`Wal::open_undriven`].
 pub type OnQueued = Box<dyn Fn() + Send + Sync>;
 
-/// How the log is laid out. Checked by [`Wal::open`].
+/// Sizes of the log's files and cache. [`Wal::open`] validates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
     /// Length of a segment file, in bytes; default 64 MiB. A change applies to new segments.
     pub segment_bytes: u64,
-    /// Segment files, free ones included, beyond which a released one is removed instead of kept; default 16.
+    /// A released segment is deleted instead of recycled if there are this many files, spares included.
+    /// Default 16.
     pub segments_max: u32,
-    /// Bodies of the newest entries kept in memory, in bytes per partition; default 16 MiB. What is queued is kept anyway.
+    /// Bytes of the newest entries to cache per partition; default 16 MiB. Unwritten entries are always kept.
     pub tail_cache_bytes: u64,
 }
 
@@ -98,13 +98,12 @@ impl Default for WalOptions {
 /// One entry of a partition's log. The log does not look into `body`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalEntry {
-    /// Position in the partition's log; without gaps.
+    /// Position in the partition's log. Indexes are consecutive.
     pub index: u64,
-    /// Raft's term.
     pub term: u64,
-    /// Raft node id of the leader that made it.
+    /// Raft node id of the leader that created the entry.
     pub leader: u64,
-    /// Raft's own: 0 blank, 1 normal, 2 membership.
+    /// Raft's entry kind: 0 blank, 1 normal, 2 membership.
     pub kind: u8,
     /// At most [`ENTRY_BYTES_MAX`].
     pub body: Bytes,
@@ -113,37 +112,34 @@ pub struct WalEntry {
 /// Where the body of an entry is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryLocation {
-    /// The segment.
     pub segment: u64,
     /// File position of the body's first byte.
     pub body_at: u64,
-    /// Length of the body.
     pub body_bytes: u32,
 }
 
 /// One segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Its number; newer segments have higher ones.
+    /// Newer segments have higher ids.
     pub id: u64,
-    /// How far it is written.
+    /// Bytes written so far.
     pub bytes_used: u64,
-    /// Length of the file.
     pub file_bytes: u64,
-    /// Whether it holds an entry that no durable record has purged or truncated.
+    /// Whether it holds an entry that is not yet durably purged or truncated.
     pub log_needed: bool,
-    /// Whether it is the one written to.
+    /// Whether new records are written to it.
     pub active: bool,
 }
 
-/// What [`Wal::open`] found of one partition.
+/// The state of one partition, as recovered by [`Wal::open`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredPartition {
     /// The last vote saved.
     pub vote: Option<Bytes>,
     /// The last committed position that reached the disk.
     pub committed: Option<Bytes>,
-    /// The log begins behind this entry.
+    /// The last purged entry. The log starts after it.
     pub purged: Option<LogPosition>,
     /// The last entry, or the purge position if there is none.
     pub last: Option<LogPosition>,
@@ -152,17 +148,16 @@ pub struct RecoveredPartition {
 /// What [`Wal::open`] found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WalRecovery {
-    /// Every partition that the log knows.
     pub partitions: BTreeMap<PartitionId, RecoveredPartition>,
-    /// Segment files read.
+    /// The number of segment files read.
     pub segments: usize,
-    /// Unpurged entries.
+    /// The number of unpurged entries.
     pub entries: u64,
-    /// Bytes of the torn last drain that were cut off. Nobody was told that they were durable.
+    /// Bytes of a torn last batch that were discarded. They were never acknowledged.
     pub torn_bytes_cut: u64,
 }
 
-/// Handle of a node's log. Cheap to clone; the log is closed when the last clone goes.
+/// A handle to the node's log. It is cheap to clone, and dropping the last clone closes the log.
 #[derive(Clone)]
 pub struct Wal {
     handle: Arc<Handle>,
@@ -170,9 +165,9 @@ pub struct Wal {
 
 struct Handle {
     shared: Arc<Shared>,
-    /// Where no thread drives it.
+    /// The writer of a log without threads, which [`Wal::step`] drives.
     undriven: Mutex<Option<WalWriter>>,
-    /// Where one does. It ends with that thread.
+    /// The writer of a log with threads. The writer thread owns it.
     threaded: OnceLock<Weak<Mutex<WalWriter>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -186,9 +181,9 @@ impl fmt::Debug for Wal {
 }
 
 impl Wal {
-    /// Opens the log in `dir` (created if missing), reads all of it and starts the writer's thread. Blocks.
+    /// Opens the log in `dir` (created if missing), replays it and starts the background threads. Blocks.
     ///
-    /// A torn last drain is cut off. Everything found is durable when this returns.
+    /// A torn last batch is discarded. Everything that was recovered is durable when this returns.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         dir: PathBuf,
@@ -213,14 +208,14 @@ impl Wal {
         Ok((wal, recovery))
     }
 
-    /// Like [`Wal::open`], but the caller drives the writer by [`WalWriter::step`]: for simulation and tests.
+    /// Like [`Wal::open`], but the caller drives the writer with [`WalWriter::step`], as tests do.
     pub fn open_stepped(
         vfs: Arc<dyn Vfs>,
         dir: PathBuf,
         options: WalOptions,
     ) -> Result<(Self, WalWriter, WalRecovery), WalOpenError> {
         let (shared, writer, recovery) = recover::open(vfs, dir, options)?;
-        shared.small(|small| small.clone_from(&recovery.partitions));
+        shared.latest(|latest| latest.clone_from(&recovery.partitions));
         let handle = Arc::new(Handle {
             shared,
             undriven: Mutex::default(),
@@ -230,8 +225,8 @@ impl Wal {
         Ok((Self { handle }, writer, recovery))
     }
 
-    /// Like [`Wal::open`], but without threads: what is queued waits for the next [`Wal::step`], of whose need `queued` is told.
-    /// For a task on a file system that does not block.
+    /// Like [`Wal::open`], but without threads: `queued` signals that there is work, and [`Wal::step`] does
+    /// it. For use by an async task, on a file system that does not block.
     pub fn open_undriven(
         vfs: Arc<dyn Vfs>,
         dir: PathBuf,
@@ -239,14 +234,14 @@ impl Wal {
         queued: OnQueued,
     ) -> Result<(Self, WalRecovery), WalOpenError> {
         let (wal, writer, recovery) = Self::open_stepped(vfs, dir, options)?;
-        // It is new: nobody else has set it.
+        // The log was just created, so the cell is empty.
         drop(wal.handle.shared.on_queued.set(queued));
         *wal.handle.undriven.lock().unwrap_or_else(PoisonError::into_inner) = Some(writer);
         Ok((wal, recovery))
     }
 
-    /// Does what the threads would do now: writes what is queued and makes a spare segment if the last one was taken. Only for
-    /// a log of [`Wal::open_undriven`]; any other is left alone.
+    /// Does the work of the background threads: writes the queue, and replaces the last spare segment if it
+    /// was taken. Does nothing unless the log was opened by [`Wal::open_undriven`].
     pub fn step(&self) -> WalStep {
         let mut writer = self
             .handle
@@ -257,17 +252,19 @@ impl Wal {
             return WalStep::Idle;
         };
         let step = writer.step();
-        self.handle.shared.pool.make_wanted();
+        self.handle.shared.pool.replenish();
         step
     }
 
-    /// Queues entries; never waits for the disk.
+    /// Queues entries without waiting for the disk.
     ///
-    /// `entries` are contiguous and follow the last one (a fresh log begins at 0 or 1). They can be read at once, and
-    /// survive power loss once `done` was told `Ok`, on the writer's thread and in the order of the calls. Errors:
-    /// [`WalError::Gap`], [`WalError::TooLarge`] and [`WalError::Closed`] are told before this returns and change nothing;
-    /// [`WalError::Full`] is definite; [`WalError::Failed`] is final, and the entries may or may not be found later.
-    /// No entries at all make a barrier: `done` is told when everything queued before is durable.
+    /// `entries` must be consecutive and follow the last entry (a new log starts at 0 or 1). They are
+    /// readable at once, and durable when `done` gets `Ok`. The writer runs callbacks in the order of the
+    /// calls. An empty `entries` acts as a [`Wal::barrier`].
+    ///
+    /// Errors: [`WalError::Gap`], [`WalError::TooLarge`] and [`WalError::Closed`] are reported before this
+    /// returns, and change nothing. After [`WalError::Full`] the entries are not in the log.
+    /// [`WalError::Failed`] is permanent, and the entries may or may not be there after a restart.
     pub fn append(&self, partition: PartitionId, entries: Vec<WalEntry>, done: Done) {
         let bytes_max = usize::try_from(ENTRY_BYTES_MAX).unwrap_or(usize::MAX);
         if let Some(entry) = entries.iter().find(|entry| entry.body.len() > bytes_max) {
@@ -296,33 +293,33 @@ impl Wal {
         self.handle.shared.counters.bytes_queued.load(Ordering::Relaxed)
     }
 
-    /// Queues a vote; durable once `done` was told `Ok`. The newest one wins.
+    /// Queues a vote, which replaces the previous one. It is durable when `done` gets `Ok`.
     pub fn save_vote(&self, partition: PartitionId, vote: Bytes, done: Done) {
         if vote.len() > SMALL_RECORD_BYTES_MAX {
             return done(Err(too_large(&vote)));
         }
         let shared = &self.handle.shared;
         shared.enqueue(done, |_, _| {
-            shared.small(|small| small.entry(partition).or_default().vote = Some(vote.clone()));
+            shared.latest(|latest| latest.entry(partition).or_default().vote = Some(vote.clone()));
             Ok(Op::Vote { partition, vote })
         });
     }
 
-    /// Writes nothing: `done` is told `Ok` once everything queued before is durable, and the error if the log has failed, when
-    /// readers may still see what never will be.
+    /// Calls `done` with `Ok` once everything queued earlier is durable. If the log has failed, `done` gets
+    /// the error, and readers may still see entries that will never be durable.
     pub fn barrier(&self, done: Done) {
         self.handle.shared.enqueue(done, |_, _| Ok(Op::Barrier));
     }
 
-    /// Remembers the committed position, to be written along with the next drain that something else causes, behind
-    /// whatever was queued before. A crash may lose it. Over-long ones are ignored.
+    /// Saves the committed position at the end of the next batch, without causing a write of its own. A crash
+    /// may lose it. A value longer than [`SMALL_RECORD_BYTES_MAX`] is ignored.
     pub fn save_committed(&self, partition: PartitionId, committed: Bytes) {
         if committed.len() <= SMALL_RECORD_BYTES_MAX {
             self.handle.shared.save_committed(partition, committed);
         }
     }
 
-    /// Voids the entries after `index` (`None`: all): for readers at once, for good once `done` was told `Ok`.
+    /// Drops the entries after `index` (all for `None`): at once for readers, durably when `done` gets `Ok`.
     pub fn truncate_after(&self, partition: PartitionId, index: Option<u64>, done: Done) {
         self.handle.shared.enqueue(done, |_, log| {
             let unneeded = log.truncate_after(partition, index);
@@ -334,8 +331,10 @@ impl Wal {
         });
     }
 
-    /// Gives up the entries up to `upto`, which may lie beyond the last one (a snapshot was installed): the log goes on
-    /// behind it. For readers at once, for good once `done` was told `Ok`. A lower position than the last changes nothing.
+    /// Drops the entries up to and including `upto`. Readers see this at once; `done` reports durability.
+    ///
+    /// `upto` may be past the last entry, as after installing a snapshot: the log then continues after it. A
+    /// position below an earlier purge changes nothing.
     pub fn purge(&self, partition: PartitionId, upto: LogPosition, done: Done) {
         self.handle.shared.enqueue(done, |_, log| {
             let unneeded = log.purge(partition, upto);
@@ -347,11 +346,13 @@ impl Wal {
         });
     }
 
-    /// Makes the log of a partition go on behind `at`, the last entry of a snapshot that was put in place: entries up to it go, and
-    /// later ones stay only if the log holds that very entry, for else they do not follow it. Blocks until it is durable.
-    /// Doing it again changes nothing. Nobody else may use this partition's log meanwhile.
+    /// Makes a partition's log continue after `at`, the last entry of an installed snapshot.
     ///
-    /// Errors: the log failed, or is closed; nothing of it may be used before a further call succeeded.
+    /// Entries up to `at` are purged. Later ones are kept only if the log contains `at` itself, because
+    /// otherwise they belong to another history. Blocks until this is durable, and is idempotent. Nobody else
+    /// may use the partition's log meanwhile.
+    ///
+    /// Errors: the log has failed or is closed. Do not use the partition's log until a later call succeeds.
     pub fn restart_behind(&self, partition: PartitionId, at: LogPosition) -> Result<(), WalError> {
         let (index, _, _) = at;
         if self
@@ -366,7 +367,7 @@ impl Wal {
             .is_some_and(|entry| (entry.index, entry.term, entry.leader) == at);
         if !held {
             let kept = self.purged(partition).map(|(purged, _, _)| purged);
-            // Written in order: the purge that follows is not durable before this is.
+            // Records are written in order, so waiting for the purge below also covers this truncation.
             self.truncate_after(partition, kept, Box::new(|_| ()));
         }
         let (done, purged) = std::sync::mpsc::channel();
@@ -375,10 +376,11 @@ impl Wal {
         purged.recv().unwrap_or(Err(WalError::Closed))
     }
 
-    /// Entries of `range` that exist, from the first on, until `bytes_max` bytes of bodies are reached (at least one).
-    /// From memory if they are there, else from disk (blocks) and checked.
+    /// Reads the existing entries of `range` in order, up to `bytes_max` bytes of bodies but at least one.
+    /// Entries that are not cached are read from disk, which blocks, and their checksums are verified.
     ///
-    /// Errors: [`WalError::Purged`] if the range begins with purged entries, [`WalError::Corrupt`], [`WalError::Io`].
+    /// Errors: [`WalError::Purged`] if the range starts with purged entries, [`WalError::Corrupt`],
+    /// [`WalError::Io`].
     pub fn read(
         &self,
         partition: PartitionId,
@@ -388,13 +390,13 @@ impl Wal {
         self.handle.shared.read(partition, range, bytes_max)
     }
 
-    /// What a group of `partition` that starts now, in this process, goes on from: as [`WalRecovery::partitions`], but of
-    /// this moment. What is not durable yet will be so before anything queued from now on.
+    /// Like [`WalRecovery::partitions`], but current, for a Raft group that starts while the log is open. It
+    /// includes queued changes, which become durable before anything that the group queues.
     pub fn recovered(&self, partition: PartitionId) -> RecoveredPartition {
         let kept = self
             .handle
             .shared
-            .small(|small| small.get(&partition).cloned().unwrap_or_default());
+            .latest(|latest| latest.get(&partition).cloned().unwrap_or_default());
         RecoveredPartition {
             purged: self.purged(partition),
             last: self.last(partition),
@@ -402,7 +404,7 @@ impl Wal {
         }
     }
 
-    /// Why the log has failed for good, if it has.
+    /// The error that stopped the log permanently, if any.
     pub fn failure(&self) -> Option<WalError> {
         self.handle.shared.queue().failed.clone()
     }
@@ -416,7 +418,7 @@ impl Wal {
             .and_then(log::PartitionLog::last)
     }
 
-    /// Index of the first entry there is, or would be.
+    /// Index of the first entry, or of the next one if the log is empty.
     pub fn first_index(&self, partition: PartitionId) -> u64 {
         self.handle
             .shared
@@ -425,7 +427,7 @@ impl Wal {
             .map_or(0, log::PartitionLog::first)
     }
 
-    /// The purge position.
+    /// The last purged entry.
     pub fn purged(&self, partition: PartitionId) -> Option<LogPosition> {
         self.handle
             .shared
@@ -434,39 +436,39 @@ impl Wal {
             .and_then(|log| log.purged)
     }
 
-    /// Where an entry is. `None` if it is purged or unknown, or queued and not yet durable: ask after its append is done.
+    /// Where an entry's body is on disk. `None` if the entry is purged, unknown or not yet durable.
     pub fn locate(&self, partition: PartitionId, index: u64) -> Option<EntryLocation> {
         self.handle.shared.log_read().locate(partition, index)
     }
 
-    /// Bytes of a segment: a slice of a cached body, without a copy, or a read from disk (blocks).
+    /// Reads a byte range of a segment: from the cache without a copy, or else from disk, which blocks.
     ///
-    /// A record's CRC covers its whole body, so a read from disk is checked if the body is at most 64 KiB or not much
-    /// longer than what is wanted. Else the caller must do with what the bytes say of themselves, and whoever copies them to
-    /// another file calls [`Wal::verify_segment`] first. Errors: [`WalError::Corrupt`], [`WalError::NoSegment`], [`WalError::Io`].
+    /// A record's CRC covers its whole body. So a read from disk is verified only if the body is at most 64
+    /// KiB, or at most four times as long as the range. Call [`Wal::verify_segment`] before copying bytes to
+    /// another file. Errors: [`WalError::Corrupt`], [`WalError::NoSegment`], [`WalError::Io`].
     pub fn read_at(&self, segment: u64, at: u64, bytes: u32) -> Result<Bytes, WalError> {
         self.handle.shared.read_at(segment, at, bytes)
     }
 
-    /// The slice if it is in memory: never blocks.
+    /// Like [`Wal::read_at`], but only from the cache, so it never waits for the disk.
     pub fn read_at_cached(&self, segment: u64, at: u64, bytes: u32) -> Option<Bytes> {
         self.handle.shared.read_at_cached(segment, at, bytes)
     }
 
-    /// Reads a segment that is no longer written to, and checks every record of it. Blocks, and needs its length of memory.
-    /// One that was found sound is not read again: all partitions copy from it at about the same time.
+    /// Verifies every record of an inactive segment. Blocks, and loads the whole segment into memory. Success
+    /// is remembered, because all partitions evacuate a segment at about the same time.
     ///
-    /// Errors: [`WalError::Corrupt`] at the first byte that is not what was written; [`WalError::NoSegment`], [`WalError::Io`].
+    /// Errors: [`WalError::Corrupt`] at the first invalid record, [`WalError::NoSegment`], [`WalError::Io`].
     pub fn verify_segment(&self, id: u64) -> Result<(), WalError> {
         self.handle.shared.verify_segment(id)
     }
 
-    /// Where the file of a segment is, or would be.
+    /// The path of a segment's file, whether or not it exists.
     pub fn segment_path(&self, id: u64) -> PathBuf {
         self.handle.shared.dir.join(shared::segment_name(id))
     }
 
-    /// Whether there is anything of a log in `dir`.
+    /// Whether `dir` contains a segment or the file `newest`.
     pub fn exists(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
         recover::exists(vfs, dir)
     }
@@ -476,21 +478,22 @@ impl Wal {
         self.handle.shared.log_read().segment_infos()
     }
 
-    /// Gives a segment back; the caller promises that no live payload is left in it. Blocks.
+    /// Recycles or deletes a segment. The caller guarantees that it holds no live payload. Blocks.
     ///
-    /// `Ok(false)`: refused, because the log needs it or it is active. Errors: [`WalError::NoSegment`] (given back
-    /// before), [`WalError::Io`] (it is out of the log, its file is found again at the next start).
+    /// Returns `Ok(false)` if the segment is active or the log still needs it. Errors:
+    /// [`WalError::NoSegment`] if it was already released. After [`WalError::Io`] it has left the log, and
+    /// the next start finds its file again.
     pub fn release_segment(&self, id: u64) -> Result<bool, WalError> {
         self.handle.shared.release_segment(id)
     }
 
-    /// Makes sure that a spare segment lies ready, writing one if need be (blocks). `false`: there is no room for one.
-    /// What is in the active segment's rest is then all the room there is: take no more pushes.
+    /// Ensures that a spare segment exists, and blocks to create one if necessary. If that fails it returns
+    /// `false`: only the rest of the active segment is left, so the caller should stop accepting pushes.
     pub fn reserve(&self) -> bool {
         self.handle.shared.pool.reserve()
     }
 
-    /// Deletes one surplus spare segment if none was needed during the last ten calls. Call it about once a second. Blocks.
+    /// Deletes one surplus spare if no segment was needed in ten calls. Call it once a second. Blocks.
     pub fn trim_spares(&self) {
         self.handle.shared.pool.trim();
     }
@@ -500,17 +503,16 @@ impl Wal {
         self.handle.shared.log_write().evict_before(partition, index);
     }
 
-    /// Figures since the start.
+    /// Counters since the log was opened, and its current size.
     pub fn stats(&self) -> WalStats {
         self.handle.shared.stats()
     }
 
-    /// The log's directory.
     pub fn dir(&self) -> &Path {
         &self.handle.shared.dir
     }
 
-    /// Writes what is queued, ends the threads and waits for them. Whatever comes later is told [`WalError::Closed`].
+    /// Writes what is queued, then stops and joins the threads. Later operations get [`WalError::Closed`].
     pub fn close(&self) {
         self.handle.close();
     }
@@ -519,7 +521,7 @@ impl Wal {
 impl Handle {
     fn close(&self) {
         self.shared.close();
-        // Whoever steps it now has a handle, and comes back here with it.
+        // If the lock is taken, its holder is in `Wal::step` with a handle, and closes the log on drop.
         if let Ok(mut writer) = self.undriven.try_lock()
             && let Some(mut writer) = writer.take()
         {
@@ -530,7 +532,7 @@ impl Handle {
         for thread in threads {
             // The last handle may be dropped by a callback, on the writer's own thread.
             if thread.thread().id() != std::thread::current().id() {
-                // A panic of that thread was reported by the panic hook already.
+                // If that thread panicked, the panic hook has already reported it.
                 let _ = thread.join();
             } else {
                 joined_all = false;

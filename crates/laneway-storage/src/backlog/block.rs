@@ -1,4 +1,4 @@
-//! One block: neighbouring messages of one lane.
+//! Decodes a block of a backlog file, which holds consecutive messages of one lane.
 
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};
@@ -12,7 +12,7 @@ use crate::sealed::cursor::{Cursor, Malformed};
 pub(crate) struct Block {
     pub(crate) lane: LaneId,
     pub(crate) first: Offset,
-    /// Messages and stamp of each push that the block holds a part of.
+    /// The message count and timestamp of each push in the block.
     pub(crate) pushes: Vec<(u32, WallTime)>,
     frames: Bytes,
 }
@@ -55,7 +55,7 @@ impl Block {
         self.pushes.iter().map(|(count, _)| u64::from(*count)).sum()
     }
 
-    /// Stamp of the newest message.
+    /// Timestamp of the newest message.
     pub(crate) fn wall_last(&self) -> WallTime {
         self.pushes.last().map_or(WallTime(0), |(_, wall)| *wall)
     }
@@ -72,7 +72,7 @@ impl Block {
         None
     }
 
-    /// All messages, in order. Ends after the first error; it is one, too, if there are not as many frames as messages.
+    /// All messages in order. It ends after an error, such as a frame count that differs from the header's.
     pub(crate) fn messages(&self) -> BlockMessages<'_> {
         BlockMessages {
             offset: self.first,

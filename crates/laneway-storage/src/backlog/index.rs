@@ -1,8 +1,8 @@
-//! The index of a backlog file: one entry per block.
+//! The index at the end of a backlog file. It has one entry per block, so that a restart need not read
+//! blocks.
 //!
-//! An entry is: varint lane, as difference to the previous entry's ‖ varint first offset ‖ varint messages ‖ varint
-//! newest wall stamp, as zigzag difference to the previous entry's ‖ varint bytes of the whole block. A section's first entry
-//! has differences to 0. Positions follow from the lengths.
+//! An entry has five varints: lane delta, first offset, messages, zigzag delta of the newest wall time, and
+//! block length. Deltas are relative to the section's previous entry, or to 0. Positions follow from lengths.
 
 use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
@@ -14,10 +14,10 @@ use crate::sealed::{self, FileError};
 /// Entries per section.
 pub(crate) const SECTION_ENTRIES: usize = 2048;
 
-/// Most messages of a block that are believed.
+/// A block with more messages is treated as corrupt.
 const BLOCK_MESSAGES_MAX: u32 = (1 << 24) - 1;
 
-/// One block of a backlog file.
+/// The index entry of one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BacklogEntry {
     pub(crate) lane: LaneId,
@@ -119,7 +119,7 @@ impl<'a> IndexReader<'a> {
         }
     }
 
-    /// The next entries, in order of lane and offset; `None` at the end, when all of them were seen.
+    /// The entries of the next section, sorted by lane and offset, or `None` after the last section.
     pub(crate) fn next_section(&mut self) -> Result<Option<Vec<BacklogEntry>>, FileError> {
         let file = self.file;
         let damaged = |at, what| FileError::damaged(&file.path, at, what);

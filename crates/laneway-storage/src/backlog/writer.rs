@@ -1,4 +1,4 @@
-//! Writes a backlog file, gathering neighbouring messages into blocks.
+//! Writes a backlog file, grouping consecutive messages into blocks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(crate) struct BacklogMessage<'a> {
     pub(crate) frame: &'a [u8],
 }
 
-/// Messages come in order of lane and offset. The file exists once [`BacklogWriter::finish`] returned.
+/// Push messages in order of lane and offset. The file appears only in [`BacklogWriter::finish`].
 #[derive(Debug)]
 pub(crate) struct BacklogWriter {
     number: u64,
@@ -35,7 +35,7 @@ pub(crate) struct BacklogWriter {
     messages: u64,
 }
 
-/// The block being gathered.
+/// The block being filled.
 #[derive(Debug)]
 struct OpenBlock {
     lane: LaneId,
@@ -103,10 +103,10 @@ impl BacklogWriter {
             frame,
         } = message;
         let fits = self.block.as_ref().is_some_and(|block| {
-            // Stamps grow along a lane; a block can only hold what does.
-            let grows = block.pushes.last().is_none_or(|(_, of)| *of <= wall);
+            // Timestamps are stored as unsigned deltas, so they must not decrease within a block.
+            let in_order = block.pushes.last().is_none_or(|(_, previous)| *previous <= wall);
             let has_room = self.frames.len() + frame.len() <= self.block_bytes_max;
-            block.lane == lane && block.end == offset && grows && has_room
+            block.lane == lane && block.end == offset && in_order && has_room
         });
         if !fits {
             self.end_block()?;
@@ -120,7 +120,7 @@ impl BacklogWriter {
         let block = self.block.as_mut().expect("opened above");
         block.end = offset.plus(1);
         match block.pushes.last_mut() {
-            Some((count, of)) if *of == wall => *count += 1,
+            Some((count, previous)) if *previous == wall => *count += 1,
             _ => block.pushes.push((1, wall)),
         }
         self.frames.extend_from_slice(frame);
@@ -159,7 +159,7 @@ impl BacklogWriter {
         Ok(())
     }
 
-    /// Writes `self.body`; returns where.
+    /// Writes `self.body` as a section, and returns its position.
     fn write_section(&mut self) -> Result<u64, FileError> {
         let at = self.out.position();
         self.out
@@ -170,7 +170,7 @@ impl BacklogWriter {
         Ok(at)
     }
 
-    /// Ends the file and makes it durable under its name. Returns its blocks, its messages and its length in bytes.
+    /// Makes the file durable under its final name. Returns its index entries, message count and length.
     pub(crate) fn finish(mut self) -> Result<(Vec<BacklogEntry>, u64, u64), FileError> {
         self.end_block()?;
         let index_at = self.out.position();

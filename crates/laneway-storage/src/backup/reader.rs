@@ -1,4 +1,4 @@
-//! Reads and validates a backup.
+//! Reads a backup file as a stream, and validates its checksums and the order of its records.
 
 use std::io::{self, Read};
 
@@ -50,14 +50,14 @@ pub fn verify(input: impl Read) -> Result<BackupSummary, BackupError> {
     reader.finish(header)
 }
 
-/// Call its methods in the order that [`verify`] does. Calls block.
+/// A blocking reader of a backup. Call its methods in the order that [`verify`] does.
 #[derive(Debug)]
 pub struct BackupReader<R> {
     input: R,
     at: u64,
     checksum: u64,
     last_indexes: Vec<(PartitionId, u64)>,
-    /// The last log index read of the current group.
+    /// The last log index that was read in the current group.
     index: u64,
 }
 
@@ -95,7 +95,7 @@ impl<R: Read> BackupReader<R> {
         Err(self.corrupt("a partition is missing"))
     }
 
-    /// Passes each chunk to `write`, with its file's place in the offer and its position in that file.
+    /// Calls `write` for each chunk of the snapshot, with the file's index in `offer` and the position in it.
     pub fn read_files<E: From<BackupError>>(
         &mut self,
         offer: &SnapshotOffer,
@@ -118,7 +118,7 @@ impl<R: Read> BackupReader<R> {
         Ok(())
     }
 
-    /// `None` at the end of the group.
+    /// The group's next log entries, or `None` at its end.
     pub fn next_entries(&mut self) -> Result<Option<Vec<WalEntry>>, BackupError> {
         if self
             .last_indexes
@@ -173,7 +173,7 @@ impl<R: Read> BackupReader<R> {
             .expect("exactly N bytes were read"))
     }
 
-    /// Allocates only for bytes that are there.
+    /// Reads exactly `count` bytes. The buffer grows as they arrive, in case `count` is corrupt.
     fn bytes(&mut self, count: u64) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
         let read = self.input.by_ref().take(count).read_to_end(&mut bytes)? as u64;

@@ -1,13 +1,12 @@
-//! One checkpoint file.
+//! The format, writer and reader of a checkpoint's base and delta files.
 //!
 //! ```text
-//! header   "LWcp" ‖ u8 version ‖ u8 kind (1 base, 2 delta) ‖ u16 partition ‖ u64 number ‖ u64 number of the file before (0)
-//!          ‖ u32 CRC of all before
-//! sections u8 kind ‖ u32 bytes of body ‖ u32 CRC of (file number ‖ position ‖ kind ‖ body) ‖ body
-//!   1 rows      rows back to back: varint length of key ‖ key ‖ varint 0 (row removed) or length of value + 1 ‖ value
-//!   2 payloads  locations back to back: varints lane, first offset, messages skipped, messages, wall stamp, segment, position,
-//!               bytes
-//!   3 end       u64 rows ‖ u64 locations; the last one, and nothing follows it
+//! header   "LWcp" ‖ u8 version ‖ u8 kind (1 base, 2 delta) ‖ u16 partition ‖ u64 file number
+//!          ‖ u64 number of the previous file (0 for a base) ‖ u32 CRC of all before
+//! sections u8 kind ‖ u32 body length ‖ u32 CRC of (file number ‖ position ‖ kind ‖ body) ‖ body
+//!   1 rows      each: varint key length ‖ key ‖ varint (value length + 1, or 0 if removed) ‖ value
+//!   2 payloads  each: varints lane, first offset, skipped, messages, wall time, segment, position, bytes
+//!   3 end       u64 rows ‖ u64 payload locations; nothing follows this section
 //! ```
 
 use std::fmt;
@@ -25,7 +24,6 @@ use crate::sealed::{self, BytesFile, FileError, SealedWriter, numbered_name};
 use crate::version::Format;
 use crate::vfs::{Vfs, VfsFile};
 
-/// Ending of a checkpoint file's name.
 pub(crate) const CHECKPOINT_ENDING: &str = ".checkpoint";
 
 const MAGIC: &[u8; 4] = b"LWcp";
@@ -40,7 +38,7 @@ pub(crate) const FILE_FORMAT: Format = Format {
 const HEADER_BYTES: u64 = 28;
 const SECTION_HEADER_BYTES: u64 = 9;
 
-/// A section is ended once it has so many bytes; a large row makes it longer.
+/// A section ends once it has this many bytes. A large row makes it longer.
 const SECTION_BYTES: usize = 64 * 1024;
 
 /// Name of a checkpoint file: its number.
@@ -53,12 +51,11 @@ impl fmt::Display for CheckpointFileName {
     }
 }
 
-/// Whether a file stands alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileKind {
     /// All rows.
     Base,
-    /// What changed since another file.
+    /// The rows that changed since the file `of`.
     Delta { of: CheckpointFileName },
 }
 
@@ -139,7 +136,7 @@ impl FileWriter {
     }
 
     pub(super) fn row(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), FileError> {
-        self.turn_to(SectionKind::Rows)?;
+        self.switch_section(SectionKind::Rows)?;
         put_length(&mut self.body, key.len());
         self.body.extend_from_slice(key);
         match value {
@@ -154,13 +151,13 @@ impl FileWriter {
     }
 
     pub(super) fn run(&mut self, run: &CutRun) -> Result<(), FileError> {
-        self.turn_to(SectionKind::Payloads)?;
+        self.switch_section(SectionKind::Payloads)?;
         run.encode(&mut self.body);
         self.runs += 1;
         self.end_if_full()
     }
 
-    fn turn_to(&mut self, kind: SectionKind) -> Result<(), FileError> {
+    fn switch_section(&mut self, kind: SectionKind) -> Result<(), FileError> {
         if self.body_kind != kind {
             self.end_section()?;
             self.body_kind = kind;
@@ -192,7 +189,7 @@ impl FileWriter {
 
     /// Makes the file durable under its name; returns its length.
     pub(super) fn finish(mut self) -> Result<u64, FileError> {
-        self.turn_to(SectionKind::End)?;
+        self.switch_section(SectionKind::End)?;
         self.body.extend_from_slice(&self.rows.to_le_bytes());
         self.body.extend_from_slice(&self.runs.to_le_bytes());
         self.end_section()?;
@@ -263,7 +260,7 @@ impl FileReader {
         FileError::damaged(&self.path, self.at, what)
     }
 
-    /// Reads everything: rows go to `each_row`, sections with payload locations are checked and noted.
+    /// Reads and verifies the whole file. Rows go to `each_row`, and payload sections to `sections`.
     pub(super) fn read(
         &mut self,
         each_row: &mut EachRow<'_>,
@@ -366,7 +363,7 @@ fn decode_row<'a>(cursor: &mut Cursor<'a>) -> Result<(&'a [u8], Option<&'a [u8]>
     Ok((key, value))
 }
 
-/// Reads arbitrary bytes as a checkpoint file, all of it. For fuzzing; never panics.
+/// Parses arbitrary bytes as a checkpoint file. For fuzzing; never panics.
 ///
 /// Returns the number of rows. Errors: [`FileError::Damaged`] inside a [`CheckpointError::File`].
 pub fn check_checkpoint_bytes(bytes: &[u8]) -> Result<u64, CheckpointError> {

@@ -1,9 +1,9 @@
-//! The manifest: which files together are a partition's checkpoint.
+//! The manifest, which lists the files of a partition's checkpoint. Replacing it commits a new checkpoint.
 //!
 //! ```text
-//! "LWmf" ‖ u8 version ‖ u16 partition ‖ u64 generation ‖ u64 applied index ‖ u64 term ‖ u64 leader ‖ u64 segment and
-//! u64 position up to which payload locations are covered ‖ u64 base ‖ varint n ‖ n × u64 deltas ‖ varint n ‖ n × u64 dedup files
-//! ‖ varint length of membership ‖ membership ‖ u32 CRC of all before
+//! "LWmf" ‖ u8 version ‖ u16 partition ‖ u64 generation ‖ u64 applied index ‖ u64 term ‖ u64 leader
+//! ‖ u64 segment ‖ u64 position (together `payload_end`) ‖ u64 base ‖ varint n ‖ n × u64 deltas
+//! ‖ varint n ‖ n × u64 dedup files ‖ varint membership length ‖ membership ‖ u32 CRC of all before
 //! ```
 
 use std::path::Path;
@@ -22,7 +22,6 @@ use crate::version::Format;
 use crate::vfs::Vfs;
 use crate::wal::LogPosition;
 
-/// Its file name.
 pub const MANIFEST_NAME: &str = "manifest";
 
 const MAGIC: &[u8; 4] = b"LWmf";
@@ -34,24 +33,23 @@ pub(crate) const MANIFEST_FORMAT: Format = Format {
     header_bytes: |bytes| Some(bytes.len()),
 };
 
-/// A complete checkpoint.
+/// Describes a complete checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Whose.
     pub partition: PartitionId,
-    /// Grows with each checkpoint.
+    /// Increases with each checkpoint.
     pub generation: u64,
-    /// The last entry applied before the machine was cut: index, term, leader.
+    /// The last entry that the checkpoint reflects.
     pub applied: LogPosition,
-    /// Raft's membership as of that entry; opaque.
+    /// Raft's encoded membership as of that entry.
     pub membership: Bytes,
-    /// All rows.
+    /// The file with all rows.
     pub base: CheckpointFileName,
-    /// Rows changed since, oldest first.
+    /// The files with the rows that changed since, oldest first.
     pub deltas: Vec<CheckpointFileName>,
     /// The dedup files that hold every row up to that entry.
     pub dedup: Vec<DedupFileName>,
-    /// Payload locations below are in base and deltas.
+    /// The base and deltas cover the payload locations below this WAL position.
     pub(crate) payload_end: WalPosition,
 }
 
@@ -138,7 +136,8 @@ fn decode_body(body: &[u8]) -> Result<Manifest, Malformed> {
     })
 }
 
-/// Reads arbitrary bytes as a manifest. For fuzzing; never panics. What it accepts encodes back to the same bytes.
+/// Reads arbitrary bytes as a manifest. For fuzzing; never panics. What it accepts encodes back to the same
+/// bytes.
 pub fn check_manifest_bytes(bytes: &[u8]) -> Result<Manifest, FileError> {
     Manifest::decode(bytes, Path::new("bytes"))
 }

@@ -1,7 +1,10 @@
-//! Bodies of log entries.
+//! Encodes and decodes the body of a partition's log entry: a header, its commands, and a *blob* with the
+//! payloads that the commands refer to. Integers are little-endian.
 //!
-//! `u8 version ‖ u8 kind (0 partition, 1 catalog) ‖ u64 node ‖ u64 proposal ‖ u64 lease stamp ‖ u64 wall stamp ‖
-//! u32 bytes of the commands ‖ commands (u8 tag ‖ u32 length ‖ bincode each) ‖ blob`, integers little-endian.
+//! ```text
+//! u8 version ‖ u8 kind (0 partition, 1 catalog) ‖ u64 node ‖ u64 proposal ‖ u64 lease time ‖ u64 wall time
+//! ‖ u32 length of the commands ‖ commands (each: u8 tag ‖ u32 length ‖ bincode) ‖ blob
+//! ```
 
 use std::cell::RefCell;
 
@@ -31,18 +34,18 @@ thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Who proposed an entry: its node's actor finds the callers that it filed by this.
+/// Identifies an entry's proposal, so that the proposing node can find the callers that wait for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// Raft node id of the proposer.
     pub node: u64,
-    /// The proposer's number for it.
+    /// The number that the proposer gave the proposal.
     pub proposal: u64,
 }
 
-/// Encodes a partition's entry: one allocation; the blob is copied once.
+/// Encodes a partition's entry, with one allocation and one copy of the blob.
 ///
-/// Panics if commands take 4 GiB or more: batches are bounded long before.
+/// Panics if the commands take 4 GiB or more. The limits on batches are far lower.
 pub fn encode_entry(origin: Origin, entry: &Entry) -> Bytes {
     let encode = |out: &mut Vec<u8>| {
         for command in &entry.commands {
@@ -52,9 +55,9 @@ pub fn encode_entry(origin: Origin, entry: &Entry) -> Bytes {
     assemble(KIND_PARTITION, origin, entry.stamps, encode, &entry.blob)
 }
 
-/// Decodes a partition's entry. Its blob is a slice of `body`; the last value is the blob's position in it.
+/// Decodes a partition's entry. Its blob is a slice of `body`, and the `u32` is the blob's position there.
 ///
-/// Every block that a command names lies inside the blob.
+/// It checks that every payload block that a command refers to is in bounds.
 pub fn decode_entry(body: &Bytes) -> Result<(Origin, Entry, u32), DecodeError> {
     let header = Header::read(body, KIND_PARTITION)?;
     let blob = body.slice(header.blob_at..);
@@ -77,7 +80,7 @@ pub fn decode_entry(body: &Bytes) -> Result<(Origin, Entry, u32), DecodeError> {
     ))
 }
 
-/// The split that a partition's entry consists of. Other entries are not decoded.
+/// Returns the split if that is the entry's only command. Other entries are rejected cheaply, by their tag.
 pub fn decode_split(body: &Bytes) -> Option<Split> {
     if body.get(ENTRY_HEADER_BYTES) != Some(&SPLIT_TAG) {
         return None;

@@ -1,4 +1,6 @@
-//! The payload of a message queue's frame: `u8 version ‖ u32 LE header length ‖ header (bincode) ‖ body`.
+//! The envelope: the metadata that a message queue stores with each message, inside its frame's payload.
+//!
+//! The layout is `u8 version ‖ u32 LE header length ‖ header (bincode) ‖ body`.
 
 use bytes::{Buf, Bytes};
 use laneway_core::messages::ResourceId;
@@ -17,7 +19,7 @@ const PREFIX_BYTES: usize = 5;
 pub struct Envelope {
     /// With the send time, this gives the message id.
     pub id_seed: u128,
-    /// Set once the message has moved. Until then the send time is the frame's stamp.
+    /// Set once the message has moved. Until then the send time is the frame's timestamp.
     pub sent: Option<WallTime>,
     /// Set once the message has moved, like `sent`.
     pub retained_since: Option<WallTime>,
@@ -67,7 +69,8 @@ impl Envelope {
         self.push_frame_with_id(out, "", body);
     }
 
-    /// Like [`Self::push_frame`], with a transaction id, which the payload store returns in the message's header.
+    /// Like [`Self::push_frame`], with a transaction id, which the payload store returns in the message's
+    /// header.
     #[doc(hidden)]
     pub fn push_frame_with_id(&self, out: &mut Vec<u8>, transaction_id: &str, body: &[u8]) {
         // Both lengths are patched afterwards, which saves a copy of the body.

@@ -1,8 +1,11 @@
-//! Frames: stored messages back to back inside a block.
+//! Frames: a frame is the stored form of one message, and a block is a sequence of frames.
 //!
-//! `u32 LE bytes of what follows ‖ u8 flags ‖ u16 LE length of the transaction id ‖ transaction id ‖ payload`. With flag 1
-//! a trace id, 16 bytes LE, stands between the transaction id and the payload; with flag 2 the producer's name, `u16 LE length ‖
-//! text`, does so behind that.
+//! ```text
+//! u32 length of the rest ‖ u8 flags ‖ u16 transaction id length ‖ transaction id
+//! ‖ u128 trace id (with flag 1) ‖ u16 length and text of the producer's name (with flag 2) ‖ payload
+//! ```
+//!
+//! Integers are little-endian.
 
 use std::fmt;
 use std::ops::Deref;
@@ -11,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::DecodeError;
 
-/// Bytes of a frame beside its transaction id and payload.
+/// The fixed overhead of a frame, in bytes.
 pub const FRAME_HEADER_BYTES: usize = 7;
 
 /// Longest transaction id that a frame can hold.
@@ -20,16 +23,14 @@ pub const TRANSACTION_ID_BYTES_MAX: usize = u16::MAX as usize;
 /// Flags and length of the transaction id.
 const INNER_HEADER_BYTES: usize = 3;
 
-/// Flag of frames with a trace id.
 const HAS_TRACE_ID: u8 = 1;
 
-/// Flag of frames with a producer's name.
 const HAS_PRODUCER: u8 = 2;
 
 /// Appends one frame. An empty `transaction_id` means that the client gave none.
 ///
-/// Panics if the id or the producer's name is longer than [`TRANSACTION_ID_BYTES_MAX`], or the frame than a `u32` counts: callers
-/// check requests.
+/// Panics if the id or the producer's name is longer than [`TRANSACTION_ID_BYTES_MAX`], or if the frame's
+/// length overflows a `u32`. Callers validate requests first.
 pub fn push_frame<B: BufMut>(
     out: &mut B,
     transaction_id: &str,
@@ -68,18 +69,17 @@ pub fn frames(block: &Bytes) -> FrameIter {
 pub struct Frame {
     /// Empty if the client gave none.
     pub transaction_id: FrameText,
-    /// What the client's own tracing calls it.
+    /// The trace id that the client supplied.
     pub trace_id: Option<u128>,
-    /// Who sent it, as its token said.
+    /// The sender, as named by its token.
     pub producer: Option<FrameText>,
-    /// The payload.
     pub payload: Bytes,
     /// Length of the whole frame in the block.
     pub bytes: u32,
 }
 
 impl Frame {
-    /// Copies what it refers to, so that the block can go.
+    /// Copies its fields out of the block, so that the block can be freed.
     pub fn detach(&mut self) {
         self.transaction_id.detach();
         if let Some(producer) = &mut self.producer {
@@ -89,7 +89,7 @@ impl Frame {
     }
 }
 
-/// Text inside a block.
+/// A slice of a block that is valid UTF-8.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FrameText(Bytes);
 
@@ -109,7 +109,6 @@ impl FrameText {
         self.0 = Bytes::copy_from_slice(&self.0);
     }
 
-    /// The text.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).expect("checked when it was decoded")
     }

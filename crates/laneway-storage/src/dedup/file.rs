@@ -1,18 +1,17 @@
-//! One dedup file: sorted rows in pages.
+//! The format, writer and reader of a dedup file: immutable pages of rows, sorted by key.
 //!
 //! ```text
 //! header  "LWdd" ‖ u8 version ‖ u64 file number ‖ u32 CRC of all before
-//! pages   u32 CRC of (file number ‖ page number ‖ rows) ‖ u16 rows ‖ rows; all but the last one are full
-//!         row: 16 bytes key ‖ 12 bytes (40 bits offset ‖ 52 bits wall stamp ‖ 4 bits window class), big-endian, ascending by key
+//! pages   u32 CRC of (file number ‖ page number ‖ rows) ‖ u16 rows ‖ rows; all but the last are full
+//!         row (big-endian): 16 bytes key ‖ 40 bits offset ‖ 52 bits wall time ‖ 4 bits window class
 //! index   u64 per page: the upper half of its first key
 //! filter  see `filter.rs`
-//! footer  u64 rows ‖ u64 oldest stamp ‖ u64 newest stamp ‖ u64 kept until ‖ u64 bytes of filter ‖ u32 CRC of index ‖ u32 CRC of
-//!         filter ‖ u32 CRC of (file number ‖ all of the footer before) ‖ "ddWL"
+//! footer  u64 rows ‖ u64 oldest time ‖ u64 newest time ‖ u64 kept until ‖ u64 filter length
+//!         ‖ u32 CRC of index ‖ u32 CRC of filter ‖ u32 CRC of (file number ‖ footer so far) ‖ "ddWL"
 //! ```
 //!
-//! Version 2 adds a u32 queue tag to each row (0 if unknown), and `u32 tag ‖ u64 rows` per queue to the end of the index.
-//!
-//! Numbers are little-endian unless said otherwise; sections lie back to back.
+//! Version 2 adds a u32 queue tag to each row (0 if unknown), and `u32 tag ‖ u64 rows` per queue to the end
+//! of the index. Integers are little-endian unless noted, and there is no padding.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +24,7 @@ use laneway_core::time::WallTime;
 
 use super::DedupKey;
 use super::filter::Filter;
-use super::memory::{Place, ROW_BYTES, Row};
+use super::memory::{ROW_BYTES, Row, RowValue};
 use super::purge::QueueTag;
 use crate::failpoint;
 use crate::sealed::cursor::{Cursor, Malformed};
@@ -33,7 +32,6 @@ use crate::sealed::{self, BytesFile, FileError, SealedWriter, numbered_name};
 use crate::version::Format;
 use crate::vfs::{Vfs, VfsFile};
 
-/// Ending of a dedup file's name.
 pub(crate) const DEDUP_ENDING: &str = ".dedup";
 
 const MAGIC: &[u8; 4] = b"LWdd";
@@ -103,12 +101,12 @@ fn footer_crc(number: u64, fields: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The upper half of a key, by which pages are found.
+/// The upper half of a key, which is what the page index stores.
 fn upper(key: DedupKey) -> u64 {
     u64::try_from(key.0 >> 64).expect("64 bits")
 }
 
-/// Writes a file. Rows come in order of their keys, each key once.
+/// Writes a dedup file. Rows must be pushed in ascending order of key, without duplicates.
 #[derive(Debug)]
 pub(super) struct DedupFileWriter {
     name: DedupFileName,
@@ -119,12 +117,12 @@ pub(super) struct DedupFileWriter {
     page_rows: u16,
     index: Vec<u8>,
     filter: Filter,
-    figures: Figures,
+    summary: Summary,
 }
 
-/// What the footer says of the rows.
+/// The row count and time range that the footer stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Figures {
+struct Summary {
     rows: u64,
     wall_min: WallTime,
     wall_max: WallTime,
@@ -132,7 +130,7 @@ struct Figures {
 }
 
 impl DedupFileWriter {
-    /// `rows_max` rows at most will come; the filter is made for so many.
+    /// Starts a file, with a filter sized for `rows_max` rows.
     pub(super) fn create(
         vfs: &Arc<dyn Vfs>,
         dir: &Path,
@@ -146,7 +144,7 @@ impl DedupFileWriter {
         header.extend_from_slice(&name.0.to_le_bytes());
         header.extend_from_slice(&crc32fast::hash(&header).to_le_bytes());
         out.write(&header)?;
-        let figures = Figures {
+        let summary = Summary {
             rows: 0,
             wall_min: WallTime(u64::MAX),
             wall_max: WallTime(0),
@@ -162,7 +160,7 @@ impl DedupFileWriter {
             page_rows: 0,
             index,
             filter,
-            figures,
+            summary,
         })
     }
 
@@ -171,7 +169,7 @@ impl DedupFileWriter {
             self.index.extend_from_slice(&upper(row.key).to_le_bytes());
         }
         self.page.extend_from_slice(&row.key.0.to_be_bytes());
-        self.page.extend_from_slice(&row.place.to_bytes());
+        self.page.extend_from_slice(&row.value.to_bytes());
         if self.layout == Layout::Tagged {
             self.page
                 .extend_from_slice(&row.queue.map_or(0, QueueTag::get).to_le_bytes());
@@ -181,11 +179,11 @@ impl DedupFileWriter {
         }
         self.page_rows += 1;
         self.filter.insert(row.key);
-        let figures = &mut self.figures;
-        figures.rows += 1;
-        figures.wall_min = figures.wall_min.min(row.place.wall());
-        figures.wall_max = figures.wall_max.max(row.place.wall());
-        figures.kept_until = figures.kept_until.max(row.place.kept_until());
+        let summary = &mut self.summary;
+        summary.rows += 1;
+        summary.wall_min = summary.wall_min.min(row.value.wall());
+        summary.wall_max = summary.wall_max.max(row.value.wall());
+        summary.kept_until = summary.kept_until.max(row.value.kept_until());
         if u64::from(self.page_rows) == self.layout.page_rows() {
             self.end_page()
         } else {
@@ -197,7 +195,7 @@ impl DedupFileWriter {
         if self.page_rows == 0 {
             return Ok(());
         }
-        let page = (self.figures.rows - 1) / self.layout.page_rows();
+        let page = (self.summary.rows - 1) / self.layout.page_rows();
         self.out
             .write(&page_crc(self.name.0, page, &self.page).to_le_bytes())?;
         self.out.write(&self.page_rows.to_le_bytes())?;
@@ -207,9 +205,9 @@ impl DedupFileWriter {
         Ok(())
     }
 
-    /// Makes the file durable under its name. `None`: it has no row, so there is no file.
+    /// Makes the file durable under its final name. Without any rows, it returns `None` and leaves no file.
     pub(super) fn finish(mut self) -> Result<Option<DedupFileName>, FileError> {
-        if self.figures.rows == 0 {
+        if self.summary.rows == 0 {
             return Ok(None);
         }
         self.end_page()?;
@@ -220,14 +218,14 @@ impl DedupFileWriter {
         let filter = self.filter.to_bytes();
         self.out.write(&self.index)?;
         self.out.write(&filter)?;
-        let figures = self.figures;
+        let summary = self.summary;
         let filter_bytes = u64::try_from(filter.len()).expect("a length fits u64");
         let mut footer = Vec::new();
         for number in [
-            figures.rows,
-            figures.wall_min.0,
-            figures.wall_max.0,
-            figures.kept_until.0,
+            summary.rows,
+            summary.wall_min.0,
+            summary.wall_max.0,
+            summary.kept_until.0,
             filter_bytes,
         ] {
             footer.extend_from_slice(&number.to_le_bytes());
@@ -242,7 +240,7 @@ impl DedupFileWriter {
     }
 }
 
-/// A complete file, opened: filter and page index are in memory.
+/// An open dedup file, with its filter and page index in memory.
 #[derive(Debug)]
 pub(super) struct DedupFile {
     pub(super) name: DedupFileName,
@@ -254,7 +252,7 @@ pub(super) struct DedupFile {
     pub(super) rows_by_queue: Vec<(QueueTag, u64)>,
     pub(super) wall_min: WallTime,
     pub(super) wall_max: WallTime,
-    /// The window of the last row ends here.
+    /// When the last of its rows expires.
     pub(super) kept_until: WallTime,
     index: Vec<u64>,
     filter: Filter,
@@ -283,16 +281,16 @@ impl DedupFile {
         let footer = section(footer_at, FOOTER_BYTES)?;
         let footer =
             decode_footer(&footer, number).map_err(|_| damaged(footer_at, "the footer is malformed"))?;
-        let figures = footer.figures;
-        let pages = figures.rows.div_ceil(layout.page_rows());
-        let index_at = figures
+        let summary = footer.summary;
+        let pages = summary.rows.div_ceil(layout.page_rows());
+        let index_at = summary
             .rows
             .checked_mul(layout.row_bytes())
             .and_then(|rows| rows.checked_add(pages * PAGE_HEADER_BYTES + HEADER_BYTES))
             .filter(|at| *at <= footer_at)
             .ok_or_else(|| damaged(footer_at, "there are fewer rows than the footer says"))?;
         let filter_at = footer_at.saturating_sub(footer.filter_bytes);
-        if figures.rows == 0 || filter_at < index_at + pages * 8 {
+        if summary.rows == 0 || filter_at < index_at + pages * 8 {
             return Err(damaged(footer_at, "the sections do not fit the file"));
         }
         let index = section(index_at, filter_at - index_at)?;
@@ -311,18 +309,18 @@ impl DedupFile {
             .map(|_| cursor.u64())
             .collect::<Result<_, _>>()
             .map_err(malformed)?;
-        let rows_by_queue = decode_rows_by_queue(&mut cursor, figures.rows).map_err(malformed)?;
+        let rows_by_queue = decode_rows_by_queue(&mut cursor, summary.rows).map_err(malformed)?;
         Ok(Self {
             name: DedupFileName(number),
             path: path.to_owned(),
             file,
             bytes,
-            rows: figures.rows,
+            rows: summary.rows,
             layout,
             rows_by_queue,
-            wall_min: figures.wall_min,
-            wall_max: figures.wall_max,
-            kept_until: figures.kept_until,
+            wall_min: summary.wall_min,
+            wall_max: summary.wall_max,
+            kept_until: summary.kept_until,
             index,
             filter,
         })
@@ -340,7 +338,7 @@ impl DedupFile {
         self.filter.may_hold(key)
     }
 
-    /// Reads the page where the key belongs.
+    /// Looks up a key, which normally reads one page.
     pub(super) fn get(&self, key: DedupKey) -> Result<Option<(Offset, WallTime)>, FileError> {
         let upper = upper(key);
         let mut page = self.index.partition_point(|first| *first <= upper);
@@ -348,9 +346,9 @@ impl DedupFile {
             page -= 1;
             let rows = self.page(page)?;
             if let Ok(at) = rows.binary_search_by_key(&key, |row| row.key) {
-                return Ok(Some(rows[at].place.found()));
+                return Ok(Some(rows[at].value.found()));
             }
-            // The key can be before this page only if its upper half does not tell them apart.
+            // The key can be in an earlier page only if this page's first key has the same upper half.
             if self.index[page] < upper {
                 break;
             }
@@ -403,12 +401,12 @@ fn decode_rows_by_queue(
 
 fn decode_row(bytes: &[u8]) -> Row {
     let (key, rest) = bytes.split_at(16);
-    let (place, tag) = rest.split_at(12);
+    let (value, tag) = rest.split_at(12);
     let key = u128::from_be_bytes(key.try_into().expect("sixteen bytes"));
-    let place = Place::of_bytes(place.try_into().expect("twelve bytes"));
+    let value = RowValue::of_bytes(value.try_into().expect("twelve bytes"));
     Row {
         key: DedupKey(key),
-        place,
+        value,
         queue: QueueTag::new(tag.try_into().map_or(0, u32::from_le_bytes)),
     }
 }
@@ -432,7 +430,7 @@ fn decode_header(header: &[u8]) -> Result<(Layout, u64), Malformed> {
 }
 
 struct Footer {
-    figures: Figures,
+    summary: Summary,
     filter_bytes: u64,
     index_crc: u32,
     filter_crc: u32,
@@ -442,7 +440,7 @@ fn decode_footer(footer: &[u8], number: u64) -> Result<Footer, Malformed> {
     let mut cursor = Cursor::new(footer);
     let rows = cursor.u64()?;
     let mut wall = || cursor.u64().map(WallTime);
-    let figures = Figures {
+    let summary = Summary {
         rows,
         wall_min: wall()?,
         wall_max: wall()?,
@@ -455,7 +453,7 @@ fn decode_footer(footer: &[u8], number: u64) -> Result<Footer, Malformed> {
         return Err(Malformed);
     }
     Ok(Footer {
-        figures,
+        summary,
         filter_bytes,
         index_crc,
         filter_crc,
@@ -473,7 +471,7 @@ pub fn check_dedup_bytes(bytes: &[u8]) -> Result<u64, FileError> {
     let mut last = None;
     for page in 0..file.pages() {
         for row in file.page(page)? {
-            let known = file.may_hold(row.key) && file.get(row.key)? == Some(row.place.found());
+            let known = file.may_hold(row.key) && file.get(row.key)? == Some(row.value.found());
             if last >= Some(row.key) || !known {
                 return Err(FileError::damaged(&file.path, 0, "a row cannot be found"));
             }

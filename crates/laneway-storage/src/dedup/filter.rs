@@ -1,14 +1,14 @@
-//! A Bloom filter in blocks of one cache line: 10 bits per key, about 1.3 % false alarms.
+//! A Bloom filter per dedup file, so that most lookups need no disk read. All bits of a key are in one block,
+//! the size of a cache line. It uses 10 bits per key, for about 1.3 % false positives.
 
 use super::DedupKey;
 
 /// 32-bit words of a block.
 const BLOCK_WORDS: usize = 16;
 
-/// Bits set per key; one word of the block has at most one of them each.
+/// Bits set per key.
 const BITS_PER_KEY: usize = 6;
 
-/// Keys per block.
 const KEYS_PER_BLOCK: u64 = 51;
 
 /// Which keys a file may hold.
@@ -25,7 +25,7 @@ impl Filter {
         }
     }
 
-    /// `None`: not whole blocks.
+    /// `None` unless `bytes` is a whole number of blocks.
     pub(super) fn of_bytes(bytes: &[u8]) -> Option<Self> {
         if !bytes.len().is_multiple_of(BLOCK_WORDS * 4) {
             return None;
@@ -57,13 +57,13 @@ impl Filter {
             .is_some_and(|(block, mut bits)| bits.all(|(word, bit)| self.words[block + word] & bit != 0))
     }
 
-    /// First word of the key's block, and word and bit of each of its marks.
+    /// The first word of the key's block, and a (word in the block, mask) pair for each of the key's bits.
     fn position(&self, key: DedupKey) -> Option<(usize, impl Iterator<Item = (usize, u32)> + use<>)> {
         let blocks = self.words.len() / BLOCK_WORDS;
         if blocks == 0 {
             return None;
         }
-        // The upper half picks the block, the lower half the bits: nine bits each, four for the word and five for the bit.
+        // The key's upper half picks the block. In the lower half, each nine bits pick a word and a bit.
         let upper = key.0 >> 64;
         let block = usize::try_from((upper * u128::try_from(blocks).expect("a length fits u128")) >> 64)
             .expect("below the number of blocks");

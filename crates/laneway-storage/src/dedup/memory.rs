@@ -1,4 +1,4 @@
-//! Rows in memory, and what a row is.
+//! The packed form of a dedup row, and the hash tables that hold new rows until a checkpoint writes them.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -11,34 +11,33 @@ use super::DedupKey;
 use super::purge::QueueTag;
 use crate::sealed::FileError;
 
-/// Bytes of a row, in memory and on disk: 16 of the key, 12 of the place, 4 of the queue.
+/// Bytes of a row, in memory and on disk: 16 for the key, 12 for the value and 4 for the queue.
 pub(super) const ROW_BYTES: u64 = 32;
 
-/// Hash tables, by the key's highest bits: none is ever large, so growing one never takes long.
+/// The key's top bits select one of several hash tables, so that no single resize takes long.
 const SHARD_BITS: u32 = 7;
 
 const WALL_BITS: u32 = 52;
 const OFFSET_BITS: u32 = 40;
 
-/// Offset, stamp and window of a message in 96 bits: 40 ‖ 52 ‖ 4.
+/// A message's offset (40 bits), timestamp (52 bits) and dedup window class (4 bits).
 ///
-/// The window is kept as the smallest class whose length, 4^class seconds, is not shorter.
+/// The window is rounded up to 4^class seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place([u32; 3]);
+pub(super) struct RowValue([u32; 3]);
 
 /// The highest window class: 34 years.
 const CLASS_MAX: u32 = 15;
 
-/// A row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) key: DedupKey,
-    pub(super) place: Place,
+    pub(super) value: RowValue,
     /// `None` if unknown: then only expiry drops the row.
     pub(super) queue: Option<QueueTag>,
 }
 
-impl Place {
+impl RowValue {
     pub(super) fn new(offset: Offset, wall: WallTime, window_seconds: u64) -> Self {
         let offset = u128::from(offset.0.min(OFFSET_MAX));
         let wall = u128::from(wall.0.min((1 << WALL_BITS) - 1));
@@ -99,7 +98,7 @@ fn low64(bits: u128) -> u64 {
     u64::try_from(bits & u128::from(u64::MAX)).expect("masked to 64 bits")
 }
 
-/// A key in four words, so that a table's entry needs no padding.
+/// A key as four `u32`s. The alignment of `u128` would add padding to a table's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PackedKey([u32; 4]);
 
@@ -118,7 +117,7 @@ impl PackedKey {
     }
 }
 
-const _: () = assert!(size_of::<(PackedKey, (Place, Option<QueueTag>))>() == 32);
+const _: () = assert!(size_of::<(PackedKey, (RowValue, Option<QueueTag>))>() == 32);
 
 impl Hash for PackedKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -127,7 +126,7 @@ impl Hash for PackedKey {
     }
 }
 
-/// Takes the number it is given for the hash.
+/// A hasher that passes its input through, because keys are hashes already.
 #[derive(Debug, Default)]
 struct KeyHasher(u64);
 
@@ -147,7 +146,7 @@ impl Hasher for KeyHasher {
     }
 }
 
-type Table = HashMap<PackedKey, (Place, Option<QueueTag>), BuildHasherDefault<KeyHasher>>;
+type Table = HashMap<PackedKey, (RowValue, Option<QueueTag>), BuildHasherDefault<KeyHasher>>;
 
 /// Rows in memory: the newest of each key.
 #[derive(Debug)]
@@ -173,13 +172,13 @@ impl MemoryRows {
         usize::try_from(key.0 >> (128 - SHARD_BITS)).expect("a few bits")
     }
 
-    pub(super) fn insert(&mut self, Row { key, place, queue }: Row) {
+    pub(super) fn insert(&mut self, Row { key, value, queue }: Row) {
         self.has_tags |= queue.is_some();
         let table = &mut self.shards[Self::shard(key)];
         let before = table.len();
-        let newest = table.entry(PackedKey::new(key)).or_insert((place, queue));
-        if newest.0.wall() <= place.wall() {
-            *newest = (place, queue);
+        let newest = table.entry(PackedKey::new(key)).or_insert((value, queue));
+        if newest.0.wall() <= value.wall() {
+            *newest = (value, queue);
         }
         self.len += u64::try_from(table.len() - before).expect("0 or 1");
     }
@@ -187,7 +186,7 @@ impl MemoryRows {
     pub(super) fn get(&self, key: DedupKey) -> Option<(Offset, WallTime)> {
         self.shards[Self::shard(key)]
             .get(&PackedKey::new(key))
-            .map(|(place, _)| place.found())
+            .map(|(value, _)| value.found())
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -200,12 +199,12 @@ impl MemoryRows {
 
     pub(super) fn memory_bytes(&self) -> u64 {
         let capacity: usize = self.shards.iter().map(HashMap::capacity).sum();
-        // A table is at most 7/8 full and has one byte of its own per place.
+        // A table is at most 7/8 full, and has one control byte per bucket.
         u64::try_from(capacity).expect("a length fits u64") * (ROW_BYTES + 1) * 8 / 7
     }
 }
 
-/// Calls `each` with the newest row of each key, in order of the keys; one shard's rows at a time are copied.
+/// Calls `each` with the newest row of each key, in key order. It copies only one shard at a time.
 pub(super) fn each_sorted(
     parts: &[Arc<MemoryRows>],
     each: &mut dyn FnMut(Row) -> Result<(), FileError>,
@@ -213,13 +212,13 @@ pub(super) fn each_sorted(
     for shard in 0..1 << SHARD_BITS {
         let mut rows: Vec<Row> = Vec::new();
         for part in parts {
-            rows.extend(part.shards[shard].iter().map(|(key, (place, queue))| Row {
+            rows.extend(part.shards[shard].iter().map(|(key, (value, queue))| Row {
                 key: key.key(),
-                place: *place,
+                value: *value,
                 queue: *queue,
             }));
         }
-        rows.sort_unstable_by_key(|row| (row.key, row.place.wall()));
+        rows.sort_unstable_by_key(|row| (row.key, row.value.wall()));
         let mut rows = rows.into_iter().peekable();
         while let Some(row) = rows.next() {
             if rows.peek().is_none_or(|next| next.key != row.key) {
@@ -241,11 +240,11 @@ mod tests {
             (OFFSET_MAX, (1 << 52) - 1, 3600),
             (77, 1_700_000_000_000_000, 1),
         ] {
-            let place = Place::of_bytes(Place::new(Offset(offset), WallTime(wall), window).to_bytes());
-            assert_eq!(place.found(), (Offset(offset), WallTime(wall)));
-            assert!(place.kept_until() >= WallTime(wall).plus_seconds(window));
+            let value = RowValue::of_bytes(RowValue::new(Offset(offset), WallTime(wall), window).to_bytes());
+            assert_eq!(value.found(), (Offset(offset), WallTime(wall)));
+            assert!(value.kept_until() >= WallTime(wall).plus_seconds(window));
         }
-        let kept = |window| Place::new(Offset(0), WallTime(0), window).kept_until();
+        let kept = |window| RowValue::new(Offset(0), WallTime(0), window).kept_until();
         assert_eq!(kept(3600), WallTime(4_096_000_000));
         assert_eq!(kept(u64::MAX), WallTime(0).plus_seconds(1 << 30));
     }
@@ -255,10 +254,10 @@ mod tests {
         let mut rows = MemoryRows::default();
         let key = DedupKey(u128::MAX - 5);
         for (offset, wall) in [(1, 10), (2, 20), (3, 15)] {
-            let place = Place::new(Offset(offset), WallTime(wall), 60);
+            let value = RowValue::new(Offset(offset), WallTime(wall), 60);
             rows.insert(Row {
                 key,
-                place,
+                value,
                 queue: None,
             });
         }

@@ -1,4 +1,4 @@
-//! Merging files, so that a look-up meets few of them.
+//! Merges dedup files of similar size, so that a lookup checks few files. Merging also drops expired rows.
 
 use std::sync::Arc;
 
@@ -9,22 +9,22 @@ use super::memory::Row;
 use super::{DedupError, DedupStore};
 use crate::sealed::FileError;
 
-/// A file is merged with the newer ones if it has at most so many times their rows: each is then more than this factor
-/// larger than all newer ones together, and a row is rewritten a logarithmic number of times.
+/// A file is merged with all newer ones if it has at most this many times their rows. File sizes then grow
+/// geometrically with age, and a row is rewritten a logarithmic number of times.
 const GROWTH: u64 = 2;
 
-/// A merged file spans at most this part of the longest window, so that it is dropped as a whole soon after its last use.
+/// A merged file spans at most the longest window divided by this, so that it soon expires as a whole.
 const SPAN_DIVISOR: u64 = 4;
 
-/// Files of fewer rows together are merged whatever they span.
+/// Files with at most this many rows in total are merged whatever time they span.
 const ROWS_SMALL: u64 = 4096;
 
 impl DedupStore {
-    /// Merges the newest files as far as they fit together.
+    /// Merges the newest files into one, if [`victims`] selects any.
     pub(super) fn merge(&self, next_file: &mut u64) -> Result<(), DedupError> {
         let (victims, now, before) = {
             let state = self.read_state();
-            let damaged = |file: &DedupFile| self.shared.damage.holds(file.path());
+            let damaged = |file: &DedupFile| self.shared.damage.contains(file.path());
             (
                 victims(&state.files, &damaged).to_vec(),
                 state.wall,
@@ -36,7 +36,7 @@ impl DedupStore {
         }
         let layout = Layout::new(victims.iter().any(|file| file.layout == Layout::Tagged));
         let mut writer = self.new_file(next_file, layout, victims.iter().map(|file| file.rows).sum())?;
-        let expired = |row: &Row| row.place.kept_until() < now || row.place.wall() < before;
+        let expired = |row: &Row| row.value.kept_until() < now || row.value.wall() < before;
         each_merged(&victims, &mut |row| {
             if expired(&row) { Ok(()) } else { writer.push(row) }
         })?;
@@ -50,8 +50,8 @@ impl DedupStore {
     }
 }
 
-/// The newest files that should be one: at least two, or none. A damaged one stays as it is: it must not keep rows from
-/// being written.
+/// The newest files that should be merged: at least two, or none. It stops at a corrupt file, because a
+/// failing merge would keep checkpoints from finishing.
 fn victims<'a>(files: &'a [Arc<DedupFile>], damaged: &dyn Fn(&DedupFile) -> bool) -> &'a [Arc<DedupFile>] {
     let window = files
         .iter()
@@ -95,7 +95,7 @@ fn each_merged(
             let Some(row) = input.row().filter(|row| row.key == key) else {
                 continue;
             };
-            if newest.is_none_or(|other| other.place.wall() <= row.place.wall()) {
+            if newest.is_none_or(|other| other.value.wall() <= row.value.wall()) {
                 newest = Some(row);
             }
             input.step()?;
@@ -105,7 +105,7 @@ fn each_merged(
     Ok(())
 }
 
-/// A file being merged: one page of it at a time.
+/// A cursor over a file that is being merged. It holds one page at a time.
 struct Input<'a> {
     file: &'a DedupFile,
     page: usize,

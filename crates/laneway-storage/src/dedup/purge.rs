@@ -1,4 +1,4 @@
-//! Dropping the rows of deleted queues.
+//! Drops the dedup rows of deleted queues, so that they free their space before they expire.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -9,7 +9,7 @@ use laneway_core::ids::QueueId;
 use super::file::DedupFile;
 use super::{DedupBound, DedupError, DedupStore, FrozenDedup};
 
-/// Until the store is full, a file is rewritten only to free at least one row in this many.
+/// Unless the store is full, a file is rewritten only if at least one row in this many is garbage.
 const GARBAGE_DIVISOR: u64 = 8;
 
 /// A queue id as a row stores it.
@@ -21,7 +21,7 @@ pub(super) fn tag_of(queue: QueueId) -> Option<QueueTag> {
 }
 
 impl DedupStore {
-    /// [`Self::freeze`], given every queue that exists at the cut. [`Self::write`] then frees the rows of other queues.
+    /// Like [`Self::freeze`], given all existing queues. [`Self::write`] then drops the rows of other queues.
     pub fn freeze_for(&self, live: impl IntoIterator<Item = QueueId>) -> FrozenDedup {
         FrozenDedup {
             live: Some(live.into_iter().filter_map(tag_of).collect()),
@@ -29,7 +29,8 @@ impl DedupStore {
         }
     }
 
-    /// Files hold no row from after the cut, so a queue that is not `live` was deleted, not created since.
+    /// Drops the rows of queues that are not `live`. The files hold no row from after the freeze, so such a
+    /// queue was deleted, not created since.
     pub(super) fn purge(&self, live: &BTreeSet<QueueTag>, next_file: &mut u64) -> Result<(), DedupError> {
         let is_full = self.full() == Some(DedupBound::Bytes);
         let files = self.read_state().files.clone();
@@ -43,7 +44,7 @@ impl DedupStore {
             let is_worthwhile = garbage > 0 && (is_full || garbage >= file.rows / GARBAGE_DIVISOR);
             if garbage == file.rows {
                 self.write_state().files.remove(at);
-            } else if is_worthwhile && !self.shared.damage.holds(file.path()) {
+            } else if is_worthwhile && !self.shared.damage.contains(file.path()) {
                 let copy = self.copy_live_rows(file, live, file.rows - garbage, next_file)?;
                 self.write_state().files.splice(at..=at, copy);
             }

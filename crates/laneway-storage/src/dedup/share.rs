@@ -1,4 +1,5 @@
-//! Giving all rows to the child of a split. Keys reveal no slot, so both halves keep every row until it expires.
+//! Gives all dedup rows to the child of a split. Keys are hashes that do not reveal their slot, so both
+//! partitions keep every row until it expires.
 
 use std::path::Path;
 

@@ -1,11 +1,11 @@
-//! The list of points against the code of the crates that write.
+//! Checks the list of failpoints against the source code of the crates that write files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::*;
 
-/// Where files of a node are written.
+/// The source directories of those crates.
 const SOURCES: [&str; 4] = [
     "src",
     "../laneway-replica/src",
@@ -13,7 +13,7 @@ const SOURCES: [&str; 4] = [
     "../laneway-node/src",
 ];
 
-/// Calls after which something is more durable than before, or goes.
+/// Calls that make something durable, or that rename, link or remove a file.
 const STEPS: [&str; 5] = [
     ".sync_data()",
     ".sync_dir(",
@@ -22,10 +22,10 @@ const STEPS: [&str; 5] = [
     "sealed::remove(",
 ];
 
-/// Lines within which a step's point stands.
+/// A step's failpoint must follow within this many lines.
 const NEAR_LINES: usize = 10;
 
-/// Steps without a point of their own, by file and a part of the line, and why.
+/// Steps that need no failpoint of their own: the file, a part of the line, and the reason.
 const WITHOUT: [(&str, &str, &str); 7] = [
     (
         "src/snapshot.rs",
@@ -64,7 +64,7 @@ const WITHOUT: [(&str, &str, &str); 7] = [
     ),
 ];
 
-/// Every source file but those of the seam to the file system and of tests, with its text before its tests.
+/// The path and non-test code of every source file, except for the `vfs` and `failpoint` modules.
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -104,7 +104,7 @@ fn every_point_is_listed_and_every_listed_one_is_there() {
     assert_eq!(found, unique);
 }
 
-/// The constant's name.
+/// The name of the constant that holds `steps`.
 fn constant(steps: &Steps) -> String {
     steps[0].trim_end_matches("-written").to_uppercase()
 }

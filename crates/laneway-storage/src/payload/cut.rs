@@ -1,7 +1,8 @@
-//! Locations in the WAL, as a checkpoint keeps them.
+//! The *payload cut*: the locations of payloads in the WAL, as saved in a checkpoint.
 //!
-//! A cut need not be of one instant: what was evacuated since is found in a backlog file, what died since the replayed
-//! log kills again, what was stored since the replayed log stores again. So it is streamed while the partition goes on.
+//! It need not be a consistent snapshot, so it is streamed while the partition keeps running. After a
+//! restart, payloads that were evacuated meanwhile are found in backlog files, and replaying the log repeats
+//! the stores and deletions.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,13 +11,13 @@ use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
 
 use super::PayloadStore;
-use super::index::{Index, PlaceKind, ScanCursor};
+use super::index::{FileId, Index, ScanCursor};
 use super::runs::{RUN_MESSAGES_MAX, Run};
 use crate::sealed::cursor::{Cursor, Malformed, put_varint};
 use crate::sealed::{self, FileError};
 use crate::vfs::VfsFile;
 
-/// Runs looked at under one lock.
+/// Runs scanned each time the index is locked.
 const SCAN_RUNS: usize = 4096;
 
 /// A position in the whole WAL; later entries of a partition have higher ones.
@@ -26,15 +27,16 @@ pub(crate) struct WalPosition {
     pub(crate) at: u64,
 }
 
-/// The locations of payloads in the WAL that a checkpoint needs: made by [`PayloadStore::cut`] and written by
-/// [`CheckpointWriter::payload_cut`](crate::checkpoint::CheckpointWriter::payload_cut), or read back by
-/// [`CheckpointStore::load`](crate::checkpoint::CheckpointStore::load) and given to [`PayloadStore::restore`].
+/// The WAL locations that a checkpoint needs.
 ///
-/// A few words of memory, however many locations it stands for. The default has none.
+/// [`PayloadStore::cut`] creates one for
+/// [`CheckpointWriter::payload_cut`](crate::checkpoint::CheckpointWriter::payload_cut) to write.
+/// [`CheckpointStore::load`](crate::checkpoint::CheckpointStore::load) returns one for
+/// [`PayloadStore::restore`]. It is small, because it only refers to the locations. The default is empty.
 #[derive(Clone, Debug, Default)]
 pub struct PayloadCut {
     pub(super) source: CutSource,
-    /// Every block stored before the cut lies below.
+    /// Every block that was stored before the cut starts below this position.
     pub(crate) end: WalPosition,
 }
 
@@ -46,7 +48,7 @@ pub(super) enum CutSource {
     Files(Vec<CutSection>),
 }
 
-/// One run that is in the WAL.
+/// A run in the WAL, in the form that a checkpoint stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CutRun {
     pub(crate) lane: LaneId,
@@ -59,7 +61,7 @@ pub(crate) struct CutRun {
     pub(crate) bytes: u32,
 }
 
-/// Where a checkpoint file holds some encoded runs.
+/// A section of a checkpoint file that holds encoded runs.
 #[derive(Clone, Debug)]
 pub(crate) struct CutSection {
     pub(crate) file: Arc<dyn VfsFile>,
@@ -99,7 +101,7 @@ impl CutRun {
 }
 
 impl PayloadCut {
-    /// Calls `each` with the runs at or above `from`, some at a time. Blocks.
+    /// Calls `each` with chunks of runs. A cut of an open store skips the runs before `from`. Blocks.
     pub(crate) fn each<E: From<FileError>>(
         &self,
         from: WalPosition,
@@ -141,9 +143,10 @@ impl CutSection {
 }
 
 impl PayloadStore {
-    /// The WAL locations that a checkpoint cut at this moment needs. Cheap: they are read when they are written.
+    /// Returns the WAL locations for a checkpoint. This is cheap: they are read only when it is written.
     ///
-    /// Call it at the checkpoint's cut or later, never before: later ones do no harm, missing ones do.
+    /// Call it when the state machine is captured or later, never earlier. Extra locations are harmless, but
+    /// missing ones lose messages.
     pub fn cut(&self) -> PayloadCut {
         PayloadCut {
             end: self.index().log_end,
@@ -187,17 +190,17 @@ impl PayloadStore {
 
 /// Where in the WAL a run is; `None` if it is in a backlog file.
 fn position(index: &Index, run: &Run) -> Option<WalPosition> {
-    match index.place(run.place).kind {
-        PlaceKind::Segment(segment) => Some(WalPosition {
+    match index.file(run.file).id {
+        FileId::Segment(segment) => Some(WalPosition {
             segment,
             at: u64::from(run.at),
         }),
-        PlaceKind::File(_) => None,
+        FileId::Backlog(_) => None,
     }
 }
 
 fn cut_run(index: &Index, lane: LaneId, run: &Run) -> Option<CutRun> {
-    let PlaceKind::Segment(segment) = index.place(run.place).kind else {
+    let FileId::Segment(segment) = index.file(run.file).id else {
         return None;
     };
     Some(CutRun {

@@ -1,34 +1,35 @@
-//! Moving live payloads: out of WAL segments that are to be recycled, out of backlog files that are mostly dead.
+//! Evacuation and compaction. Both copy live payloads to a new backlog file: evacuation out of a WAL segment
+//! that is to be recycled, and compaction out of backlog files that are small or mostly dead.
 
 use std::collections::HashSet;
 
 use laneway_core::ids::LaneId;
 
-use super::index::{Index, Piece, PlaceKind, ScanCursor};
+use super::index::{Extent, FileId, Index, ScanCursor};
 use super::read::Source;
-use super::runs::{PlaceSlot, Run, Stored};
+use super::runs::{FileSlot, Location, Run};
 use super::{Maintenance, PayloadError, PayloadStore};
 use crate::backlog::{BacklogEntry, BacklogMessage, BacklogWriter, REPLACES_MAX};
 use crate::codec::push_frame;
 use crate::failpoint;
 use crate::sealed;
 
-/// Runs looked at under one lock.
+/// Runs scanned each time the index is locked.
 const SCAN_RUNS: usize = 4096;
 
-/// Locations changed under one lock.
+/// Runs relocated each time the index is locked.
 const RELOCATE_RUNS: usize = 256;
 
-/// Files that one call of [`PayloadStore::compact`] writes at most.
+/// The most files that one call of [`PayloadStore::compact`] writes.
 const COMPACT_FILES_MAX: u64 = 64;
 
-/// A file this many times smaller than [`super::PayloadOptions::backlog_file_bytes_max`] is small.
+/// A file is small if it is below [`super::PayloadOptions::backlog_file_bytes_max`] divided by this.
 const SMALL_FILE_DIVISOR: u64 = 8;
 
-/// So many small files are gathered into one.
+/// Small files are merged once there are this many.
 const SMALL_FILES_MAX: usize = 8;
 
-/// A file this short is mostly header, index and footer, so rewriting it would never make it half alive.
+/// A shorter file is mostly header, index and footer, so rewriting it would never make it half live.
 const REWRITTEN_BYTES_MIN: u64 = 256;
 
 /// What an evacuation did.
@@ -36,29 +37,25 @@ const REWRITTEN_BYTES_MIN: u64 = 256;
 pub struct EvacuateReport {
     /// Messages copied.
     pub messages: u64,
-    /// Length of the backlog file written; 0 if nothing was alive.
+    /// Length of the new backlog file, or 0 if nothing was live.
     pub bytes: u64,
-    /// Nothing of this partition is left in the segment. False only if entries of it were applied during the call.
+    /// Whether the partition no longer needs the segment. False only if entries in it were applied meanwhile.
     pub clear: bool,
 }
 
 /// What a compaction did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactReport {
-    /// Files written.
     pub files_written: u64,
-    /// Files removed.
     pub files_removed: u64,
     /// Messages copied.
     pub messages: u64,
-    /// Bytes of the files written.
     pub bytes_written: u64,
-    /// Bytes of the files removed.
     pub bytes_removed: u64,
 }
 
-/// A backlog file just written.
-pub(super) struct Moved {
+/// A backlog file that was just written.
+pub(super) struct NewFile {
     pub(super) number: u64,
     pub(super) entries: Vec<BacklogEntry>,
     pub(super) messages: u64,
@@ -66,12 +63,11 @@ pub(super) struct Moved {
 }
 
 impl PayloadStore {
-    /// Copies what is alive in a WAL segment to a backlog file and moves the locations there.
+    /// Copies the live payloads of a WAL segment to a durable backlog file, and points the index to it.
     ///
-    /// Afterwards nothing of this partition needs the segment, if the report says `clear`. Call it when the log no
-    /// longer needs the segment either ([`SegmentInfo::log_needed`](crate::wal::SegmentInfo::log_needed) is false), so that
-    /// no entry of it is still to be applied. Durability: what was moved survives power loss.
-    /// Errors: nothing moved or only part of it; the segment must be kept, and the call may be repeated.
+    /// Call it once [`SegmentInfo::log_needed`](crate::wal::SegmentInfo::log_needed) is false, so that no
+    /// entry in the segment is still to be applied. If the report says `clear`, this partition no longer
+    /// needs the segment. After an error, keep the segment; the call can be repeated.
     pub fn evacuate(&self, segment: u64) -> Result<EvacuateReport, PayloadError> {
         let mut maintenance = self.maintenance();
         if !maintenance.restored {
@@ -79,35 +75,35 @@ impl PayloadStore {
         }
         let slot = {
             let mut index = self.index();
-            // Readers that saw a location here which has died since must notice.
-            index.moves += 1;
-            let slot = index.slot(PlaceKind::Segment(segment));
+            // A reader may be using a location that has died since. Make it check again.
+            index.change_count += 1;
+            let slot = index.slot(FileId::Segment(segment));
             slot.inspect(|slot| index.hold(*slot))
         };
         let path = self.shared.wal.segment_path(segment);
         let Some(slot) = slot else {
-            self.shared.damage.gone(&path);
+            self.shared.damage.forget(&path);
             return Ok(EvacuateReport {
                 clear: true,
                 ..EvacuateReport::default()
             });
         };
-        let moved = self
+        let new_file = self
             .verify(segment, slot)
             .and_then(|()| self.move_out(&mut maintenance, &[slot], &[]))
-            .map_err(|error| self.noted(error));
+            .map_err(|error| self.note_damage(error));
         let clear = {
             let mut index = self.index();
-            let clear = index.place(slot).parts == 0;
-            index.let_go(slot);
+            let clear = index.file(slot).refs == 0;
+            index.release_hold(slot);
             clear
         };
-        let moved = moved?;
+        let new_file = new_file?;
         if clear {
-            self.shared.damage.gone(&path);
+            self.shared.damage.forget(&path);
         }
-        self.tend_rows(&mut maintenance);
-        let (messages, bytes) = moved.map_or((0, 0), |moved| (moved.messages, moved.bytes));
+        self.maintain_rows(&mut maintenance);
+        let (messages, bytes) = new_file.map_or((0, 0), |new_file| (new_file.messages, new_file.bytes));
         Ok(EvacuateReport {
             messages,
             bytes,
@@ -115,51 +111,52 @@ impl PayloadStore {
         })
     }
 
-    /// Checks a segment with live payloads before they are copied: in their new file they get a checksum of whatever they
-    /// are now. Reading it all costs no more than the copy, and finds damage in bodies too long to be checked on each read.
-    pub(super) fn verify(&self, segment: u64, slot: PlaceSlot) -> Result<(), PayloadError> {
-        if self.index().place(slot).parts == 0 {
+    /// Verifies a segment before its live payloads are copied, because the copy would give corrupt bytes a
+    /// valid checksum. This also covers the bodies that are too long to be verified on each read.
+    pub(super) fn verify(&self, segment: u64, slot: FileSlot) -> Result<(), PayloadError> {
+        if self.index().file(slot).refs == 0 {
             return Ok(());
         }
         Ok(self.shared.wal.verify_segment(segment)?)
     }
 
-    /// Removes dead backlog files, rewrites those less than half alive, and gathers small ones.
+    /// Deletes dead backlog files, rewrites those that are less than half live, and merges small ones.
     ///
-    /// Stops after about [`PayloadOptions::backlog_file_bytes_max`](super::PayloadOptions::backlog_file_bytes_max) bytes were
-    /// written: call it now and then. Errors: whatever was not done is done by the next call.
+    /// It stops after writing about
+    /// [`PayloadOptions::backlog_file_bytes_max`](super::PayloadOptions::backlog_file_bytes_max) bytes, so
+    /// call it periodically. After an error, the next call does the remaining work.
     pub fn compact(&self) -> Result<CompactReport, PayloadError> {
         let mut maintenance = self.maintenance();
         if !maintenance.restored {
             return Err(PayloadError::NotRestored);
         }
-        self.tend_rows(&mut maintenance);
+        self.maintain_rows(&mut maintenance);
         self.recheck(&mut maintenance);
         let mut report = CompactReport::default();
         let file_bytes_max = self.shared.options.backlog_file_bytes_max;
         while report.bytes_written < file_bytes_max && report.files_written < COMPACT_FILES_MAX {
             self.remove_dead(&maintenance, &mut report)?;
-            // A damaged file stays as it is: what of it can be read is, and it must not keep others from being compacted.
-            let damaged = |number| self.shared.damage.holds(&self.path_of(number));
+            // Skip corrupt files: their valid blocks stay readable, and others can still be compacted.
+            let damaged = |number| self.shared.damage.contains(&self.path_of(number));
             let victims = victims(&self.index(), file_bytes_max, !maintenance.rows.failed, &damaged);
             let Some(victims) = victims else {
                 break;
             };
-            let moved = if victims.spilled {
-                let moved = self.rewrite_spilled(&mut maintenance, victims.slots[0], victims.numbers[0]);
-                // What went wrong may have left rows of both files: they are written anew.
-                moved.inspect_err(|error| self.rows_failed(&mut maintenance, error))
+            let new_file = if victims.spilled {
+                let new_file = self.rewrite_spilled(&mut maintenance, victims.slots[0], victims.numbers[0]);
+                // A failure may leave rows of both the old and the new file, so rebuild the rows.
+                new_file.inspect_err(|error| self.rows_failed(&mut maintenance, error))
             } else {
                 self.move_out(&mut maintenance, &victims.slots, &victims.numbers)
             };
-            let moved = moved.map_err(|error| self.noted(error))?;
-            if let Some(moved) = moved {
+            let new_file = new_file.map_err(|error| self.note_damage(error))?;
+            if let Some(new_file) = new_file {
                 report.files_written += 1;
-                report.messages += moved.messages;
-                report.bytes_written += moved.bytes;
+                report.messages += new_file.messages;
+                report.bytes_written += new_file.bytes;
             }
             let index = self.index();
-            let left = victims.slots.iter().any(|slot| index.place(*slot).parts > 0);
+            let left = victims.slots.iter().any(|slot| index.file(*slot).refs > 0);
             if left && victims.spilled {
                 let (partition, file) = (self.shared.partition, victims.numbers[0]);
                 tracing::error!(%partition, file, invariant = "rows", "a backlog file has fewer rows than were written");
@@ -172,26 +169,27 @@ impl PayloadStore {
             );
         }
         self.remove_dead(&maintenance, &mut report)?;
-        self.tend_rows(&mut maintenance);
+        self.maintain_rows(&mut maintenance);
         Ok(report)
     }
 
-    /// Removes files in which nothing is alive. Of spilled ones that is known only while their rows are whole.
+    /// Deletes the backlog files that hold nothing live. Spilled files are kept while the rows need a
+    /// rebuild, because their reference counts are unreliable then.
     fn remove_dead(&self, maintenance: &Maintenance, report: &mut CompactReport) -> Result<(), PayloadError> {
         let rows_failed = maintenance.rows.failed;
         let dead: Vec<(u64, u64)> = {
             let mut index = self.index();
-            let dead: Vec<PlaceSlot> = index
-                .places()
-                .filter(|(_, place)| place.parts == 0 && matches!(place.kind, PlaceKind::File(_)))
-                .filter(|(_, place)| !(place.spilled && rows_failed))
+            let dead: Vec<FileSlot> = index
+                .files()
+                .filter(|(_, file)| file.refs == 0 && matches!(file.id, FileId::Backlog(_)))
+                .filter(|(_, file)| !(file.spilled && rows_failed))
                 .map(|(slot, _)| slot)
                 .collect();
             let mut files = Vec::new();
             for slot in dead {
-                let place = index.place(slot);
-                if let PlaceKind::File(number) = place.kind {
-                    files.push((number, place.bytes));
+                let file = index.file(slot);
+                if let FileId::Backlog(number) = file.id {
+                    files.push((number, file.bytes));
                 }
                 index.forget(slot);
             }
@@ -202,36 +200,38 @@ impl PayloadStore {
             let path = self.path_of(number);
             sealed::remove(&*self.shared.vfs, &path)?;
             failpoint::hit("backlog-dead-removed");
-            self.shared.damage.gone(&path);
+            self.shared.damage.forget(&path);
             report.files_removed += 1;
             report.bytes_removed += bytes;
         }
         Ok(())
     }
 
-    /// Copies what is alive in the given places to one new file and moves the locations. `None`: nothing is alive.
+    /// Copies the live messages of `sources` to one new file and updates the index. `None` if there are none.
     fn move_out(
         &self,
         maintenance: &mut Maintenance,
-        sources: &[PlaceSlot],
+        sources: &[FileSlot],
         replaces: &[u64],
-    ) -> Result<Option<Moved>, PayloadError> {
-        let sources: HashSet<PlaceSlot> = sources.iter().copied().collect();
-        let within = |run: &Run| sources.contains(&run.place);
-        let mut pieces = Vec::new();
+    ) -> Result<Option<NewFile>, PayloadError> {
+        let sources: HashSet<FileSlot> = sources.iter().copied().collect();
+        let within = |run: &Run| sources.contains(&run.file);
+        let mut extents = Vec::new();
         let mut found = Vec::new();
         let mut cursor = Some(ScanCursor::START);
         while let Some(at) = cursor {
             let index = self.index();
             cursor = index.scan(at, SCAN_RUNS, within, &mut found);
-            pieces.extend(found.drain(..).map(|found| (found.lane, index.piece(found.run))));
+            extents.extend(found.drain(..).map(|found| (found.lane, index.extent(found.run))));
         }
-        pieces.extend(self.pinned_pieces(within));
-        let Some(moved) = self.copy(maintenance, pieces, replaces)? else {
+        extents.extend(self.pinned_extents(within));
+        let Some(new_file) = self.copy(maintenance, extents, replaces)? else {
             return Ok(None);
         };
-        let slot = self.index().slot_of(PlaceKind::File(moved.number), moved.bytes);
-        for entries in moved.entries.chunks(RELOCATE_RUNS) {
+        let slot = self
+            .index()
+            .register(FileId::Backlog(new_file.number), new_file.bytes);
+        for entries in new_file.entries.chunks(RELOCATE_RUNS) {
             let mut index = self.index();
             for group in entries.chunk_by(|one, next| one.lane == next.lane && one.end() == next.first) {
                 let new: Vec<Run> = group.iter().map(|entry| run_of(entry, slot)).collect();
@@ -241,25 +241,25 @@ impl PayloadStore {
                 index.relocate(first.lane, first.first, last.end(), within, &new);
             }
         }
-        self.relocate_pins(&moved.entries, slot, within);
-        Ok(Some(moved))
+        self.relocate_pins(&new_file.entries, slot, within);
+        Ok(Some(new_file))
     }
 
-    /// Pinned messages below their lane's head.
-    pub(super) fn pinned_pieces(&self, within: impl Fn(&Run) -> bool) -> Vec<(LaneId, Piece)> {
+    /// The extents of the pinned messages below their lane's head that `within` selects.
+    pub(super) fn pinned_extents(&self, within: impl Fn(&Run) -> bool) -> Vec<(LaneId, Extent)> {
         let index = self.index();
         index
             .pins_in(within)
             .iter()
-            .map(|pin| (pin.lane, index.piece(pin.run)))
+            .map(|pin| (pin.lane, index.extent(pin.run)))
             .collect()
     }
 
-    /// Moves pinned messages below their lane's head to a new file, which holds them all.
+    /// Points the pins that `within` selects to the new file in `slot`, whose blocks are `entries`.
     pub(super) fn relocate_pins(
         &self,
         entries: &[BacklogEntry],
-        slot: PlaceSlot,
+        slot: FileSlot,
         within: impl Fn(&Run) -> bool,
     ) {
         let mut index = self.index();
@@ -277,17 +277,17 @@ impl PayloadStore {
         }
     }
 
-    /// Copies runs and pinned messages to a new, durable backlog file. `None`: there are none.
+    /// Copies extents to a new, durable backlog file. `None` if there are no extents.
     pub(super) fn copy(
         &self,
         maintenance: &mut Maintenance,
-        mut pieces: Vec<(LaneId, Piece)>,
+        mut extents: Vec<(LaneId, Extent)>,
         replaces: &[u64],
-    ) -> Result<Option<Moved>, PayloadError> {
-        if pieces.is_empty() {
+    ) -> Result<Option<NewFile>, PayloadError> {
+        if extents.is_empty() {
             return Ok(None);
         }
-        sort_disjoint(&mut pieces);
+        sort_disjoint(&mut extents);
         let shared = &self.shared;
         let number = maintenance.next_file;
         maintenance.next_file += 1;
@@ -301,11 +301,11 @@ impl PayloadStore {
             block_bytes_max,
         )?;
         let mut copier = Copier::new(self);
-        for (lane, piece) in &pieces {
-            copier.copy(*lane, piece, &mut writer)?;
+        for (lane, extent) in &extents {
+            copier.copy(*lane, extent, &mut writer)?;
         }
         let (entries, messages, bytes) = writer.finish()?;
-        Ok(Some(Moved {
+        Ok(Some(NewFile {
             number,
             entries,
             messages,
@@ -314,33 +314,34 @@ impl PayloadStore {
     }
 }
 
-/// Sorts pieces and clips their overlaps. A message that the head passes during a scan is found in its run and as a pin.
-pub(super) fn sort_disjoint(pieces: &mut Vec<(LaneId, Piece)>) {
-    pieces.sort_unstable_by_key(|(lane, piece)| (*lane, piece.run.first()));
-    pieces.dedup_by(|(lane, piece), (kept_lane, kept)| {
+/// Sorts extents and removes overlaps. If the head passes a pinned message during a scan, the scan finds it
+/// twice: in its run and as a pin.
+pub(super) fn sort_disjoint(extents: &mut Vec<(LaneId, Extent)>) {
+    extents.sort_unstable_by_key(|(lane, extent)| (*lane, extent.run.first()));
+    extents.dedup_by(|(lane, extent), (kept_lane, kept)| {
         if lane != kept_lane {
             return false;
         }
-        let rest = piece.run.clipped(kept.run.end(), piece.run.end());
-        piece.run = rest.unwrap_or(piece.run);
+        let rest = extent.run.clipped(kept.run.end(), extent.run.end());
+        extent.run = rest.unwrap_or(extent.run);
         rest.is_none()
     });
 }
 
-/// The run that a block of a new file is.
-pub(super) fn run_of(entry: &BacklogEntry, place: PlaceSlot) -> Run {
-    let stored = Stored {
-        place,
+/// The run that covers a whole block of a backlog file.
+pub(super) fn run_of(entry: &BacklogEntry, file: FileSlot) -> Run {
+    let location = Location {
+        file,
         at: entry.at,
         bytes: entry.bytes,
     };
-    Run::new(entry.first, 0, entry.count, entry.wall_last, stored)
+    Run::new(entry.first, 0, entry.count, entry.wall_last, location)
 }
 
-/// Copies runs, reading a block only once for all pinned messages in it.
+/// Copies extents. It caches the last block, so that a block with many pinned messages is read once.
 pub(super) struct Copier<'a> {
     store: &'a PayloadStore,
-    last: Option<(Piece, Source)>,
+    last: Option<(Extent, Source)>,
     frame: Vec<u8>,
 }
 
@@ -356,19 +357,19 @@ impl<'a> Copier<'a> {
     pub(super) fn copy(
         &mut self,
         lane: LaneId,
-        piece: &Piece,
+        extent: &Extent,
         writer: &mut BacklogWriter,
     ) -> Result<(), PayloadError> {
-        let same = |last: &Piece| {
-            (last.place, last.run.at, last.run.bytes) == (piece.place, piece.run.at, piece.run.bytes)
+        let same = |last: &Extent| {
+            (last.file, last.run.at, last.run.bytes) == (extent.file, extent.run.at, extent.run.bytes)
         };
         if !self.last.as_ref().is_some_and(|(last, _)| same(last)) {
-            self.last = Some((*piece, self.store.read_source(piece)?));
+            self.last = Some((*extent, self.store.read_source(extent)?));
         }
         let source = &self.last.as_ref().expect("read above").1;
         let frame = &mut self.frame;
         let mut written = Ok(());
-        source.messages(lane, piece, &mut |(offset, wall, message)| {
+        source.messages(lane, extent, &mut |(offset, wall, message)| {
             frame.clear();
             let producer = message.producer.as_deref();
             push_frame(
@@ -390,13 +391,14 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// Files to be written anew as one.
+/// The backlog files that compaction rewrites as one file.
 struct Victims {
-    slots: Vec<PlaceSlot>,
+    slots: Vec<FileSlot>,
     numbers: Vec<u64>,
     spilled: bool,
 }
 
+/// Chooses one mostly dead spilled file, or else the other mostly dead files, or else the small files.
 fn victims(
     index: &Index,
     file_bytes_max: u64,
@@ -405,17 +407,17 @@ fn victims(
 ) -> Option<Victims> {
     let mut mostly_dead = Vec::new();
     let mut small = Vec::new();
-    for (slot, place) in index.places() {
-        let PlaceKind::File(number) = place.kind else {
+    for (slot, file) in index.files() {
+        let FileId::Backlog(number) = file.id else {
             continue;
         };
-        if place.spilled && !with_spilled || damaged(number) {
+        if file.spilled && !with_spilled || damaged(number) {
             continue;
         }
-        if place.live.saturating_mul(2) < place.bytes && place.bytes >= REWRITTEN_BYTES_MIN {
-            mostly_dead.push((number, slot, place.live, place.spilled));
-        } else if !place.spilled && place.bytes < file_bytes_max / SMALL_FILE_DIVISOR {
-            small.push((number, slot, place.live, false));
+        if file.live.saturating_mul(2) < file.bytes && file.bytes >= REWRITTEN_BYTES_MIN {
+            mostly_dead.push((number, slot, file.live, file.spilled));
+        } else if !file.spilled && file.bytes < file_bytes_max / SMALL_FILE_DIVISOR {
+            small.push((number, slot, file.live, false));
         }
     }
     mostly_dead.sort_unstable_by_key(|victim| victim.0);

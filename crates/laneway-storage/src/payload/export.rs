@@ -1,39 +1,40 @@
-//! Everything that is alive, for a snapshot.
+//! Puts a partition's live payloads into another directory, for a snapshot or for the child of a split.
 
 use std::path::Path;
 
 use laneway_core::ids::LaneId;
 
 use super::evacuate::{Copier, sort_disjoint};
-use super::index::{Piece, PlaceKind, ScanCursor};
-use super::runs::{PlaceSlot, Run};
+use super::index::{Extent, FileId, ScanCursor};
+use super::runs::{FileSlot, Run};
 use super::{Maintenance, PayloadError, PayloadStore};
 use crate::backlog::{BACKLOG_ENDING, BacklogWriter};
 use crate::checkpoint::{CheckpointError, CheckpointWriter};
 use crate::sealed::{FileError, numbered_name};
 use crate::snapshot;
 
-/// Runs looked at under one lock.
+/// Runs scanned each time the index is locked.
 const SCAN_RUNS: usize = 4096;
 
 /// What an export did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExportReport {
-    /// Backlog files that got a second name.
+    /// Backlog files that were hard-linked.
     pub linked: u64,
     /// Bytes of payloads copied out of the log.
     pub copied_bytes: u64,
 }
 
 impl PayloadStore {
-    /// Puts all that is alive now into the folder `into`, for a replica that opens a store there: backlog files by a second
-    /// name, and what is in the log as new backlog files. The store itself is left as it is.
+    /// Puts all live payloads into the directory `into`, where a replica can open a store. Backlog files are
+    /// hard-linked, and payloads in the WAL are copied to new backlog files. This store does not change.
     ///
-    /// Call it after the checkpoint that goes with it was cut: what dies in between is missing, and the log behind the
-    /// checkpoint kills it there too. Durability: the files are durable, the names of those linked are not. Errors: the folder
-    /// is of no use then; [`PayloadError::Damaged`] and [`PayloadError::Wal`] name a damaged segment.
+    /// Call it after the matching checkpoint was taken. Messages deleted in between are missing, which is
+    /// safe because the log after the checkpoint deletes them on the receiver too. The files are durable, but
+    /// the caller must sync the directory for the links. After an error the directory is useless;
+    /// [`PayloadError::Damaged`] and [`PayloadError::Wal`] name a corrupt segment.
     pub fn export(&self, into: &Path) -> Result<ExportReport, PayloadError> {
-        // Held throughout: no file goes, no location moves.
+        // Held throughout, so that no file is deleted and no payload moves.
         let mut maintenance = self.maintenance();
         if !maintenance.restored {
             return Err(PayloadError::NotRestored);
@@ -41,16 +42,17 @@ impl PayloadStore {
         let mut report = ExportReport::default();
         let segments = self.hold_segments();
         let copied = self
-            .pieces_in_log(&segments)
-            .and_then(|pieces| self.export_pieces(&mut maintenance, pieces, into, &mut report));
-        self.let_go(&segments);
-        copied.map_err(|error| self.noted(error))?;
+            .extents_in_log(&segments)
+            .and_then(|extents| self.export_extents(&mut maintenance, extents, into, &mut report));
+        self.release_holds(&segments);
+        copied.map_err(|error| self.note_damage(error))?;
         report.linked = self.link_files(into)?;
         Ok(report)
     }
 
-    /// Shares all payloads with a store of the same node, without copying: links the backlog files into `into`, and adds
-    /// the locations in the WAL to its checkpoint. No segment may be recycled until that store is open.
+    /// Shares all payloads with a store of the same node, without copying: links the backlog files into
+    /// `into`, and adds the locations in the WAL to its checkpoint. No segment may be recycled until that
+    /// store is open.
     pub(crate) fn share(
         &self,
         into: &Path,
@@ -65,10 +67,8 @@ impl PayloadStore {
     fn link_files(&self, into: &Path) -> Result<u64, FileError> {
         let files: Vec<u64> = {
             let index = self.index();
-            let alive = index
-                .places()
-                .filter(|(_, place)| place.parts > 0 || place.spilled);
-            alive.filter_map(|(_, place)| place.kind.file()).collect()
+            let live = index.files().filter(|(_, file)| file.refs > 0 || file.spilled);
+            live.filter_map(|(_, file)| file.id.backlog_number()).collect()
         };
         for &number in &files {
             let name = numbered_name(number, BACKLOG_ENDING);
@@ -77,14 +77,14 @@ impl PayloadStore {
         Ok(files.len() as u64)
     }
 
-    /// The segments with live payloads; their slots are given to no other file until they are let go.
-    fn hold_segments(&self) -> Vec<(u64, PlaceSlot)> {
+    /// Holds and returns the segments with live payloads, so that their slots are not reused meanwhile.
+    fn hold_segments(&self) -> Vec<(u64, FileSlot)> {
         let mut index = self.index();
-        let segments: Vec<(u64, PlaceSlot)> = index
-            .places()
-            .filter_map(|(slot, place)| match place.kind {
-                PlaceKind::Segment(segment) => Some((segment, slot)),
-                PlaceKind::File(_) => None,
+        let segments: Vec<(u64, FileSlot)> = index
+            .files()
+            .filter_map(|(slot, file)| match file.id {
+                FileId::Segment(segment) => Some((segment, slot)),
+                FileId::Backlog(_) => None,
             })
             .collect();
         for (_, slot) in &segments {
@@ -93,42 +93,42 @@ impl PayloadStore {
         segments
     }
 
-    fn let_go(&self, segments: &[(u64, PlaceSlot)]) {
+    fn release_holds(&self, segments: &[(u64, FileSlot)]) {
         let mut index = self.index();
         for (_, slot) in segments {
-            index.let_go(*slot);
+            index.release_hold(*slot);
         }
     }
 
-    /// All that is alive in segments, which are checked first: their new file gets a checksum of whatever they hold.
-    fn pieces_in_log(&self, segments: &[(u64, PlaceSlot)]) -> Result<Vec<(LaneId, Piece)>, PayloadError> {
+    /// The live extents in `segments`. Verifies the segments first, because a copy would hide corruption.
+    fn extents_in_log(&self, segments: &[(u64, FileSlot)]) -> Result<Vec<(LaneId, Extent)>, PayloadError> {
         for (segment, slot) in segments {
             self.verify(*segment, *slot)?;
         }
-        let within = |run: &Run| segments.iter().any(|(_, slot)| *slot == run.place);
-        let mut pieces = Vec::new();
+        let within = |run: &Run| segments.iter().any(|(_, slot)| *slot == run.file);
+        let mut extents = Vec::new();
         let mut found = Vec::new();
         let mut cursor = Some(ScanCursor::START);
         while let Some(at) = cursor {
             let index = self.index();
             cursor = index.scan(at, SCAN_RUNS, within, &mut found);
-            pieces.extend(found.drain(..).map(|found| (found.lane, index.piece(found.run))));
+            extents.extend(found.drain(..).map(|found| (found.lane, index.extent(found.run))));
         }
-        pieces.extend(self.pinned_pieces(within));
-        sort_disjoint(&mut pieces);
-        Ok(pieces)
+        extents.extend(self.pinned_extents(within));
+        sort_disjoint(&mut extents);
+        Ok(extents)
     }
 
-    fn export_pieces(
+    fn export_extents(
         &self,
         maintenance: &mut Maintenance,
-        pieces: Vec<(LaneId, Piece)>,
+        extents: Vec<(LaneId, Extent)>,
         into: &Path,
         report: &mut ExportReport,
     ) -> Result<(), PayloadError> {
         let shared = &self.shared;
-        let mut pieces = pieces.into_iter().peekable();
-        while pieces.peek().is_some() {
+        let mut extents = extents.into_iter().peekable();
+        while extents.peek().is_some() {
             let number = maintenance.next_file;
             maintenance.next_file += 1;
             let block_bytes_max = shared.options.block_bytes_max;
@@ -137,10 +137,10 @@ impl PayloadStore {
             let mut copier = Copier::new(self);
             let mut bytes = 0;
             while bytes < shared.options.backlog_file_bytes_max
-                && let Some((lane, piece)) = pieces.next()
+                && let Some((lane, extent)) = extents.next()
             {
-                bytes += u64::from(piece.run.bytes);
-                copier.copy(lane, &piece, &mut writer)?;
+                bytes += u64::from(extent.run.bytes);
+                copier.copy(lane, &extent, &mut writer)?;
             }
             let (_, _, written) = writer.finish()?;
             report.copied_bytes += written;

@@ -1,4 +1,7 @@
-//! What the store knows in memory: runs per lane, pinned messages, and how much of each file is alive.
+//! The payload store's in-memory index: each lane's runs, the pinned messages, and the data files.
+//!
+//! A data file is a WAL segment or a backlog file. Every run, row and pin is *charged* to its file, so the
+//! index knows how much of each file is live and when it can be removed.
 
 mod look_up;
 mod relocate;
@@ -10,70 +13,67 @@ use std::ops::Bound;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
 
-use super::runs::{LaneRuns, PlaceSlot, RUN_MESSAGES_MAX, Run, Stored};
+use super::runs::{FileSlot, LaneRuns, Location, RUN_MESSAGES_MAX, Run};
 use super::{WalBlock, WalPosition};
 
-/// A file that holds payloads.
+/// Identifies a data file by its kind and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum PlaceKind {
-    /// A WAL segment.
+pub(crate) enum FileId {
     Segment(u64),
-    /// A backlog file.
-    File(u64),
+    Backlog(u64),
 }
 
-impl PlaceKind {
-    /// The number of a backlog file.
-    pub(crate) fn file(self) -> Option<u64> {
+impl FileId {
+    pub(crate) fn backlog_number(self) -> Option<u64> {
         match self {
-            Self::File(number) => Some(number),
+            Self::Backlog(number) => Some(number),
             Self::Segment(_) => None,
         }
     }
 }
 
-/// How much of a file is alive.
+/// A data file, and how much of it is live.
 #[derive(Debug)]
-pub(crate) struct Place {
-    pub(crate) kind: PlaceKind,
+pub(crate) struct DataFile {
+    pub(crate) id: FileId,
     /// Size of a backlog file; 0 for a segment.
     pub(crate) bytes: u64,
-    /// Bytes of live runs and pins.
+    /// Bytes of the live runs, rows and pins.
     pub(crate) live: u64,
-    /// Live runs and pins.
-    pub(crate) parts: u64,
-    /// Its runs are in the row store.
+    /// The number of runs, rows and pins that refer to the file.
+    pub(crate) refs: u64,
+    /// Whether its runs are in the row store.
     pub(crate) spilled: bool,
-    /// Maintenance works on it: its slot must not be given to another file.
+    /// Whether maintenance is using it, so that its slot must not be reused.
     pub(crate) held: bool,
 }
 
 /// The location of a pinned message below its lane's head.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pin {
-    /// Exactly that message.
+    /// A run of just that message.
     pub(crate) run: Run,
-    /// What it counts for in its place.
+    /// The bytes charged to its file.
     pub(crate) bytes: u32,
 }
 
-/// Runs of one lane that are in the row store.
+/// A summary of one lane's runs in the row store.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SpilledLane {
     pub(crate) runs: u64,
     pub(crate) bytes: u64,
-    /// The lane's head, or below it if it has not moved since. Rows below are dead; maintenance removes them.
+    /// Rows below this offset are dead, and maintenance removes them. It is at most the lane's head.
     pub(crate) head: Offset,
-    /// End of the newest of these runs: from `head` to here every message is in a row or in memory.
+    /// The end of the last spilled run. Every message from `head` to here is in a row or in memory.
     pub(crate) end: Offset,
 }
 
-/// A run, or the visible part of it that was asked for, with the file it is in.
+/// A run, or the requested part of it, with its file's id. Unlike a slot, the id is valid without the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct Extent {
     pub(crate) run: Run,
-    pub(crate) place: PlaceKind,
-    /// Estimated bytes of the part.
+    pub(crate) file: FileId,
+    /// Estimated bytes of the requested part.
     pub(crate) part_bytes: u64,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct LaneRun {
     pub(crate) run: Run,
 }
 
-/// Where a scan over all runs goes on.
+/// Where a scan over all runs resumes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScanCursor {
     pub(crate) lane: LaneId,
@@ -98,114 +98,114 @@ impl ScanCursor {
     };
 }
 
-/// Everything below is consistent whenever the index's lock is free.
+/// The fields are consistent with each other whenever the index is unlocked.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     lanes: BTreeMap<LaneId, LaneRuns>,
-    /// Every pinned message. `None` while it is above its lane's head, or in a row not yet removed: its run is found by offset.
+    /// Every pinned message. The value is `None` while a run or row still covers the message.
     pins: BTreeMap<(LaneId, Offset), Option<Pin>>,
-    places: Vec<Option<Place>>,
-    free: Vec<PlaceSlot>,
-    slots: HashMap<PlaceKind, PlaceSlot>,
+    files: Vec<Option<DataFile>>,
+    free: Vec<FileSlot>,
+    slots: HashMap<FileId, FileSlot>,
     pub(crate) spilled: BTreeMap<LaneId, SpilledLane>,
     pub(crate) runs: usize,
     pub(crate) live_bytes: u64,
-    /// Lanes in `spilled` whose head moved since maintenance last removed their dead rows.
-    pub(crate) spilled_moved: BTreeSet<LaneId>,
-    /// Behind every block ever stored here.
+    /// Lanes in `spilled` whose head has moved since maintenance last removed their dead rows.
+    pub(crate) lanes_to_trim: BTreeSet<LaneId>,
+    /// A position after the start of every block that was ever stored.
     pub(crate) log_end: WalPosition,
-    /// Grows whenever a location moved or a file lost its last live byte: a reader that saw no change read the right bytes.
-    pub(crate) moves: u64,
+    /// Increases when a location moves or a file is forgotten, so that readers can detect that.
+    pub(crate) change_count: u64,
 }
 
 impl Index {
-    pub(crate) fn place(&self, slot: PlaceSlot) -> &Place {
-        self.places
+    pub(crate) fn file(&self, slot: FileSlot) -> &DataFile {
+        self.files
             .get(usize::try_from(slot.0).expect("usize has at least 32 bits"))
             .and_then(Option::as_ref)
             .expect("a run's place exists")
     }
 
-    pub(crate) fn place_mut(&mut self, slot: PlaceSlot) -> &mut Place {
-        self.places
+    pub(crate) fn file_mut(&mut self, slot: FileSlot) -> &mut DataFile {
+        self.files
             .get_mut(usize::try_from(slot.0).expect("usize has at least 32 bits"))
             .and_then(Option::as_mut)
             .expect("a run's place exists")
     }
 
-    pub(crate) fn slot(&self, kind: PlaceKind) -> Option<PlaceSlot> {
-        self.slots.get(&kind).copied()
+    pub(crate) fn slot(&self, id: FileId) -> Option<FileSlot> {
+        self.slots.get(&id).copied()
     }
 
-    /// The slot of a file, made if it is new.
-    pub(crate) fn slot_of(&mut self, kind: PlaceKind, bytes: u64) -> PlaceSlot {
-        if let Some(slot) = self.slot(kind) {
+    /// The slot of a file, which is registered first if it is new.
+    pub(crate) fn register(&mut self, id: FileId, bytes: u64) -> FileSlot {
+        if let Some(slot) = self.slot(id) {
             return slot;
         }
-        let place = Place {
-            kind,
+        let file = DataFile {
+            id,
             bytes,
             live: 0,
-            parts: 0,
+            refs: 0,
             spilled: false,
             held: false,
         };
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None => {
-                let slot = PlaceSlot(u32::try_from(self.places.len()).expect("fewer than 2^32 files"));
-                self.places.push(None);
+                let slot = FileSlot(u32::try_from(self.files.len()).expect("fewer than 2^32 files"));
+                self.files.push(None);
                 slot
             }
         };
-        self.places[usize::try_from(slot.0).expect("usize has at least 32 bits")] = Some(place);
-        self.slots.insert(kind, slot);
+        self.files[usize::try_from(slot.0).expect("usize has at least 32 bits")] = Some(file);
+        self.slots.insert(id, slot);
         slot
     }
 
-    pub(crate) fn places(&self) -> impl Iterator<Item = (PlaceSlot, &Place)> {
-        self.slots.values().map(|&slot| (slot, self.place(slot)))
+    pub(crate) fn files(&self) -> impl Iterator<Item = (FileSlot, &DataFile)> {
+        self.slots.values().map(|&slot| (slot, self.file(slot)))
     }
 
-    /// Forgets a file. Nothing may be alive in it.
-    pub(crate) fn forget(&mut self, slot: PlaceSlot) {
-        let place = self.place(slot);
-        assert_eq!(place.parts, 0, "{:?} is still needed", place.kind);
-        let kind = place.kind;
-        self.slots.remove(&kind);
-        self.places[usize::try_from(slot.0).expect("usize has at least 32 bits")] = None;
+    /// Removes a file from the index. Nothing may refer to it.
+    pub(crate) fn forget(&mut self, slot: FileSlot) {
+        let file = self.file(slot);
+        assert_eq!(file.refs, 0, "{:?} is still needed", file.id);
+        let id = file.id;
+        self.slots.remove(&id);
+        self.files[usize::try_from(slot.0).expect("usize has at least 32 bits")] = None;
         self.free.push(slot);
-        self.moves += 1;
+        self.change_count += 1;
     }
 
-    pub(crate) fn hold(&mut self, slot: PlaceSlot) {
-        self.place_mut(slot).held = true;
+    pub(crate) fn hold(&mut self, slot: FileSlot) {
+        self.file_mut(slot).held = true;
     }
 
-    /// Ends a hold; a segment with nothing alive in it is forgotten.
-    pub(crate) fn let_go(&mut self, slot: PlaceSlot) {
-        self.place_mut(slot).held = false;
+    /// Ends a hold, and forgets the file if it is a segment with nothing live.
+    pub(crate) fn release_hold(&mut self, slot: FileSlot) {
+        self.file_mut(slot).held = false;
         self.forget_if_dead(slot);
     }
 
-    fn forget_if_dead(&mut self, slot: PlaceSlot) {
-        let place = self.place(slot);
-        if place.parts == 0 && !place.held && matches!(place.kind, PlaceKind::Segment(_)) {
+    fn forget_if_dead(&mut self, slot: FileSlot) {
+        let file = self.file(slot);
+        if file.refs == 0 && !file.held && matches!(file.id, FileId::Segment(_)) {
             self.forget(slot);
         }
     }
 
-    pub(crate) fn charge(&mut self, slot: PlaceSlot, bytes: u32) {
-        let place = self.place_mut(slot);
-        place.parts += 1;
-        place.live += u64::from(bytes);
+    pub(crate) fn charge(&mut self, slot: FileSlot, bytes: u32) {
+        let file = self.file_mut(slot);
+        file.refs += 1;
+        file.live += u64::from(bytes);
         self.live_bytes += u64::from(bytes);
     }
 
-    pub(crate) fn discharge(&mut self, slot: PlaceSlot, bytes: u32) {
-        let place = self.place_mut(slot);
-        place.parts -= 1;
-        place.live -= u64::from(bytes);
+    pub(crate) fn uncharge(&mut self, slot: FileSlot, bytes: u32) {
+        let file = self.file_mut(slot);
+        file.refs -= 1;
+        file.live -= u64::from(bytes);
         self.live_bytes -= u64::from(bytes);
         self.forget_if_dead(slot);
     }
@@ -229,14 +229,14 @@ impl Index {
             segment: block.segment,
             at: block.at + 1,
         });
-        let place = self.slot_of(PlaceKind::Segment(block.segment), 0);
+        let file = self.register(FileId::Segment(block.segment), 0);
         let bytes = block.bytes;
-        let run = Run::new(first, 0, count, wall, Stored { place, at, bytes });
+        let run = Run::new(first, 0, count, wall, Location { file, at, bytes });
         self.add_uncovered(lane, run);
-        self.forget_if_dead(place);
+        self.forget_if_dead(file);
     }
 
-    /// Adds a run that nothing covers yet.
+    /// Adds a run that overlaps no existing run.
     pub(crate) fn add(&mut self, lane: LaneId, run: Run) {
         match self.lanes.entry(lane) {
             Entry::Vacant(entry) => {
@@ -248,18 +248,18 @@ impl Index {
             Entry::Occupied(mut entry) => entry.get_mut().insert(run),
         }
         self.runs += 1;
-        self.charge(run.place, run.bytes);
+        self.charge(run.file, run.bytes);
     }
 
-    /// Adds a run found at boot: what lies below `head` only as far as it is pinned, what is known already not again.
+    /// Adds a run during recovery. Skips the messages below `head` unless pinned, and those already indexed.
     pub(crate) fn adopt(&mut self, lane: LaneId, run: Run, head: Offset) {
-        self.keep_pinned(lane, &run, head);
+        self.locate_pins(lane, &run, head);
         if let Some(run) = run.clipped(head, run.end()) {
             self.add_uncovered(lane, run);
         }
     }
 
-    /// Adds the parts of a run that are not in memory yet. Files can overlap each other, and the log that is replayed over them.
+    /// Adds the parts of a run that are not in memory yet. Files can overlap each other and the replayed log.
     fn add_uncovered(&mut self, lane: LaneId, run: Run) {
         let last = self.lanes.get(&lane).map(LaneRuns::last);
         if last.is_none_or(|last| last.end() <= run.first()) {
@@ -282,7 +282,7 @@ impl Index {
     pub(crate) fn head_moved(&mut self, lane: LaneId, head: Offset) {
         if let Some(spilled) = self.spilled.get_mut(&lane).filter(|spilled| spilled.head < head) {
             spilled.head = head;
-            self.spilled_moved.insert(lane);
+            self.lanes_to_trim.insert(lane);
         }
         while let Some(runs) = self.lanes.get_mut(&lane) {
             let popped = runs.pop_below(head);
@@ -291,10 +291,10 @@ impl Index {
                 self.lanes.remove(&lane);
             }
             for run in popped.gone.iter().chain(&popped.clipped) {
-                self.keep_pinned(lane, run, head);
+                self.locate_pins(lane, run, head);
             }
             for run in &popped.gone {
-                self.discharge(run.place, run.bytes);
+                self.uncharge(run.file, run.bytes);
             }
             if !popped.more {
                 break;
@@ -302,8 +302,8 @@ impl Index {
         }
     }
 
-    /// Notes where the pinned messages of a run below `head` are, for the run will not say so any longer.
-    pub(crate) fn keep_pinned(&mut self, lane: LaneId, run: &Run, head: Offset) {
+    /// Gives the pins in `run` below `head` their own locations, before the run is clipped or dropped.
+    pub(crate) fn locate_pins(&mut self, lane: LaneId, run: &Run, head: Offset) {
         let end = run.end().min(head);
         if self.pins.is_empty() || end <= run.first() {
             return;
@@ -316,11 +316,11 @@ impl Index {
                     .clipped(offset, offset.plus(1))
                     .expect("the offset is within the run");
                 *pin = Some(Pin { run, bytes });
-                kept.push((run.place, bytes));
+                kept.push((run.file, bytes));
             }
         }
-        for (place, bytes) in kept {
-            self.charge(place, bytes);
+        for (file, bytes) in kept {
+            self.charge(file, bytes);
         }
     }
 
@@ -330,7 +330,7 @@ impl Index {
 
     pub(crate) fn unpinned(&mut self, lane: LaneId, offset: Offset) {
         if let Some(Some(pin)) = self.pins.remove(&(lane, offset)) {
-            self.discharge(pin.run.place, pin.bytes);
+            self.uncharge(pin.run.file, pin.bytes);
         }
     }
 
@@ -373,14 +373,14 @@ mod tests {
     fn adopting_overlapping_runs_keeps_each_message_once() {
         let (mut index, lane) = (Index::default(), LaneId(1));
         for (file, (first, count)) in (1..).zip([(2, 5), (6, 6), (14, 2), (0, 20), (3, 2)]) {
-            let stored = Stored {
-                place: index.slot_of(PlaceKind::File(file), 100),
+            let location = Location {
+                file: index.register(FileId::Backlog(file), 100),
                 at: 0,
                 bytes: 10,
             };
             index.adopt(
                 lane,
-                Run::new(Offset(first), 0, count, WallTime(1), stored),
+                Run::new(Offset(first), 0, count, WallTime(1), location),
                 Offset(1),
             );
         }

@@ -1,16 +1,17 @@
-//! Sizes and ages, from runs alone: exact to a run, mostly without touching a disk.
+//! Answers questions about the size and age of stored messages. Most answers come from the runs alone, so
+//! they need no disk read, and are only as precise as a run.
 
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
 
-use super::index::{Index, PlaceKind};
+use super::index::{FileId, Index};
 use super::read::Source;
 use super::{PayloadError, PayloadStats, PayloadStore};
 
 impl PayloadStore {
-    /// Stored bytes of `[from, to)`, frames included: parts of runs are estimated.
+    /// The stored bytes of `[from, to)`, including frame headers. Partial runs are estimated.
     ///
-    /// Memory only, but for lanes that have runs in the row store. Takes time in proportion to the runs.
+    /// The cost is proportional to the number of runs. It reads the row store if the lane has spilled runs.
     pub fn bytes(&self, lane: LaneId, from: Offset, to: Offset) -> u64 {
         let (in_memory, spilled) = {
             let index = self.index();
@@ -31,8 +32,9 @@ impl PayloadStore {
         in_memory + in_rows
     }
 
-    /// The first offset of `[from, to)` whose place is not known: what a missing file leaves. For a lane with runs in the row
-    /// store it waits for maintenance and reads them, and says `None` while that store has failed.
+    /// The first offset of `[from, to)` without a location, which indicates a missing file. For a lane with
+    /// spilled runs, it waits for maintenance and reads the rows, and returns `None` if the row store has
+    /// failed.
     pub fn first_gap(&self, lane: LaneId, from: Offset, to: Offset) -> Option<Offset> {
         let (at, has_rows) = {
             let index = self.index();
@@ -47,68 +49,68 @@ impl PayloadStore {
         (at < to).then_some(at)
     }
 
-    /// End of the longest prefix of `[from, to)` that holds about `bytes_max` stored bytes: at least one message, if
-    /// there is one. Same cost as [`PayloadStore::bytes`].
+    /// End of the longest prefix of `[from, to)` that holds about `bytes_max` stored bytes: at least one
+    /// message, if there is one. Same cost as [`PayloadStore::bytes`].
     pub fn fits(&self, lane: LaneId, from: Offset, to: Offset, bytes_max: u64) -> Offset {
         let mut left = bytes_max;
         let mut end = from;
-        let pieces = self.look_up_all(lane, from, to, bytes_max).unwrap_or_default();
-        for piece in pieces {
-            let message_bytes = (piece.part_bytes / u64::from(piece.run.count)).max(1);
-            let fit = (left / message_bytes).min(u64::from(piece.run.count));
+        let extents = self.look_up_all(lane, from, to, bytes_max).unwrap_or_default();
+        for extent in extents {
+            let message_bytes = (extent.part_bytes / u64::from(extent.run.count)).max(1);
+            let fit = (left / message_bytes).min(u64::from(extent.run.count));
             left -= fit * message_bytes;
-            end = piece.run.first().plus(fit);
-            if fit < u64::from(piece.run.count) {
+            end = extent.run.first().plus(fit);
+            if fit < u64::from(extent.run.count) {
                 break;
             }
-            end = end.max(piece.run.end());
+            end = end.max(extent.run.end());
         }
         end.max(from.plus(1)).min(to)
     }
 
-    /// The first message stamped `at` or later; `tail` if all are older. Reads at most one block.
+    /// The first message stored at time `at` or later, or `tail` if all are older. Reads at most one block.
     pub fn offset_at(&self, lane: LaneId, at: WallTime, tail: Offset) -> Result<Offset, PayloadError> {
         loop {
-            let (in_memory, spilled, moves) = {
+            let (in_memory, spilled, change_count) = {
                 let index = self.index();
                 let run = index.lane(lane).and_then(|runs| runs.since(at).next()).copied();
                 (
-                    run.map(|run| index.piece(run)),
+                    run.map(|run| index.extent(run)),
                     index.spilled.get(&lane).copied(),
-                    index.moves,
+                    index.change_count,
                 )
             };
             let in_rows = match spilled {
-                Some(spilled) => self.first_row_since(lane, at, &spilled)?.map(|row| row.piece()),
+                Some(spilled) => self.first_row_since(lane, at, &spilled)?.map(|row| row.extent()),
                 None => None,
             };
-            let Some(piece) = in_memory
+            let Some(extent) = in_memory
                 .into_iter()
                 .chain(in_rows)
-                .min_by_key(|piece| piece.run.first())
+                .min_by_key(|extent| extent.run.first())
             else {
                 return Ok(tail);
             };
-            let first = piece.run.first();
-            if let PlaceKind::Segment(_) = piece.place {
+            let first = extent.run.first();
+            if let FileId::Segment(_) = extent.file {
                 return Ok(first.min(tail));
             }
-            match self.read_source(&piece) {
+            match self.read_source(&extent) {
                 Ok(Source::Block(_, block)) => {
                     return Ok(block
                         .offset_at(at)
-                        .map_or_else(|| piece.run.end(), |offset| offset.max(first))
+                        .map_or_else(|| extent.run.end(), |offset| offset.max(first))
                         .min(tail));
                 }
                 Ok(Source::Log(..)) => return Ok(first.min(tail)),
-                Err(error) if self.index().moves == moves => return Err(error),
+                Err(error) if self.index().change_count == change_count => return Err(error),
                 Err(_) => {}
             }
         }
     }
 
-    /// About when the message was pushed: the stamp of the newest one of its run, which is a push in the WAL, a block of up to
-    /// 64 KiB in a backlog file. `None` if it is not there, or rows cannot be read now. May read a row.
+    /// Roughly when a message was stored: the time of the newest message in its run. `None` if the message
+    /// does not exist, or its row cannot be read now.
     pub fn stamp_near(&self, lane: LaneId, offset: Offset) -> Option<WallTime> {
         let (in_memory, spilled) = {
             let index = self.index();
@@ -122,9 +124,9 @@ impl PayloadStore {
         rows.first().map(|row| row.run.wall_last)
     }
 
-    /// An offset below which every message is older than `before`, as far as runs tell; `None` if none is known to be.
+    /// An offset below which every message is older than `before`, or `None` if no message is known to be.
     ///
-    /// A run counts as a whole by its newest message: a push in the WAL, a block of up to 64 KiB in a backlog file.
+    /// A run (a push in the WAL, or a block of a backlog file) counts as being as old as its newest message.
     pub fn older_than(&self, lane: LaneId, before: WallTime) -> Option<Offset> {
         let (in_memory, spilled) = {
             let index = self.index();
@@ -138,8 +140,8 @@ impl PayloadStore {
         in_memory.max(in_rows)
     }
 
-    /// Stored bytes of the lane, by whole runs; pinned messages below its head do not count. Of runs in the row store, dead
-    /// ones count until maintenance removes them, as long as any is alive.
+    /// The lane's stored bytes, in whole runs, without pinned messages below its head. While the lane has a
+    /// live row, its dead rows count too until maintenance removes them.
     pub fn retained_bytes(&self, lane: LaneId) -> u64 {
         let index = self.index();
         let spilled = index
@@ -150,7 +152,8 @@ impl PayloadStore {
         index.lane(lane).map_or(0, |runs| runs.bytes()) + in_rows
     }
 
-    /// [`PayloadStore::retained_bytes`], plus the pinned messages below the lane's head, such as dead letters.
+    /// [`PayloadStore::retained_bytes`], plus the pinned messages below the lane's head, such as dead
+    /// letters.
     #[doc(hidden)]
     pub fn retained_and_pinned_bytes(&self, lane: LaneId) -> u64 {
         let pinned: u64 = {
@@ -166,15 +169,15 @@ impl PayloadStore {
         self.index().live_bytes
     }
 
-    /// Live bytes of this partition in a WAL segment, by whole runs: what [`PayloadStore::evacuate`] would copy.
+    /// Live bytes of this partition in a WAL segment, by whole runs: what [`PayloadStore::evacuate`] would
+    /// copy.
     pub fn segment_live_bytes(&self, segment: u64) -> u64 {
         let index = self.index();
         index
-            .slot(PlaceKind::Segment(segment))
-            .map_or(0, |slot| index.place(slot).live)
+            .slot(FileId::Segment(segment))
+            .map_or(0, |slot| index.file(slot).live)
     }
 
-    /// What the store holds.
     pub fn stats(&self) -> PayloadStats {
         stats(&self.index())
     }
@@ -188,13 +191,13 @@ fn stats(index: &Index) -> PayloadStats {
         runs_in_rows: index.spilled.values().map(|spilled| spilled.runs).sum(),
         ..PayloadStats::default()
     };
-    for (_, place) in index.places() {
-        match place.kind {
-            PlaceKind::Segment(_) => stats.wal_live_bytes += place.live,
-            PlaceKind::File(_) => {
+    for (_, file) in index.files() {
+        match file.id {
+            FileId::Segment(_) => stats.wal_live_bytes += file.live,
+            FileId::Backlog(_) => {
                 stats.backlog_files += 1;
-                stats.backlog_bytes += place.bytes;
-                stats.backlog_live_bytes += place.live;
+                stats.backlog_bytes += file.bytes;
+                stats.backlog_live_bytes += file.live;
             }
         }
     }

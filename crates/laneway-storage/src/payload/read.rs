@@ -1,8 +1,8 @@
-//! Reading messages, while maintenance may be moving them.
+//! Reads messages while evacuation or compaction may be moving them.
 //!
-//! A reader looks locations up, reads outside the lock, and then checks that nothing it read from has moved. A WAL
-//! segment is recycled only after every location in it has changed or died, so bytes whose location is unchanged after
-//! the read are the right ones; anything else is looked up again.
+//! Reads are optimistic: look up the extents, read without the lock, then check that they have not moved. A
+//! WAL segment is recycled only after every location in it has moved or died. So if a location is unchanged
+//! after the read, the bytes are valid. Otherwise the reader retries.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
 
-use super::index::{Piece, PlaceKind};
+use super::index::{Extent, FileId};
 use super::runs::Run;
 use super::spill::{Limit, Spilled};
 use super::{PayloadError, PayloadStore, StoredHeader, StoredMessage};
@@ -19,29 +19,30 @@ use crate::backlog::{BacklogFile, Block};
 use crate::codec::{Frame, frames};
 use crate::sealed::FileError;
 
-/// Runs looked up under one lock.
-const PIECES_MAX: usize = 256;
+/// Extents looked up each time the index is locked.
+const EXTENTS_MAX: usize = 256;
 
-/// Failed attempts after which a reader keeps maintenance from moving anything.
+/// After this many optimistic attempts, a reader takes the maintenance lock so that nothing can move.
 const ATTEMPTS_UNLOCKED: u32 = 3;
 
-/// Headers are loaded with their payloads, which no caller has reserved memory for. So they are read in parts of this size.
+/// Headers are loaded with their payloads, which no caller has reserved memory for. So they are read in parts
+/// of this size.
 const HEADER_READ_BYTES: u64 = 1 << 20;
 
-/// Backlog files kept open for reading.
+/// The most backlog files to keep open.
 const OPEN_FILES_MAX: usize = 32;
 
-/// How much a reader still wants.
+/// How much more a read may return.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     pub(super) bytes: u64,
     pub(super) messages: usize,
 }
 
-/// A message found.
+/// A message's offset, timestamp and frame.
 pub(super) type Found = (Offset, WallTime, Frame);
 
-/// A read: which messages of which lane.
+/// The range of a lane to read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     lane: LaneId,
@@ -49,20 +50,21 @@ pub(super) struct Span {
     to: Offset,
 }
 
-/// Locations looked up under one lock.
-struct Look {
-    pieces: Vec<Piece>,
-    /// Everything below was looked at.
+/// The result of one lookup in the index.
+struct Lookup {
+    extents: Vec<Extent>,
+    /// The offset where the lookup stopped.
     end: Offset,
-    /// The index's change counter at that time.
-    moves: u64,
+    /// The index's `change_count` at the time.
+    change_count: u64,
 }
 
 impl PayloadStore {
-    /// The messages of `[from, to)`, in order, as many as hold `bytes_max` bytes (ids and payloads) and at least one.
+    /// Reads the messages of `[from, to)` in order, up to `bytes_max` bytes of ids and payloads but at least
+    /// one.
     ///
-    /// Deleted ones are skipped. What is in the log's tail cache is not copied; the rest is read from disk: call it where
-    /// blocking is allowed. Errors: see [`PayloadError`]; none of them says that a message is deleted.
+    /// Deleted messages are skipped, and are never an error. Messages in the WAL's cache are not read from
+    /// disk, but others are, so call this only where blocking is allowed.
     pub fn read(
         &self,
         lane: LaneId,
@@ -81,7 +83,7 @@ impl PayloadStore {
             .collect())
     }
 
-    /// Like [`PayloadStore::read`], without ever blocking: `None` if not all of it is in the log's tail cache.
+    /// Like [`PayloadStore::read`], but never waits for the disk. `None` unless the WAL's cache has it all.
     pub fn read_cached(
         &self,
         lane: LaneId,
@@ -89,7 +91,7 @@ impl PayloadStore {
         to: Offset,
         bytes_max: u64,
     ) -> Option<Vec<StoredMessage>> {
-        let mut part = Part::new(
+        let mut collector = Collector::new(
             Budget {
                 bytes: bytes_max,
                 messages: usize::MAX,
@@ -97,34 +99,34 @@ impl PayloadStore {
             true,
         );
         let mut at = from;
-        while at < to && !part.stopped {
-            let (pieces, end) = {
+        while at < to && !collector.stopped {
+            let (extents, end) = {
                 let index = self.index();
                 if index.spilled.contains_key(&lane) {
                     return None;
                 }
-                index.pieces(lane, at, to, part.budget.bytes, PIECES_MAX)
+                index.extents(lane, at, to, collector.budget.bytes, EXTENTS_MAX)
             };
-            for piece in pieces {
-                let PlaceKind::Segment(segment) = piece.place else {
+            for extent in extents {
+                let FileId::Segment(segment) = extent.file else {
                     return None;
                 };
-                let run = &piece.run;
-                // The cache goes by entry, not by file: a recycled segment has another number.
+                let run = &extent.run;
+                // This needs no check for moves, because a recycled segment gets a new id.
                 let bytes = self
                     .shared
                     .wal
                     .read_at_cached(segment, u64::from(run.at), run.bytes)?;
                 Source::Log(segment, bytes)
-                    .messages(lane, &piece, &mut |found| part.take(found))
+                    .messages(lane, &extent, &mut |found| collector.take(found))
                     .ok()?;
-                if part.stopped {
+                if collector.stopped {
                     break;
                 }
             }
             at = end;
         }
-        Some(part.found.into_iter().map(message).collect())
+        Some(collector.found.into_iter().map(message).collect())
     }
 
     /// Like [`PayloadStore::read`], without payloads: at most `messages_max`, at least one.
@@ -154,55 +156,55 @@ impl PayloadStore {
 
     fn collect(&self, span: Span, budget: Budget) -> Result<Vec<Found>, PayloadError> {
         let mut all: Vec<Found> = Vec::new();
-        let mut part = Part::new(budget, true);
+        let mut collector = Collector::new(budget, true);
         let mut left = span;
-        while left.from < left.to && !part.stopped {
-            (part, left.from) = self.collect_part(left, part.budget, all.is_empty())?;
-            all.append(&mut part.found);
+        while left.from < left.to && !collector.stopped {
+            (collector, left.from) = self.read_step(left, collector.budget, all.is_empty())?;
+            all.append(&mut collector.found);
         }
         Ok(all)
     }
 
-    /// Reads some of the span: up to the returned end, or less if the budget was spent.
-    fn collect_part(
+    /// Reads the start of `span`, and returns the offset to continue from. Records a failure for maintenance.
+    fn read_step(
         &self,
         span: Span,
         budget: Budget,
-        first_always: bool,
-    ) -> Result<(Part, Offset), PayloadError> {
-        self.settled_part(span, budget, first_always)
+        at_least_one: bool,
+    ) -> Result<(Collector, Offset), PayloadError> {
+        self.read_retrying(span, budget, at_least_one)
             .inspect_err(|_| self.read_failed(span, budget))
-            .map_err(|error| self.noted(error))
+            .map_err(|error| self.note_damage(error))
     }
 
-    /// Tries until nothing moves meanwhile.
-    fn settled_part(
+    /// Reads optimistically, and falls back to the maintenance lock.
+    fn read_retrying(
         &self,
         span: Span,
         budget: Budget,
-        first_always: bool,
-    ) -> Result<(Part, Offset), PayloadError> {
+        at_least_one: bool,
+    ) -> Result<(Collector, Offset), PayloadError> {
         for _ in 0..ATTEMPTS_UNLOCKED {
-            match self.attempt(span, Part::new(budget, first_always)) {
+            match self.attempt(span, Collector::new(budget, at_least_one)) {
                 // Maintenance may be rebuilding the rows right now.
                 Some(Err(PayloadError::RowsMissing { .. })) => break,
                 Some(result) => return result,
                 None => {}
             }
         }
-        let _still = self.maintenance();
-        self.locked_part(span, budget, first_always)
+        let _maintenance = self.maintenance();
+        self.read_locked(span, budget, at_least_one)
     }
 
-    /// The caller holds the maintenance lock. Locations can still die, but none can move and no segment can be given up.
-    fn locked_part(
+    /// The caller holds the maintenance lock, so locations can die but cannot move.
+    fn read_locked(
         &self,
         span: Span,
         budget: Budget,
-        first_always: bool,
-    ) -> Result<(Part, Offset), PayloadError> {
+        at_least_one: bool,
+    ) -> Result<(Collector, Offset), PayloadError> {
         loop {
-            if let Some(result) = self.attempt(span, Part::new(budget, first_always)) {
+            if let Some(result) = self.attempt(span, Collector::new(budget, at_least_one)) {
                 return result;
             }
         }
@@ -210,80 +212,99 @@ impl PayloadStore {
 
     /// Repeats a read and discards the messages. The caller holds the maintenance lock.
     pub(super) fn read_again(&self, span: Span, budget: Budget) -> Result<(), PayloadError> {
-        self.locked_part(span, budget, true).map(drop)
+        self.read_locked(span, budget, true).map(drop)
     }
 
-    /// `None`: something moved meanwhile.
-    fn attempt(&self, span: Span, mut part: Part) -> Option<Result<(Part, Offset), PayloadError>> {
-        let look = match self.look_up(span, part.budget) {
-            Ok(look) => look,
-            Err((error, moves)) => return (self.index().moves == moves).then_some(Err(error)),
+    /// One optimistic read. `None` means that a location moved, and the caller should retry.
+    fn attempt(
+        &self,
+        span: Span,
+        mut collector: Collector,
+    ) -> Option<Result<(Collector, Offset), PayloadError>> {
+        let lookup = match self.look_up(span, collector.budget) {
+            Ok(lookup) => lookup,
+            Err((error, change_count)) => {
+                return (self.index().change_count == change_count).then_some(Err(error));
+            }
         };
-        let result = self.read_pieces(span.lane, &look.pieces, &mut part);
+        let result = self.read_extents(span.lane, &lookup.extents, &mut collector);
         let index = self.index();
-        if index.moves != look.moves {
-            let in_log = |piece: &&Piece| matches!(piece.place, PlaceKind::Segment(_));
-            let mut in_log = look.pieces.iter().filter(in_log);
-            if result.is_err() || !in_log.all(|piece| index.still_there(span.lane, piece)) {
+        if index.change_count != lookup.change_count {
+            let in_log = |extent: &&Extent| matches!(extent.file, FileId::Segment(_));
+            let mut in_log = lookup.extents.iter().filter(in_log);
+            if result.is_err() || !in_log.all(|extent| index.is_unmoved(span.lane, extent)) {
                 return None;
             }
         }
-        Some(result.map(|()| (part, look.end)))
+        Some(result.map(|()| (collector, lookup.end)))
     }
 
-    fn look_up(&self, span: Span, budget: Budget) -> Result<Look, (PayloadError, u64)> {
+    fn look_up(&self, span: Span, budget: Budget) -> Result<Lookup, (PayloadError, u64)> {
         let Span { lane, from, to } = span;
-        let pieces_max = PIECES_MAX.min(budget.messages);
-        let (pieces, end, spilled, moves) = {
+        let extents_max = EXTENTS_MAX.min(budget.messages);
+        let (extents, end, spilled, change_count) = {
             let index = self.index();
-            let (pieces, end) = index.pieces(lane, from, to, budget.bytes, pieces_max);
-            (pieces, end, Spilled::of(&index, lane), index.moves)
+            let (extents, end) = index.extents(lane, from, to, budget.bytes, extents_max);
+            (extents, end, Spilled::of(&index, lane), index.change_count)
         };
         let Some(spilled) = spilled else {
-            return Ok(Look { pieces, end, moves });
+            return Ok(Lookup {
+                extents,
+                end,
+                change_count,
+            });
         };
         let limit = Limit {
             bytes: budget.bytes,
-            pieces: pieces_max,
+            extents: extents_max,
         };
-        match self.fill_from_rows(lane, from..end, limit, &spilled, pieces) {
-            Ok((pieces, end)) => Ok(Look { pieces, end, moves }),
-            Err(error) => Err((error, moves)),
+        match self.fill_from_rows(lane, from..end, limit, &spilled, extents) {
+            Ok((extents, end)) => Ok(Lookup {
+                extents,
+                end,
+                change_count,
+            }),
+            Err(error) => Err((error, change_count)),
         }
     }
 
-    fn read_pieces(&self, lane: LaneId, pieces: &[Piece], part: &mut Part) -> Result<(), PayloadError> {
-        for piece in pieces {
-            let before = part.found.len();
-            self.read_source(piece)?
-                .messages(lane, piece, &mut |found| part.take(found))?;
-            detach(&mut part.found[before..], piece.run.bytes);
-            if part.stopped {
+    fn read_extents(
+        &self,
+        lane: LaneId,
+        extents: &[Extent],
+        collector: &mut Collector,
+    ) -> Result<(), PayloadError> {
+        for extent in extents {
+            let before = collector.found.len();
+            self.read_source(extent)?
+                .messages(lane, extent, &mut |found| collector.take(found))?;
+            detach(&mut collector.found[before..], extent.run.bytes);
+            if collector.stopped {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Reads the bytes of a run.
-    pub(super) fn read_source(&self, piece: &Piece) -> Result<Source, PayloadError> {
-        match piece.place {
-            PlaceKind::Segment(segment) => {
-                let run = &piece.run;
+    /// Reads the stored bytes of an extent's whole run.
+    pub(super) fn read_source(&self, extent: &Extent) -> Result<Source, PayloadError> {
+        match extent.file {
+            FileId::Segment(segment) => {
+                let run = &extent.run;
                 Ok(Source::Log(
                     segment,
                     self.shared.wal.read_at(segment, u64::from(run.at), run.bytes)?,
                 ))
             }
-            PlaceKind::File(number) => {
+            FileId::Backlog(number) => {
                 let file = self.open_file(number)?;
-                let block = file.block(piece.run.at, piece.run.bytes)?;
+                let block = file.block(extent.run.at, extent.run.bytes)?;
                 Ok(Source::Block(file, block))
             }
         }
     }
 
-    /// Opens a backlog file, or takes one of those kept open.
+    /// Returns a backlog file from the cache of open files, or opens it.
     pub(super) fn open_file(&self, number: u64) -> Result<Arc<BacklogFile>, FileError> {
         let shared = &self.shared;
         if let Some(file) = shared.open_files.get(number) {
@@ -312,7 +333,7 @@ fn message((offset, wall, frame): Found) -> StoredMessage {
     }
 }
 
-/// Messages are slices of the run that they were read with. A few of a large one would keep all of it in memory.
+/// Copies the messages if they are less than half of their run, so that the run's buffer can be freed.
 fn detach(found: &mut [Found], run_bytes: u32) {
     let taken: u64 = found.iter().map(|(_, _, frame)| wanted_bytes(frame)).sum();
     if taken < u64::from(run_bytes) / 2 {
@@ -326,34 +347,34 @@ fn wanted_bytes(frame: &Frame) -> u64 {
     u64::try_from(frame.transaction_id.len() + frame.payload.len()).expect("a length fits u64")
 }
 
-/// What one attempt found.
-struct Part {
+/// Collects the messages of one attempt, within a budget.
+struct Collector {
     found: Vec<Found>,
     budget: Budget,
-    /// The first message is taken whether it fits or not.
-    first_always: bool,
-    /// No more is wanted.
+    /// Whether to accept the next message even if it exceeds the budget.
+    at_least_one: bool,
+    /// Whether the budget is used up.
     stopped: bool,
 }
 
-impl Part {
-    fn new(budget: Budget, first_always: bool) -> Self {
+impl Collector {
+    fn new(budget: Budget, at_least_one: bool) -> Self {
         Self {
             found: Vec::new(),
             budget,
-            first_always,
+            at_least_one,
             stopped: false,
         }
     }
 
-    /// Takes a message if there is room. False: wants no more.
+    /// Adds a message if it fits. Returns whether more are wanted.
     fn take(&mut self, found: Found) -> bool {
         let bytes = wanted_bytes(&found.2);
         let fits = bytes <= self.budget.bytes && self.budget.messages > 0;
-        if fits || self.first_always {
+        if fits || self.at_least_one {
             self.budget.bytes = self.budget.bytes.saturating_sub(bytes);
             self.budget.messages = self.budget.messages.saturating_sub(1);
-            self.first_always = false;
+            self.at_least_one = false;
             self.found.push(found);
             self.stopped = self.budget.bytes == 0 || self.budget.messages == 0;
         } else {
@@ -363,7 +384,7 @@ impl Part {
     }
 }
 
-/// The bytes of a run, and where they came from.
+/// The stored bytes of a run, and the segment or backlog file that they came from.
 #[derive(Debug)]
 pub(super) enum Source {
     Log(u64, Bytes),
@@ -371,16 +392,16 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// The visible messages of the run at `piece`, in order, until `take` says no.
+    /// Calls `take` with each message of `extent` in order, until it returns `false`.
     pub(super) fn messages(
         &self,
         lane: LaneId,
-        piece: &Piece,
+        extent: &Extent,
         take: &mut dyn FnMut(Found) -> bool,
     ) -> Result<(), PayloadError> {
         match self {
-            Self::Log(segment, bytes) => log_messages(*segment, bytes, lane, &piece.run, take),
-            Self::Block(file, block) => block_messages(file, block, lane, &piece.run, take),
+            Self::Log(segment, bytes) => log_messages(*segment, bytes, lane, &extent.run, take),
+            Self::Block(file, block) => block_messages(file, block, lane, &extent.run, take),
         }
     }
 }
@@ -432,7 +453,7 @@ fn block_messages(
     Ok(())
 }
 
-/// Backlog files kept open, the one used last at the end.
+/// An LRU cache of open backlog files, with the most recently used one last.
 #[derive(Debug, Default)]
 pub(super) struct OpenFiles {
     files: Mutex<VecDeque<Arc<BacklogFile>>>,
@@ -440,7 +461,7 @@ pub(super) struct OpenFiles {
 
 impl OpenFiles {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<BacklogFile>>> {
-        // A cache is right whatever a panic left in it.
+        // A panic cannot leave the cache invalid.
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,4 +1,5 @@
-//! Maintenance repeats a read that failed, to repair what it can and to tell a lasting failure from a passing one.
+//! Retries a failed read during maintenance, to repair lost rows and to tell a persistent failure from a
+//! transient one.
 
 use std::sync::{MutexGuard, PoisonError};
 
@@ -11,7 +12,7 @@ use crate::sealed::FileError;
 pub(super) struct FailedRead {
     span: Span,
     budget: Budget,
-    /// It failed for maintenance too.
+    /// Whether the retry during maintenance failed too.
     is_lasting: bool,
 }
 
@@ -34,12 +35,12 @@ impl PayloadStore {
         let Some(failed) = *self.failed_read() else { return };
         let read = || self.read_again(failed.span, failed.budget);
         let mut result = read();
-        // Only once: the rebuild reads the index of every spilled file.
+        // Rebuild the rows only once, because that reads the index of every spilled file.
         if let Err(error @ (PayloadError::Rows(_) | PayloadError::RowsMissing { .. })) = &result
             && !failed.is_lasting
         {
             self.rows_failed(maintenance, error);
-            self.tend_rows(maintenance);
+            self.maintain_rows(maintenance);
             result = read();
         }
         let partition = self.shared.partition;
@@ -54,7 +55,7 @@ impl PayloadStore {
         if let Err(PayloadError::File(error @ FileError::Io { file, .. })) = &result
             && error.is_lasting()
         {
-            self.shared.damage.found(file, error);
+            self.shared.damage.record(file, error);
         }
         *self.failed_read() = result.is_err().then_some(FailedRead {
             is_lasting: true,

@@ -1,4 +1,4 @@
-//! What of the files is alive, after a start.
+//! Rebuilds the payload index at startup, from the backlog files and the latest checkpoint.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -7,19 +7,19 @@ use laneway_core::ids::{LaneId, Offset};
 
 use super::cut::{CutRun, WalPosition};
 use super::evacuate::run_of;
-use super::index::PlaceKind;
-use super::runs::{PlaceSlot, Run, Stored};
+use super::index::FileId;
+use super::runs::{FileSlot, Location, Run};
 use super::{PayloadCut, PayloadError, PayloadStore};
 
 /// The heads of all lanes.
 type Heads = HashMap<LaneId, Offset>;
 
 impl PayloadStore {
-    /// Finds out what is alive, from the newest checkpoint: its cut, and the heads and pins of its machine. To be called
-    /// once, before the log behind the checkpoint is replayed.
+    /// Rebuilds the index from the backlog files and a checkpoint's cut, heads and pins. Call it once, before
+    /// replaying the log after that checkpoint.
     ///
-    /// Lanes that `heads` does not name are dead. Takes time in proportion to the backlog's blocks.
-    /// Errors: a file failed or is damaged.
+    /// Lanes that are not in `heads` count as deleted. The cost is proportional to the number of backlog
+    /// blocks. Errors: a file is corrupt or cannot be read.
     pub fn restore(
         &self,
         cut: &PayloadCut,
@@ -39,7 +39,7 @@ impl PayloadStore {
             .and_then(|()| self.restore_runs(true, cut, &heads, &pins));
         match restored {
             Err(error @ PayloadError::Rows(_)) => {
-                // Say, the disk is full: memory must do for now, or the node could not start.
+                // The disk may be full. Keep all runs in memory for now, so that the node can start.
                 tracing::warn!(partition = %self.shared.partition, %error, "all payload locations are kept in memory");
                 self.rows_failed(&mut maintenance, &error);
                 self.restore_runs(false, cut, &heads, &pins)?;
@@ -50,7 +50,7 @@ impl PayloadStore {
         Ok(())
     }
 
-    /// Fills the index anew, with the runs of the oldest files in the row store if it may be used.
+    /// Rebuilds the index from scratch. With `use_rows`, the oldest files may spill to the row store.
     fn restore_runs(
         &self,
         use_rows: bool,
@@ -58,18 +58,18 @@ impl PayloadStore {
         heads: &Heads,
         pins: &[(LaneId, Offset)],
     ) -> Result<(), PayloadError> {
-        let files: BTreeSet<(u64, PlaceSlot)> = {
+        let files: BTreeSet<(u64, FileSlot)> = {
             let mut index = self.index();
             let old = std::mem::take(&mut *index);
-            for (_, place) in old.places().filter(|(_, place)| place.kind.file().is_some()) {
-                index.slot_of(place.kind, place.bytes);
+            for (_, file) in old.files().filter(|(_, file)| file.id.backlog_number().is_some()) {
+                index.register(file.id, file.bytes);
             }
             for (lane, offset) in pins {
                 index.pinned(*lane, *offset);
             }
             index
-                .places()
-                .filter_map(|(slot, place)| Some((place.kind.file()?, slot)))
+                .files()
+                .filter_map(|(slot, file)| Some((file.id.backlog_number()?, slot)))
                 .collect()
         };
         let in_memory_from = self.first_file_in_memory(&files)?;
@@ -97,8 +97,8 @@ impl PayloadStore {
         Ok(())
     }
 
-    /// The newest files whose runs fit into memory stay there.
-    fn first_file_in_memory(&self, files: &BTreeSet<(u64, PlaceSlot)>) -> Result<u64, PayloadError> {
+    /// The lowest file number such that the runs of all files from it on fit in memory.
+    fn first_file_in_memory(&self, files: &BTreeSet<(u64, FileSlot)>) -> Result<u64, PayloadError> {
         let mut runs = 0;
         let runs_max = u64::try_from(self.shared.options.runs_in_memory_max).unwrap_or(u64::MAX);
         for (number, _) in files.iter().rev() {
@@ -113,12 +113,12 @@ impl PayloadStore {
     fn restore_file(
         &self,
         number: u64,
-        slot: PlaceSlot,
+        slot: FileSlot,
         to_rows: bool,
         heads: &Heads,
     ) -> Result<(), PayloadError> {
         let file = self.open_file(number)?;
-        self.index().place_mut(slot).spilled = to_rows;
+        self.index().file_mut(slot).spilled = to_rows;
         let mut sections = file.index();
         while let Some(entries) = sections.next_section()? {
             if to_rows {
@@ -135,23 +135,23 @@ impl PayloadStore {
         Ok(())
     }
 
-    /// Adds a run that is in the log, except for what a file holds too.
+    /// Adds a run from the checkpoint's cut, except for the messages that a backlog file also holds.
     fn restore_from_log(&self, cut: &CutRun, head: Offset) -> Result<(), PayloadError> {
-        let place = self.index().slot_of(PlaceKind::Segment(cut.segment), 0);
-        let stored = Stored {
-            place,
+        let file = self.index().register(FileId::Segment(cut.segment), 0);
+        let location = Location {
+            file,
             at: cut.at,
             bytes: cut.bytes,
         };
-        let run = Run::new(cut.first, cut.skip, cut.count, cut.wall, stored);
+        let run = Run::new(cut.first, cut.skip, cut.count, cut.wall, location);
         let parts = self.parts_without_rows(cut.lane, run)?;
         let mut index = self.index();
-        index.keep_pinned(cut.lane, &run, head);
+        index.locate_pins(cut.lane, &run, head);
         for part in parts {
             index.adopt(cut.lane, part, head);
         }
-        // This forgets the segment if nothing in it is alive.
-        index.let_go(place);
+        // This forgets the segment if nothing in it is live.
+        index.release_hold(file);
         Ok(())
     }
 }

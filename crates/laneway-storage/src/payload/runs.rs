@@ -1,7 +1,8 @@
-//! Runs of one lane, sorted by offset, in few bytes: most of a node's memory under backlog is this.
+//! A *run* locates consecutive messages of one lane. This file has the run and a lane's sorted list of runs.
 //!
-//! A lane with one run keeps it inline. Longer lists are chunks of at most [`CHUNK_RUNS`] runs, so that nothing ever
-//! moves a whole backlog's list in memory, and chunks that have emptied from the front give their memory back.
+//! Both are compact, because they take most of a node's memory under a large backlog. A single run is stored
+//! inline. Longer lists are split into chunks of at most [`CHUNK_RUNS`] runs, so that no change copies a
+//! whole list, and memory is freed as the head advances.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,13 +10,12 @@ use std::ops::Range;
 use laneway_core::ids::{LANE_SEQUENCE_BITS, OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
 
-/// Runs per chunk.
 const CHUNK_RUNS: usize = 256;
 
-/// Runs taken off the front at once.
+/// The most runs that one call of [`LaneRuns::pop_below`] removes.
 const POP_RUNS: usize = 4096;
 
-/// Bits of [`Run::start`] that count the skipped messages.
+/// The low bits of [`Run::start`] hold the skip count, and the others hold the first offset.
 const SKIP_BITS: u32 = 24;
 
 const _: () = assert!(OFFSET_MAX.leading_zeros() >= SKIP_BITS && SKIP_BITS >= LANE_SEQUENCE_BITS);
@@ -23,31 +23,30 @@ const _: () = assert!(OFFSET_MAX.leading_zeros() >= SKIP_BITS && SKIP_BITS >= LA
 /// Most messages that one stored run may hold.
 pub(crate) const RUN_MESSAGES_MAX: u32 = (1 << SKIP_BITS) - 1;
 
-/// Index of a place in the table of places.
+/// An index into the payload index's table of data files. It is reused after its file is forgotten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct PlaceSlot(pub(crate) u32);
+pub(crate) struct FileSlot(pub(crate) u32);
 
-/// Neighbouring messages of one lane that lie together in a WAL segment or backlog file: 32 bytes.
+/// Consecutive messages of one lane that are stored together in a WAL segment or backlog file.
 ///
-/// The part below the lane's head is clipped off: `first` is the first visible offset, and `skip` messages of the
-/// stored bytes come before it.
+/// A run can be clipped, for example when the head moves into it. It then still locates all the stored bytes,
+/// but covers only `count` messages from offset `first`, which come after `skip` others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     start: u64,
-    /// Stamp of the newest message.
+    /// Timestamp of the newest message.
     pub(crate) wall_last: WallTime,
-    /// Visible messages.
+    /// The number of messages covered.
     pub(crate) count: u32,
     /// Position of the stored bytes in the file.
     pub(crate) at: u32,
     /// Stored bytes, those of skipped messages included.
     pub(crate) bytes: u32,
-    /// Which file.
-    pub(crate) place: PlaceSlot,
+    pub(crate) file: FileSlot,
 }
 
 impl Run {
-    pub(crate) fn new(first: Offset, skip: u32, count: u32, wall_last: WallTime, stored: Stored) -> Self {
+    pub(crate) fn new(first: Offset, skip: u32, count: u32, wall_last: WallTime, location: Location) -> Self {
         assert!(first.0 <= OFFSET_MAX, "offset {first} is out of range");
         assert!(
             skip <= RUN_MESSAGES_MAX,
@@ -58,9 +57,9 @@ impl Run {
             start,
             wall_last,
             count,
-            at: stored.at,
-            bytes: stored.bytes,
-            place: stored.place,
+            at: location.at,
+            bytes: location.bytes,
+            file: location.file,
         }
     }
 
@@ -68,25 +67,25 @@ impl Run {
         Offset(self.start >> SKIP_BITS)
     }
 
-    /// Messages in the stored bytes before the first visible one.
+    /// The number of stored messages before the first covered one.
     pub(crate) fn skip(&self) -> u32 {
         u32::try_from(self.start & u64::from(RUN_MESSAGES_MAX)).expect("masked to 24 bits")
     }
 
-    /// End of the visible part, exclusive.
+    /// The offset after the last covered message.
     pub(crate) fn end(&self) -> Offset {
         self.first().plus(u64::from(self.count))
     }
 
-    pub(crate) fn stored(&self) -> Stored {
-        Stored {
-            place: self.place,
+    pub(crate) fn location(&self) -> Location {
+        Location {
+            file: self.file,
             at: self.at,
             bytes: self.bytes,
         }
     }
 
-    /// The part within `[from, to)`, or `None` if nothing of it is.
+    /// The part within `[from, to)`, or `None` if that is empty.
     pub(crate) fn clipped(&self, from: Offset, to: Offset) -> Option<Self> {
         let first = self.first().max(from);
         let end = self.end().min(to);
@@ -94,15 +93,15 @@ impl Run {
         let skip = u64::from(self.skip()) + (first.0 - self.first().0);
         let skip = u32::try_from(skip).expect("at most the messages of a run");
         let count = u32::try_from(count).expect("at most the messages of a run");
-        Some(Self::new(first, skip, count, self.wall_last, self.stored()))
+        Some(Self::new(first, skip, count, self.wall_last, self.location()))
     }
 
-    /// Bytes of an average message of the stored run; what a pin is charged.
+    /// The average size of the run's stored messages. A pin is charged this much.
     pub(crate) fn message_bytes(&self) -> u32 {
         (self.bytes / self.skip().saturating_add(self.count).max(1)).max(1)
     }
 
-    /// Estimated bytes of the visible part within `[from, to)`.
+    /// Estimated bytes of the part within `[from, to)`.
     pub(crate) fn bytes_within(&self, from: Offset, to: Offset) -> u64 {
         match self.clipped(from, to) {
             Some(part) if part.skip() == 0 && part.count == self.count => u64::from(self.bytes),
@@ -114,8 +113,8 @@ impl Run {
 
 /// Where the bytes of a run are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stored {
-    pub(crate) place: PlaceSlot,
+pub(crate) struct Location {
+    pub(crate) file: FileSlot,
     pub(crate) at: u32,
     pub(crate) bytes: u32,
 }
@@ -129,16 +128,16 @@ pub(crate) enum LaneRuns {
 
 const _: () = assert!(size_of::<Run>() == 32 && size_of::<LaneRuns>() <= 40);
 
-/// What taking runs off the front did.
+/// The result of [`LaneRuns::pop_below`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Popped {
-    /// Runs wholly below the head: they are gone.
+    /// The removed runs, which were entirely below the head.
     pub(crate) gone: Vec<Run>,
-    /// The front run as it was before the part below the head was clipped off.
+    /// The first remaining run as it was before clipping, if it was clipped.
     pub(crate) clipped: Option<Run>,
-    /// No run is left.
+    /// No run is left, so the caller must drop the list.
     pub(crate) empty: bool,
-    /// There may be more to take.
+    /// The limit was reached, so the caller must call again.
     pub(crate) more: bool,
 }
 
@@ -180,13 +179,13 @@ impl LaneRuns {
         }
     }
 
-    /// Appends a run that lies behind all others.
+    /// Appends a run that comes after all others.
     pub(crate) fn push(&mut self, run: Run) {
         debug_assert!(self.last().end() <= run.first());
         self.many(|list| list.push(run));
     }
 
-    /// Puts a run where it belongs; nothing else covers any of it.
+    /// Inserts a run in order. It must not overlap another.
     pub(crate) fn insert(&mut self, run: Run) {
         self.many(|list| list.insert(run));
     }
@@ -226,7 +225,7 @@ impl LaneRuns {
         }
     }
 
-    /// Takes off the front what lies below `head`, about [`POP_RUNS`] runs at a time.
+    /// Removes up to [`POP_RUNS`] runs below `head`, and clips the run that contains it.
     pub(crate) fn pop_below(&mut self, head: Offset) -> Popped {
         let mut popped = Popped::default();
         while self.first().end() <= head {
@@ -258,9 +257,9 @@ impl LaneRuns {
         popped
     }
 
-    /// Replaces what lies in `[from, to)` and in one of the places that `old` accepts: whole runs go, a run that
-    /// reaches over `to` keeps its rest. `new` covers `[from, to)`; the part below the first replaced offset is clipped
-    /// off, for it was deleted in the meantime. Returns the runs gone and those put in their stead; no run may be left.
+    /// Replaces the runs in `range` that `old` selects with `new`, which must cover the range. An old run
+    /// that extends past the range keeps that part. `new` is clipped to the first replaced offset, because
+    /// the messages before it were deleted meanwhile.
     pub(crate) fn replace(
         &mut self,
         range: Range<Offset>,
@@ -297,7 +296,7 @@ impl LaneRuns {
         replaced
     }
 
-    /// Takes out the run that starts at `first`. Returns it and whether no run is left.
+    /// Removes and returns the run that starts at `first`. With `true` it was the last: drop the list.
     pub(crate) fn take(&mut self, first: Offset) -> (Option<Run>, bool) {
         let Some(run) = self.find(first).copied().filter(|run| run.first() == first) else {
             return (None, false);
@@ -309,10 +308,10 @@ impl LaneRuns {
         (Some(run), false)
     }
 
-    /// Changes the list form; a single run goes back inline.
+    /// Applies `change` to the runs as a list, and stores a single remaining run inline again.
     fn many(&mut self, change: impl FnOnce(&mut RunList)) {
         if let Self::One(run) = self {
-            // Exact capacities: many lanes have two or three runs.
+            // Allocate exactly, because many lanes have only two or three runs.
             let mut list = Box::new(RunList {
                 chunks: VecDeque::with_capacity(1),
                 len: 0,
@@ -334,7 +333,7 @@ impl LaneRuns {
     }
 }
 
-/// See [`LaneRuns::replace`].
+/// The runs that [`LaneRuns::replace`] removed and added.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Replaced {
     pub(crate) gone: Vec<Run>,
@@ -350,7 +349,7 @@ pub(crate) struct RunList {
 }
 
 impl RunList {
-    /// The first run that does not satisfy `before`, which holds for a prefix of the list.
+    /// The chunk and index of the first run for which `before` is false, as in `partition_point`.
     fn position(&self, before: impl Fn(&Run) -> bool) -> (usize, usize) {
         let chunk = self
             .chunks
@@ -411,14 +410,14 @@ impl RunList {
         }
     }
 
-    /// Takes out the runs `old`, which lie in order but not always side by side, and puts `new` in the place of the first.
+    /// Removes the runs `old`, which are sorted but need not be adjacent, and inserts `new`.
     fn splice(&mut self, old: &[Run], new: &[Run]) {
         let (Some(front), Some(back)) = (old.first(), old.last()) else {
             return;
         };
         let (low, _) = self.position(|run| run.first() < front.first());
         let (high, _) = self.position(|run| run.first() < back.first());
-        // A short left neighbour is rewritten too, or merging would leave a trail of tiny chunks.
+        // Include a short previous chunk, or repeated splices would leave many tiny chunks.
         let low = if low > 0 && self.chunks[low - 1].len() < CHUNK_RUNS / 2 {
             low - 1
         } else {
@@ -447,7 +446,7 @@ impl RunList {
     }
 }
 
-/// Runs in order.
+/// An iterator over a lane's runs, in order.
 #[derive(Debug)]
 pub(crate) enum RunIter<'a> {
     One(Option<&'a Run>),

@@ -1,8 +1,9 @@
-//! Reading every backlog file once, and what was found damaged.
+//! Scrubbing reads every backlog file in small steps, to find corruption before a reader needs the data. This
+//! file also records the corrupt files that reads and copies run into.
 
 use bytes::Bytes;
 
-use super::index::PlaceKind;
+use super::index::FileId;
 use super::{PayloadError, PayloadStore};
 use crate::backlog::BacklogFile;
 use crate::damage::{DamagedFile, ScrubCursor};
@@ -10,13 +11,13 @@ use crate::sealed::FileError;
 use crate::wal::WalError;
 
 impl PayloadStore {
-    /// Starts a scrub of the backlog files in use now. Those written later were in memory a moment ago.
+    /// Starts a scrub of the backlog files that are in use now. Files written later are not included.
     pub fn begin_scrub(&self) -> ScrubCursor {
         let mut files: Vec<u64> = self
             .index()
-            .places()
-            .filter_map(|(_, place)| match place.kind {
-                PlaceKind::File(number) if place.parts > 0 || place.spilled => Some(number),
+            .files()
+            .filter_map(|(_, file)| match file.id {
+                FileId::Backlog(number) if file.refs > 0 || file.spilled => Some(number),
                 _ => None,
             })
             .collect();
@@ -24,10 +25,10 @@ impl PayloadStore {
         ScrubCursor::new(files)
     }
 
-    /// Checks the next blocks and index sections, about `bytes_max` bytes of them (at least one). Returns the bytes read.
+    /// Verifies about `bytes_max` more bytes, at least one block or index section. Returns the bytes read.
     ///
-    /// Damage is told by [`PayloadStore::damaged`]; the scrub goes on with the next file. Blocks on the disk, but keeps
-    /// nobody waiting.
+    /// A corrupt file is reported by [`PayloadStore::damaged`], and the scrub continues with the next file.
+    /// This blocks on the disk, but holds no lock meanwhile.
     pub fn scrub(&self, cursor: &mut ScrubCursor, bytes_max: u64) -> u64 {
         let mut read = 0;
         while let Some(&number) = cursor.files.last()
@@ -36,13 +37,13 @@ impl PayloadStore {
             match self.scrub_file(number, cursor, bytes_max - read) {
                 Ok(bytes) => read += bytes,
                 Err(error) => {
-                    // Compaction may have removed it in the meantime. What cannot be read just now, as there are no more
-                    // files to open, may be whole: the next scrub tells.
+                    // Compaction may have removed the file. A transient error, such as running out of file
+                    // descriptors, is left to the next scrub.
                     if error.is_lasting() && self.in_use(number) {
-                        self.shared.damage.found(&self.path_of(number), &error);
+                        self.shared.damage.record(&self.path_of(number), &error);
                     }
                     cursor.next_file();
-                    // An error costs something too, and a folder of broken files is no reason to read on and on.
+                    // Count an error as progress, so that failing files also use up the budget.
                     read += 1;
                 }
             }
@@ -52,7 +53,7 @@ impl PayloadStore {
 
     fn scrub_file(&self, number: u64, cursor: &mut ScrubCursor, bytes_max: u64) -> Result<u64, FileError> {
         let shared = &self.shared;
-        // Not through the files kept open, which are those that readers want.
+        // Bypass the cache of open files, so as not to evict those that readers use.
         let file = BacklogFile::open(&*shared.vfs, &self.path_of(number), &shared.lineage, number)?;
         let mut read = 0;
         while read < bytes_max {
@@ -100,25 +101,24 @@ impl PayloadStore {
 
     fn in_use(&self, number: u64) -> bool {
         let index = self.index();
-        let mut places = index.places();
-        places.any(|(_, place)| place.kind == PlaceKind::File(number))
+        let mut files = index.files();
+        files.any(|(_, file)| file.id == FileId::Backlog(number))
     }
 
-    /// Files that were found damaged and are still needed: backlog files, and log segments with payloads. What lies
-    /// elsewhere is read as before.
+    /// The backlog files and WAL segments that are corrupt and still needed. Other files stay readable.
     pub fn damaged(&self) -> Vec<DamagedFile> {
         self.shared.damage.list()
     }
 
-    /// Remembers which file an error is of.
-    pub(super) fn noted(&self, error: PayloadError) -> PayloadError {
+    /// If `error` reports corruption, records its file as damaged. Returns the error unchanged.
+    pub(super) fn note_damage(&self, error: PayloadError) -> PayloadError {
         match &error {
-            PayloadError::File(file) => self.shared.damage.found_in(file),
+            PayloadError::File(file) => self.shared.damage.record_error(file),
             PayloadError::Damaged { segment, at, .. }
             | PayloadError::Wal(WalError::Corrupt { segment, at }) => {
                 let path = self.shared.wal.segment_path(*segment);
                 let what = format!("{} is corrupt at byte {at}", path.display());
-                self.shared.damage.found(&path, &what);
+                self.shared.damage.record(&path, &what);
             }
             PayloadError::Wal(_)
             | PayloadError::Rows(_)

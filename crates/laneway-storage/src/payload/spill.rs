@@ -1,10 +1,15 @@
-//! Runs of whole backlog files in the row store, for when memory is short.
+//! Spilling limits the payload index's memory: the runs of old backlog files are kept as rows in the row
+//! store. This file has the row format and the lookups; `spill/` writes and maintains the rows.
 //!
-//! Key: partition ‖ lane ‖ first visible offset, big-endian. Value: file number ‖ position ‖ bytes ‖ messages ‖ newest wall
-//! stamp, little-endian. Rows below a lane's head are removed by maintenance; until then look-ups leave them out.
+//! ```text
+//! key    partition ‖ lane ‖ first offset                                     (big-endian)
+//! value  file number ‖ position ‖ bytes ‖ messages ‖ newest wall timestamp   (little-endian)
+//! ```
+//!
+//! Maintenance removes the rows below a lane's head. Until then, lookups skip them.
 
 mod add;
-mod tend;
+mod maintain;
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -12,8 +17,8 @@ use std::sync::atomic::Ordering;
 use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
 
-use super::index::{Index, Piece, PlaceKind, SpilledLane};
-use super::runs::{PlaceSlot, Run, Stored};
+use super::index::{Extent, FileId, Index, SpilledLane};
+use super::runs::{FileSlot, Location, Run};
 use super::{PayloadError, PayloadStore};
 use crate::rows::{RowChange, StoredRow};
 use crate::sealed::cursor::{Cursor, Malformed};
@@ -21,17 +26,17 @@ use crate::sealed::cursor::{Cursor, Malformed};
 /// Rows read at once.
 const ROWS_PER_READ: usize = 512;
 
-/// Stands in the runs made from rows, which name their file themselves.
-const NO_SLOT: PlaceSlot = PlaceSlot(u32::MAX);
+/// A placeholder for runs decoded from rows, which identify their file by number instead.
+const NO_SLOT: FileSlot = FileSlot(u32::MAX);
 
-/// What maintenance knows of the row store.
+/// The health of this partition's rows.
 #[derive(Debug, Default)]
 pub(super) struct RowsState {
-    /// Rows must be written anew. Until then nobody knows how much of a spilled file is alive.
+    /// The rows must be rebuilt. Until then, the live bytes of spilled files are unknown.
     pub(super) failed: bool,
-    /// Generation in which the row store itself returned an error.
+    /// The row store's generation when it last returned an error itself.
     broken_in: Option<u64>,
-    /// A file whose runs are partly in memory, partly in rows.
+    /// A file whose spill was interrupted, so that its runs are partly in memory and partly in rows.
     unfinished: Option<u64>,
 }
 
@@ -42,34 +47,34 @@ pub(super) struct Row {
     pub(super) file: u64,
 }
 
-/// How much a look-up still wants.
+/// How much more a lookup may return.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limit {
     pub(super) bytes: u64,
-    pub(super) pieces: usize,
+    pub(super) extents: usize,
 }
 
 impl Limit {
     fn is_reached(self) -> bool {
-        self.bytes == 0 || self.pieces == 0
+        self.bytes == 0 || self.extents == 0
     }
 
     fn take(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_sub(bytes);
-        self.pieces = self.pieces.saturating_sub(1);
+        self.extents = self.extents.saturating_sub(1);
     }
 }
 
-/// What a look-up in rows must know of the lane.
+/// A copy of what a row lookup needs from the index, so that it can run without the lock.
 #[derive(Clone, Debug)]
 pub(super) struct Spilled {
     pub(super) lane: SpilledLane,
-    /// Pinned messages below the head whose row is not removed yet.
+    /// Pinned messages below the head that must still be found through their rows.
     pins: Vec<Offset>,
 }
 
 impl Spilled {
-    /// `None`: no run of the lane is in a row.
+    /// `None` if the lane has no rows.
     pub(super) fn of(index: &Index, lane: LaneId) -> Option<Self> {
         let spilled = *index.spilled.get(&lane)?;
         let pins = index.pins_within(lane, Offset(0), spilled.head);
@@ -81,11 +86,11 @@ impl Spilled {
 }
 
 impl Row {
-    pub(super) fn piece(&self) -> Piece {
+    pub(super) fn extent(&self) -> Extent {
         let part_bytes = u64::from(self.run.bytes);
-        Piece {
+        Extent {
             run: self.run,
-            place: PlaceKind::File(self.file),
+            file: FileId::Backlog(self.file),
             part_bytes,
         }
     }
@@ -98,14 +103,14 @@ impl Row {
         }
         let mut cursor = Cursor::new(value);
         let file = cursor.u64()?;
-        let stored = Stored {
-            place: NO_SLOT,
+        let location = Location {
+            file: NO_SLOT,
             at: cursor.u32()?,
             bytes: cursor.u32()?,
         };
         let (count, wall) = (cursor.u32()?, WallTime(cursor.u64()?));
         Ok(Self {
-            run: Run::new(first, 0, count, wall, stored),
+            run: Run::new(first, 0, count, wall, location),
             file,
         })
     }
@@ -139,7 +144,7 @@ impl PayloadStore {
         self.shared.rows_generation.load(Ordering::Acquire)
     }
 
-    /// Decodes rows just read, unless the store began anew before that: then they are not the ones that were written.
+    /// Decodes rows that were just read. Fails if the row store was cleared or the rows are being rebuilt.
     fn decode_rows(&self, lane: LaneId, rows: Vec<StoredRow>) -> Result<Vec<Row>, PayloadError> {
         let missing = || PayloadError::RowsMissing {
             lane,
@@ -162,8 +167,8 @@ impl PayloadStore {
         Ok(self.decode_rows(lane, row.into_iter().collect())?.pop())
     }
 
-    /// The row that holds `offset`. It need not be the last one before it: while a file is rewritten, its old and new rows
-    /// overlap.
+    /// The row that holds `offset`. It need not be the nearest one, because a file's old and new rows overlap
+    /// while the file is rewritten.
     fn row_holding(&self, lane: LaneId, offset: Offset) -> Result<Option<Row>, PayloadError> {
         let Some(nearest) = self.row_at_or_before(lane, offset)? else {
             return Ok(None);
@@ -179,7 +184,7 @@ impl PayloadStore {
         Ok(before.into_iter().rev().find(|row| row.run.end() > offset))
     }
 
-    /// The run in a row that holds `at`, and some that follow it and begin below `to`, in order.
+    /// The row that holds `at`, followed by up to [`ROWS_PER_READ`] later rows that start below `to`.
     fn rows_from(&self, lane: LaneId, at: Offset, to: Offset) -> Result<Vec<Row>, PayloadError> {
         let mut found: Vec<Row> = self.row_holding(lane, at)?.into_iter().collect();
         let (from, to) = (self.row_key(lane, at.plus(1)), self.row_key(lane, to));
@@ -187,7 +192,7 @@ impl PayloadStore {
         Ok(found)
     }
 
-    /// All runs in rows that reach into `[from, to)`, in order.
+    /// All rows that overlap `[from, to)`, in order.
     pub(super) fn rows_within(
         &self,
         lane: LaneId,
@@ -205,44 +210,44 @@ impl PayloadStore {
         Ok(all)
     }
 
-    /// Adds to `pieces`, found in memory within the range, what of the gaps is in rows, until the limit is reached.
-    /// Returns also the end of what was looked at.
+    /// Fills the gaps between `extents`, which were found in memory, from the rows until `limit` is reached.
+    /// Also returns the offset where it stopped.
     ///
-    /// Errors: a message that must be there is neither here nor there, so rows were lost.
+    /// Errors: `RowsMissing` if a live message is neither in memory nor in a row.
     pub(super) fn fill_from_rows(
         &self,
         lane: LaneId,
         range: Range<Offset>,
         mut limit: Limit,
         spilled: &Spilled,
-        mut pieces: Vec<Piece>,
-    ) -> Result<(Vec<Piece>, Offset), PayloadError> {
+        mut extents: Vec<Extent>,
+    ) -> Result<(Vec<Extent>, Offset), PayloadError> {
         for &offset in spilled.pins.iter().filter(|offset| range.contains(offset)) {
             let row = self.row_holding(lane, offset)?;
             let found = row.and_then(|row| Some((row.run.clipped(offset, offset.plus(1))?, row)));
             let (run, row) = found.ok_or(PayloadError::RowsMissing { lane, offset })?;
             let part_bytes = u64::from(row.run.message_bytes());
-            pieces.push(Piece {
+            extents.push(Extent {
                 run,
-                place: PlaceKind::File(row.file),
+                file: FileId::Backlog(row.file),
                 part_bytes,
             });
         }
-        pieces.sort_by_key(|piece| piece.run.first());
+        extents.sort_by_key(|extent| extent.run.first());
         let mut filled = Vec::new();
         let mut at = range.start.max(spilled.lane.head);
         let rows_end = range.end.min(spilled.lane.end);
-        for piece in pieces {
-            // Pinned messages below the head come first: nothing is missing between them.
-            let gap_end = piece.run.first().min(rows_end);
+        for extent in extents {
+            // Extents below the head are pins, and the gaps between them are deleted messages.
+            let gap_end = extent.run.first().min(rows_end);
             if at < gap_end {
                 at = self.fill_gap(lane, at..gap_end, &mut limit, &mut filled)?;
                 if at < gap_end {
                     return Ok((filled, at));
                 }
             }
-            at = at.max(piece.run.end());
-            filled.push(piece);
+            at = at.max(extent.run.end());
+            filled.push(extent);
         }
         if at < rows_end {
             at = self.fill_gap(lane, at..rows_end, &mut limit, &mut filled)?;
@@ -253,7 +258,8 @@ impl PayloadStore {
         Ok((filled, range.end))
     }
 
-    /// The first offset of `[from, to)` that is neither in memory nor in a row. `None` also if the rows cannot be trusted now.
+    /// The first offset of `[from, to)` that is neither in memory nor in a row. `None` also if the rows
+    /// cannot be trusted now.
     pub(super) fn first_gap_with_rows(&self, lane: LaneId, from: Offset, to: Offset) -> Option<Offset> {
         let maintenance = self.maintenance();
         if maintenance.rows.failed {
@@ -275,13 +281,13 @@ impl PayloadStore {
         None
     }
 
-    /// Adds the runs in rows that cover the gap; returns how far.
+    /// Adds the extents of the rows that cover `gap` to `filled`. Returns the offset reached.
     fn fill_gap(
         &self,
         lane: LaneId,
         gap: Range<Offset>,
         limit: &mut Limit,
-        filled: &mut Vec<Piece>,
+        filled: &mut Vec<Extent>,
     ) -> Result<Offset, PayloadError> {
         let mut at = gap.start;
         while at < gap.end {
@@ -299,9 +305,9 @@ impl PayloadStore {
                 }
                 let part_bytes = row.run.bytes_within(at, gap.end);
                 limit.take(part_bytes);
-                filled.push(Piece {
+                filled.push(Extent {
                     run: part,
-                    place: PlaceKind::File(row.file),
+                    file: FileId::Backlog(row.file),
                     part_bytes,
                 });
                 at = part.end();
@@ -313,25 +319,27 @@ impl PayloadStore {
         Ok(at)
     }
 
-    /// All runs, in memory and in rows, that hold about `bytes_max` bytes.
+    /// The extents of `[from, to)`, from memory and rows, up to about `bytes_max` bytes.
     pub(super) fn look_up_all(
         &self,
         lane: LaneId,
         from: Offset,
         to: Offset,
         bytes_max: u64,
-    ) -> Result<Vec<Piece>, PayloadError> {
-        let (pieces, end, spilled) = {
+    ) -> Result<Vec<Extent>, PayloadError> {
+        let (extents, end, spilled) = {
             let index = self.index();
-            let (pieces, end) = index.pieces(lane, from, to, bytes_max, usize::MAX);
-            (pieces, end, Spilled::of(&index, lane))
+            let (extents, end) = index.extents(lane, from, to, bytes_max, usize::MAX);
+            (extents, end, Spilled::of(&index, lane))
         };
-        let Some(spilled) = spilled else { return Ok(pieces) };
+        let Some(spilled) = spilled else {
+            return Ok(extents);
+        };
         let limit = Limit {
             bytes: bytes_max,
-            pieces: usize::MAX,
+            extents: usize::MAX,
         };
-        Ok(self.fill_from_rows(lane, from..end, limit, &spilled, pieces)?.0)
+        Ok(self.fill_from_rows(lane, from..end, limit, &spilled, extents)?.0)
     }
 
     /// The first row whose newest message is not older than `at`.
@@ -365,7 +373,7 @@ impl PayloadStore {
         Ok(found.map(clip))
     }
 
-    /// End of the last row whose newest message is older than `before`. Nothing is concluded from the absence of a row.
+    /// The end of the last row that has only messages older than `before`. A missing row proves nothing.
     pub(super) fn rows_older_than(
         &self,
         lane: LaneId,

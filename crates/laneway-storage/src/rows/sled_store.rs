@@ -1,4 +1,4 @@
-//! The row store of the product, and the only user of sled.
+//! The production row store, and the only code that uses sled.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,15 @@ const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 
 /// A sled database, empty whenever it is opened. One per node; each partition has keys of its own.
 ///
-/// The first write creates the database. Only a large backlog needs it, and even an empty one allocates 27 MiB.
+/// The first write creates the database. Only a large backlog needs it, and even an empty one allocates 27
+/// MiB.
 #[derive(Debug)]
 pub struct SledRowStore {
     dir: PathBuf,
     state: Mutex<State>,
 }
 
-/// A database that failed may still be held by its own threads, so its successor gets another folder.
+/// Each generation has its own directory, because sled's threads may still hold a failed database open.
 #[derive(Debug)]
 struct State {
     generation: u64,
@@ -30,11 +31,11 @@ struct State {
 }
 
 impl SledRowStore {
-    /// Opens an empty store. Everything in `dir` is deleted.
+    /// Opens an empty store, and deletes everything in `dir`, so corruption from an earlier process is
+    /// harmless.
     ///
-    /// `dir` belongs to the store. Nothing an earlier process left there is read, so no damage of it can matter.
-    /// If the database cannot be created, say on a full disk, that write fails and the next tries again.
-    /// Errors: `dir` could not be emptied.
+    /// If the database cannot be created later, for example on a full disk, that write fails and the next
+    /// tries again. Errors: `dir` could not be emptied.
     pub fn open(dir: &Path) -> Result<Self, RowStoreError> {
         match std::fs::remove_dir_all(dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
@@ -50,7 +51,7 @@ impl SledRowStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic inside sled leaves at worst a database that fails, and that is cleared.
+        // At worst, a panic inside sled leaves a database that returns errors, and is then cleared.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,12 +1,12 @@
-//! Little-endian numbers and varints in a buffer, written and read back with every length checked.
+//! Bounds-checked reading of little-endian integers and varints, for the decoders of the file formats.
 
 use laneway_core::ids::PartitionId;
 
-/// The bytes end too early or hold a number that cannot be.
+/// The input is truncated or holds an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-/// Appends a number in groups of seven bits, lowest first.
+/// Appends an LEB128 varint: seven bits per byte, lowest first.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(u8::try_from(value & 0x7f).expect("seven bits") | 0x80);

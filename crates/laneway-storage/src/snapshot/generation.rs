@@ -1,4 +1,5 @@
-//! Which folder is the replica's.
+//! A *generation* is the directory that holds a replica's files. Installing a snapshot starts a new one, by
+//! replacing the file `current`:
 //!
 //! ```text
 //! "LWcu" ‖ u8 version ‖ u64 id ‖ u8 restart ‖ u64 index ‖ u64 term ‖ u64 leader ‖ u32 CRC of all before
@@ -25,74 +26,75 @@ pub(crate) const CURRENT_FORMAT: Format = Format {
     header_bytes: |bytes| Some(bytes.len()),
 };
 
-/// Beginning of the name of a folder that was received.
+/// The name prefix of a received snapshot's directory.
 const FOLDER_PREFIX: &str = "snapshot-";
 
-/// The files that a replica lives on now.
+/// The directory that a replica currently uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generation {
-    /// Its folder: the base folder, or one in it.
+    /// The replica's base directory, or a subdirectory of it.
     pub dir: PathBuf,
-    /// Id of the snapshot that it came as; 0 for what grew here.
+    /// The id of the snapshot that it came from, or 0 for the base directory.
     pub id: u64,
-    /// It was put in place and not settled yet: the log must restart behind this entry, whatever it holds.
+    /// Set from the switch until [`Generation::settle`]: the log must restart after this entry.
     pub restart: Option<LogPosition>,
     base: PathBuf,
 }
 
+/// The content of the file `current`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Row {
+struct Current {
     id: u64,
     restart: Option<LogPosition>,
 }
 
 impl Generation {
-    /// The one that the replica with this base folder lives on. The folder need not exist.
+    /// Reads the current generation of the replica in `base`, which need not exist.
     ///
-    /// Errors: the file that says so is damaged, or the file system refused.
+    /// Errors: the file `current` is corrupt, or an I/O error.
     pub fn find(vfs: &dyn Vfs, base: &Path) -> Result<Self, FileError> {
         let path = base.join(CURRENT_NAME);
-        let row = match vfs.read(&path) {
+        let current = match vfs.read(&path) {
             Ok(bytes) => decode(&bytes, &path)?,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Row { id: 0, restart: None },
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Current { id: 0, restart: None },
             Err(error) => return Err(FileError::io(&path, error)),
         };
-        let dir = if row.id == 0 {
+        let dir = if current.id == 0 {
             base.to_owned()
         } else {
-            folder(base, row.id)
+            folder(base, current.id)
         };
         Ok(Self {
             dir,
-            id: row.id,
-            restart: row.restart,
+            id: current.id,
+            restart: current.restart,
             base: base.to_owned(),
         })
     }
 
-    /// Makes the received folder `id` the replica's, which then must be opened anew and never written to by who has the old
-    /// one open. Its log restarts behind `applied`.
+    /// Makes snapshot `id` the replica's generation, with a log that restarts after `applied`. The caller
+    /// must reopen the replica, and stop writing through the old stores.
     ///
-    /// Durability: after `Ok` it survives power loss; the folder's content must be durable before. After an error either
-    /// generation may be found; both are whole.
+    /// The snapshot's files must already be durable. After `Ok` the switch is durable. After an error, either
+    /// generation may be current, and both are complete.
     pub fn switch(vfs: &Arc<dyn Vfs>, base: &Path, id: u64, applied: LogPosition) -> Result<(), FileError> {
         let restart = Some(applied);
-        publish(vfs, base, Row { id, restart })?;
+        publish(vfs, base, Current { id, restart })?;
         failpoint::hit("snapshot-placed");
         Ok(())
     }
 
-    /// The log has restarted durably. Forgets that it must, and removes all other generations.
+    /// Finishes a switch once the log has restarted durably: clears `restart` and deletes older generations.
     ///
-    /// To be called by each start once the replica was read: it also removes what an earlier call did not come to. Of what is
-    /// still being received only what is ahead of the checkpoint stays; that ends at entry `applied`.
+    /// Call it each time the replica has been opened, because an earlier call may have been interrupted. A
+    /// partial download is kept only if it is ahead of the checkpoint, whose last index is `applied`.
     pub fn settle(&mut self, vfs: &Arc<dyn Vfs>, applied: Option<u64>) -> Result<(), FileError> {
         if self.restart.is_some() {
-            let row = Row {
+            let current = Current {
                 id: self.id,
                 restart: None,
             };
-            publish(vfs, &self.base, row)?;
+            publish(vfs, &self.base, current)?;
             self.restart = None;
         }
         if self.id != 0 {
@@ -115,7 +117,7 @@ impl Generation {
         Ok(())
     }
 
-    /// Folders in `base` that are being received.
+    /// The snapshot directories other than the current generation.
     pub(super) fn receiving(&self, vfs: &dyn Vfs) -> Result<Vec<PathBuf>, FileError> {
         let io = |error| FileError::io(&self.base, error);
         let names = vfs.list(&self.base).map_err(io)?;
@@ -127,24 +129,24 @@ impl Generation {
     }
 }
 
-/// Where the snapshot `id` is received, and lives.
+/// The directory of the received snapshot `id`.
 pub(super) fn folder(base: &Path, id: u64) -> PathBuf {
     base.join(format!("{FOLDER_PREFIX}{id:016x}"))
 }
 
-fn publish(vfs: &Arc<dyn Vfs>, base: &Path, row: Row) -> Result<(), FileError> {
+fn publish(vfs: &Arc<dyn Vfs>, base: &Path, current: Current) -> Result<(), FileError> {
     let mut out = SealedWriter::create(vfs, base, CURRENT_NAME, failpoint::CURRENT)?;
-    out.write(&encode(row))?;
+    out.write(&encode(current))?;
     out.publish()?;
     Ok(())
 }
 
-fn encode(row: Row) -> Vec<u8> {
+fn encode(current: Current) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     out.push(VERSION);
-    out.extend_from_slice(&row.id.to_le_bytes());
-    out.push(u8::from(row.restart.is_some()));
-    let (index, term, leader) = row.restart.unwrap_or_default();
+    out.extend_from_slice(&current.id.to_le_bytes());
+    out.push(u8::from(current.restart.is_some()));
+    let (index, term, leader) = current.restart.unwrap_or_default();
     for number in [index, term, leader] {
         out.extend_from_slice(&number.to_le_bytes());
     }
@@ -152,11 +154,11 @@ fn encode(row: Row) -> Vec<u8> {
     out
 }
 
-fn decode(bytes: &[u8], path: &Path) -> Result<Row, FileError> {
+fn decode(bytes: &[u8], path: &Path) -> Result<Current, FileError> {
     decode_checked(bytes, path, decode_body)
 }
 
-fn decode_body(body: &[u8]) -> Result<Row, Malformed> {
+fn decode_body(body: &[u8]) -> Result<Current, Malformed> {
     let mut cursor = Cursor::new(body);
     if cursor.take(4)? != MAGIC || cursor.u8()? != VERSION {
         return Err(Malformed);
@@ -172,10 +174,11 @@ fn decode_body(body: &[u8]) -> Result<Row, Malformed> {
     if cursor.left() > 0 {
         return Err(Malformed);
     }
-    Ok(Row { id, restart })
+    Ok(Current { id, restart })
 }
 
-/// Reads arbitrary bytes as the file `current`. For fuzzing; never panics. What it accepts encodes back to the same bytes.
+/// Reads arbitrary bytes as the file `current`. For fuzzing; never panics. What it accepts encodes back to
+/// the same bytes.
 pub fn check_current_bytes(bytes: &[u8]) -> Result<Vec<u8>, FileError> {
     Ok(encode(decode(bytes, Path::new("bytes"))?))
 }
@@ -188,15 +191,15 @@ mod tests {
 
     #[test]
     fn current_is_golden_and_damage_is_refused() {
-        let row = Row {
+        let current = Current {
             id: 7,
             restart: Some((9, 3, 1)),
         };
-        let bytes = encode(row);
+        let bytes = encode(current);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(&hex[..hex.len() - 8], GOLDEN);
         let path = Path::new("current");
-        assert_eq!(decode(&bytes, path).unwrap(), row);
+        assert_eq!(decode(&bytes, path).unwrap(), current);
         assert_eq!(check_current_bytes(&bytes).unwrap(), bytes);
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();

@@ -1,4 +1,4 @@
-//! A snapshot on its way in.
+//! Receives a snapshot: stores its files chunk by chunk, resumes after an interruption, and verifies them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::failpoint;
 use crate::sealed::{self, FileError, SealedWriter};
 use crate::vfs::Vfs;
 
-/// A folder that is being filled with the files of an offer. Calls block. One writer at a time.
+/// The directory into which an offer's files are downloaded. Calls block, and only one writer may use it.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     vfs: Arc<dyn Vfs>,
@@ -21,10 +21,7 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Begins to receive `offer` for the replica with this base folder, or goes on with what is there of the same offer.
-    /// What was received of any other is removed.
-    ///
-    /// Errors: the file system refused.
+    /// Starts or resumes the download of `offer` for the replica in `base`. Deletes other downloads.
     pub fn open(vfs: Arc<dyn Vfs>, base: PathBuf, offer: SnapshotOffer) -> Result<Self, FileError> {
         let dir = folder(&base, offer.id);
         vfs.create_dir_all(&base)
@@ -56,18 +53,17 @@ impl IncomingSnapshot {
         Ok(incoming)
     }
 
-    /// The file system that it is on.
     pub fn vfs(&self) -> &Arc<dyn Vfs> {
         &self.vfs
     }
 
-    /// What is received.
+    /// The snapshot that is being received.
     #[must_use]
     pub fn offer(&self) -> &SnapshotOffer {
         &self.offer
     }
 
-    /// Whether its folder still holds a manifest: who receives another offer removes it.
+    /// Whether the directory still has its manifest. Receiving another offer deletes the directory.
     pub fn is_there(&self) -> Result<bool, FileError> {
         let manifest = self.dir.join(MANIFEST_NAME);
         self.vfs
@@ -75,7 +71,7 @@ impl IncomingSnapshot {
             .map_err(|error| FileError::io(&manifest, error))
     }
 
-    /// Bytes of the file (by its place in the offer) that are there; the next ones are wanted.
+    /// How many bytes of a file have been received. `file` is its index in the offer.
     pub fn held(&self, file: usize) -> Result<u64, FileError> {
         let path = self.path(file);
         match self.vfs.open_read(&path).and_then(|file| file.len()) {
@@ -85,7 +81,7 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Adds the bytes that follow those at hand. Not durable yet.
+    /// Writes the next chunk of a file, without syncing it.
     pub fn write(&self, file: usize, at: u64, bytes: &[u8]) -> Result<(), FileError> {
         let path = self.path(file);
         let writing = || -> io::Result<()> {
@@ -100,12 +96,12 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Checks every file against the offer and makes them durable. Returns those that are not what was offered, which are
-    /// removed and must be received again; with none left, the manifest is checked too, and the folder is ready for
-    /// [`Generation::switch`].
+    /// Verifies every file against the offer and syncs it. Returns the indexes of the missing or corrupt
+    /// files, which must be downloaded again. If there are none, it also checks the manifest, and the
+    /// directory is ready for [`Generation::switch`].
     ///
-    /// Errors: the file system refused, and a file that could not be synced is gone; [`FileError::Damaged`]: the sender's
-    /// manifest is of another snapshot.
+    /// Errors: an I/O error, which deletes a file that failed to sync, or [`FileError::Damaged`] if the
+    /// manifest belongs to another snapshot.
     pub fn check(&self) -> Result<Vec<usize>, FileError> {
         let mut wrong = Vec::new();
         for (at, file) in self.offer.files.iter().enumerate() {
@@ -118,7 +114,7 @@ impl IncomingSnapshot {
                 Ok(found) if found == (file.bytes, file.hash) => {
                     let synced = self.vfs.open(&path).and_then(|file| file.sync_data());
                     if let Err(error) = synced {
-                        // What did not reach the disk now never will, however often it is synced: it must come again.
+                        // A failed sync cannot be retried, so the file must be downloaded again.
                         self.discard(at)?;
                         return Err(FileError::io(&path, error));
                     }
@@ -167,7 +163,7 @@ impl IncomingSnapshot {
             .map_err(|error| FileError::io(&self.dir, error))
     }
 
-    /// Base folder of the replica.
+    /// The replica's base directory.
     #[must_use]
     pub fn base(&self) -> &Path {
         &self.base

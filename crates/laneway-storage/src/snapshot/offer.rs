@@ -1,4 +1,5 @@
-//! What a snapshot consists of.
+//! The *offer*: a list of a snapshot's files with their lengths and hashes. It is stored with the files, and
+//! sent first so that the receiver knows what to download.
 //!
 //! ```text
 //! "LWof" ‖ u8 version ‖ u64 id ‖ u16 partition ‖ u64 applied index ‖ u64 term ‖ u64 leader ‖ varint n ‖
@@ -15,36 +16,34 @@ use crate::sealed::cursor::{Cursor, Malformed, put_varint};
 use crate::sealed::{FileError, decode_checked};
 use crate::wal::LogPosition;
 
-/// Files of one snapshot.
+/// The most files that a snapshot may have.
 pub const SNAPSHOT_FILES_MAX: usize = 1 << 16;
 
 const MAGIC: &[u8; 4] = b"LWof";
 const VERSION: u8 = 1;
 
-/// Bytes of the shortest file row.
+/// The shortest encoding of one file.
 const FILE_ROW_BYTES_MIN: usize = 1 + MANIFEST_NAME.len() + 16;
 
 /// One file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Its name, that of a replica's file and nothing else.
+    /// A plain file name, without a directory.
     pub name: String,
-    /// Its length.
     pub bytes: u64,
     /// xxh3-64 of its bytes.
     pub hash: u64,
 }
 
-/// A snapshot and its files, by name. Kept beside them, and sent to who is to receive them.
+/// Identifies a snapshot and lists its files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotOffer {
-    /// Drawn when it was made: never that of another one.
+    /// A random, nonzero id.
     pub id: u64,
-    /// Whose.
     pub partition: PartitionId,
-    /// The last entry in it: index, term, leader.
+    /// The last entry that the snapshot reflects.
     pub applied: LogPosition,
-    /// Its files, sorted by name.
+    /// Sorted by name.
     pub files: Vec<SnapshotFile>,
 }
 
@@ -55,7 +54,7 @@ impl SnapshotOffer {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// As it is kept and sent.
+    /// Encodes the offer, for both the disk and the network.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
@@ -77,8 +76,8 @@ impl SnapshotOffer {
         out
     }
 
-    /// Reads what [`SnapshotOffer::encode`] made, or what a stranger did: never panics, and accepts no name that leads out of a
-    /// replica's folder. Errors: [`FileError::Damaged`].
+    /// Decodes untrusted bytes. It never panics, and accepts only the names of replica files, so no path can
+    /// leave the directory. Errors: [`FileError::Damaged`].
     pub fn decode(bytes: &[u8]) -> Result<Self, FileError> {
         Self::decode_from(bytes, Path::new("offer"))
     }

@@ -1,4 +1,4 @@
-//! A snapshot on its way out.
+//! The sender's copy of a snapshot: creates and seals its directory, finds it after a restart, and reads it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,10 +12,9 @@ use crate::failpoint;
 use crate::sealed::{FileError, SealedWriter};
 use crate::vfs::Vfs;
 
-/// Beginning of the name of a folder that is sent from.
 const FOLDER_PREFIX: &str = "outgoing-";
 
-/// A whole snapshot in a folder of its own. Calls block.
+/// A complete snapshot in its own directory. Calls block.
 #[derive(Debug)]
 pub struct OutgoingSnapshot {
     vfs: Arc<dyn Vfs>,
@@ -25,8 +24,8 @@ pub struct OutgoingSnapshot {
 }
 
 impl OutgoingSnapshot {
-    /// Makes an empty folder for a new snapshot of the replica with this base folder. Returns its id and the folder, to be
-    /// filled and given to [`OutgoingSnapshot::seal`].
+    /// Creates an empty directory in `base` for a new snapshot, and returns its id and path. Fill it, and
+    /// then call [`OutgoingSnapshot::seal`].
     pub fn create(vfs: &dyn Vfs, base: &Path) -> Result<(u64, PathBuf), FileError> {
         let id = vfs.nonce().max(1);
         let dir = base.join(format!("{FOLDER_PREFIX}{id:016x}"));
@@ -35,14 +34,14 @@ impl OutgoingSnapshot {
         Ok((id, dir))
     }
 
-    /// Gives an immutable file of the replica a second name in the folder `into`: it stays there until that is removed.
+    /// Hard-links one of the replica's immutable files into the snapshot directory `into`.
     pub fn link(vfs: &dyn Vfs, from: &Path, into: &Path, name: &str) -> Result<(), FileError> {
         link(vfs, &from.join(name), &into.join(name))
     }
 
-    /// Lists what is in the folder: from then on it is a snapshot, also after a restart. Reads all of it.
+    /// Hashes all files and writes the offer, which makes the directory a complete, durable snapshot.
     ///
-    /// Every file in it must be durable but for its name. Errors: there is no manifest, or the file system refused.
+    /// The files' contents must already be durable. Errors: the manifest is missing, or an I/O error.
     pub fn seal(vfs: Arc<dyn Vfs>, dir: PathBuf, id: u64, partition: PartitionId) -> Result<Self, FileError> {
         let manifest = manifest_of(&*vfs, &dir)?;
         let mut files = Vec::new();
@@ -70,8 +69,7 @@ impl OutgoingSnapshot {
         })
     }
 
-    /// The whole snapshot that an earlier process left in this base folder, if it did. Unfinished ones, and all but one
-    /// whole one, are removed.
+    /// Returns the newest complete snapshot that an earlier process left in `base`, and deletes all others.
     pub fn find(vfs: &Arc<dyn Vfs>, base: &Path, partition: PartitionId) -> Result<Option<Self>, FileError> {
         if !vfs.exists(base).map_err(|error| FileError::io(base, error))? {
             return Ok(None);
@@ -92,7 +90,7 @@ impl OutgoingSnapshot {
                         older.remove()?;
                     }
                 }
-                // Half made, damaged, or an older one: it can be made again.
+                // It is incomplete, corrupt or older. A snapshot can always be created again.
                 Ok(_) | Err(_) => vfs
                     .remove_dir_all(&dir)
                     .map_err(|error| FileError::io(&dir, error))?,
@@ -117,20 +115,19 @@ impl OutgoingSnapshot {
         })
     }
 
-    /// What it consists of.
+    /// The list of its files.
     #[must_use]
     pub fn offer(&self) -> &SnapshotOffer {
         &self.offer
     }
 
-    /// Raft's membership as of its last entry; opaque.
+    /// Raft's encoded membership as of the snapshot's last entry.
     #[must_use]
     pub fn membership(&self) -> &Bytes {
         &self.membership
     }
 
-    /// Up to `bytes` bytes (at most 1 MiB) of a file, by its place in the offer, from `at` on; fewer at its end. `None`: the
-    /// offer has no such file.
+    /// Reads up to `bytes` bytes (at most 1 MiB) at `at`. `file` is an index in the offer; `None` if invalid.
     pub fn read(&self, file: usize, at: u64, bytes: usize) -> Result<Option<Bytes>, FileError> {
         let Some(row) = self.offer.files.get(file) else {
             return Ok(None);
@@ -148,7 +145,7 @@ impl OutgoingSnapshot {
         Ok(Some(buffer.into()))
     }
 
-    /// Removes the folder; files that are still linked elsewhere live on there.
+    /// Deletes the directory. The replica's own links to its files are not affected.
     pub fn remove(&self) -> Result<(), FileError> {
         self.vfs
             .remove_dir_all(&self.dir)

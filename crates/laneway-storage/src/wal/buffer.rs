@@ -1,12 +1,12 @@
-//! A whole segment in memory, for as long as it is checked.
+//! A buffer that holds a whole segment while it is replayed or verified.
 
 use std::io;
 use std::ops::Deref;
 
 use crate::vfs::VfsFile;
 
-/// Dropping it returns its pages to the system at once. Otherwise the next thread that starts inherits them from the
-/// allocator, and keeps them resident for good.
+/// Dropping it returns its pages to the system at once. Otherwise the allocator would pass them to the next
+/// thread that starts, which would keep them resident.
 pub(super) struct SegmentBuffer(Vec<u8>);
 
 impl SegmentBuffer {

@@ -1,18 +1,20 @@
-//! Bytes of a WAL segment. All integers are little-endian.
+//! The on-disk format of a WAL segment. All integers are little-endian.
 //!
-//! A segment is one block of [`SEGMENT_HEADER_BYTES`] with its header, then records back to back:
+//! A segment has a header of [`SEGMENT_HEADER_BYTES`], followed by records without padding. Each field below
+//! is preceded by its byte offset.
 //!
 //! ```text
-//! segment header   0 magic "LANEWAL\0"   8 u32 version (1: older than the file `newest`; 2)   12 u32 crc of 16..64   16 u64 segment   24 u64 life
-//!                 32 u64 file bytes     40 u64 first drain   48 u32 previous segment   52 u32 where it ended   56 zeros
-//! record           0 u32 crc of 4..64    4 u8 version    5 u8 kind   6 u16 partition   8 u32 body bytes
-//!                 12 u32 crc of the body 16 u64 life     24 u64 drain   32 u32 where the drain starts
-//!                 36 u8 raft's entry kind (truncate: 1 if index counts)  37 zeros  40 u64 index  48 u64 term  56 u64 leader
-//!                 64 body
+//! segment header   0 magic "LANEWAL\0"   8 u32 version (1: predates the file `newest`; 2: current)
+//!                 12 u32 crc of 16..64  16 u64 segment   24 u64 salt   32 u64 file bytes
+//!                 40 u64 first batch    48 u32 previous segment   52 u32 where it ended   56 zeros
+//! record           0 u32 crc of 4..64    4 u8 version   5 u8 kind   6 u16 partition   8 u32 body bytes
+//!                 12 u32 crc of body    16 u64 salt   24 u64 batch   32 u32 where the batch starts
+//!                 36 u8 Raft's entry kind (truncation: 1 if the index is set)   37 zeros
+//!                 40 u64 index   48 u64 term   56 u64 leader   64 body
 //! ```
 //!
-//! A *life* is a number that nobody can guess, minted each time a file becomes a segment: records of an earlier life of a
-//! recycled file, and look-alikes inside payloads, do not carry it.
+//! The *salt* is a random number, chosen each time a file becomes a segment. Old records in a recycled file,
+//! and payloads that look like records, do not have it, so recovery ignores them.
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
@@ -21,57 +23,54 @@ use serde::{Deserialize, Serialize};
 use super::LogPosition;
 use crate::codec::{DecodeError, decode, encode};
 
-/// The block in front of the records. Never shares a disk sector with a record.
+/// A whole block, so that the header never shares a disk sector with a record.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 4096;
 
-/// Bytes in front of each body.
 pub(crate) const RECORD_HEADER_BYTES: usize = 64;
 
 const MAGIC: &[u8; 8] = b"LANEWAL\0";
 const SEGMENT_VERSION: u32 = 2;
-/// Segments of the time before [`super::newest`]: the bytes are the same.
-const SEGMENT_VERSION_UNNAMED: u32 = 1;
+/// Segments written before the file [`super::newest`] was introduced. The layout is the same.
+const SEGMENT_VERSION_OLD: u32 = 1;
 const RECORD_VERSION: u8 = 1;
 
-/// A search skips this much at once.
+/// [`find_salt`] skips zeros in steps of this size.
 const ZEROS: [u8; 4096] = [0; 4096];
 
-/// Where the bytes of a life stand in a record header.
-const LIFE_AT: usize = 16;
+/// Offset of the salt in a record header.
+const SALT_AT: usize = 16;
 
 /// The first block of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     /// The segment's number, as in its file name. Never reused.
     pub(crate) segment: u64,
-    /// See the module's docs.
-    pub(crate) life: u64,
-    /// Length of the file.
+    pub(crate) salt: u64,
     pub(crate) file_bytes: u64,
-    /// Number of the drain that wrote the first record.
-    pub(crate) first_drain: u64,
-    /// The segment written before this one; `u32::MAX` for the first of all.
+    /// Number of the batch that contains the first record.
+    pub(crate) first_batch: u64,
+    /// The id of the previous segment, or `u32::MAX` for the log's first segment.
     pub(crate) previous: u32,
-    /// Where its last record ended.
+    /// Where the previous segment's last record ends.
     pub(crate) previous_end: u32,
-    /// Whether the log already had its file `newest` when this segment was made.
-    pub(crate) named: bool,
+    /// Whether the log had a file `newest` when this segment was created. Stored as the version.
+    pub(crate) needs_newest: bool,
 }
 
 impl SegmentHeader {
     pub(crate) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut out = [0; SEGMENT_HEADER_BYTES];
         out[..8].copy_from_slice(MAGIC);
-        let version = if self.named {
+        let version = if self.needs_newest {
             SEGMENT_VERSION
         } else {
-            SEGMENT_VERSION_UNNAMED
+            SEGMENT_VERSION_OLD
         };
         out[8..12].copy_from_slice(&version.to_le_bytes());
         out[16..24].copy_from_slice(&self.segment.to_le_bytes());
-        out[24..32].copy_from_slice(&self.life.to_le_bytes());
+        out[24..32].copy_from_slice(&self.salt.to_le_bytes());
         out[32..40].copy_from_slice(&self.file_bytes.to_le_bytes());
-        out[40..48].copy_from_slice(&self.first_drain.to_le_bytes());
+        out[40..48].copy_from_slice(&self.first_batch.to_le_bytes());
         out[48..52].copy_from_slice(&self.previous.to_le_bytes());
         out[52..56].copy_from_slice(&self.previous_end.to_le_bytes());
         let crc = crc32fast::hash(&out[16..64]);
@@ -79,46 +78,45 @@ impl SegmentHeader {
         out
     }
 
-    /// The version of a segment that is newer than this program. No checksum covers the version, so any plausible one counts.
+    /// The segment's version, if it is newer than this program's. No checksum covers the version, so values
+    /// above 255 are treated as corruption.
     pub(crate) fn newer_version(bytes: &[u8]) -> Option<u32> {
         let version = u32::from_le_bytes(*bytes.strip_prefix(MAGIC)?.first_chunk()?);
         (SEGMENT_VERSION + 1..=255).contains(&version).then_some(version)
     }
 
-    /// `None` if these are not the bytes of a header, whatever the reason.
+    /// `None` unless `bytes` starts with a valid header of a known version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..SEGMENT_HEADER_BYTES)?;
         let version = u32_at(bytes, 8);
-        let sound = bytes[..8] == *MAGIC
-            && [SEGMENT_VERSION_UNNAMED, SEGMENT_VERSION].contains(&version)
+        let is_valid = bytes[..8] == *MAGIC
+            && [SEGMENT_VERSION_OLD, SEGMENT_VERSION].contains(&version)
             && u32_at(bytes, 12) == crc32fast::hash(&bytes[16..64]);
-        sound.then(|| Self {
+        is_valid.then(|| Self {
             segment: u64_at(bytes, 16),
-            life: u64_at(bytes, 24),
+            salt: u64_at(bytes, 24),
             file_bytes: u64_at(bytes, 32),
-            first_drain: u64_at(bytes, 40),
+            first_batch: u64_at(bytes, 40),
             previous: u32_at(bytes, 48),
             previous_end: u32_at(bytes, 52),
-            named: version >= SEGMENT_VERSION,
+            needs_newest: version >= SEGMENT_VERSION,
         })
     }
 }
 
-/// What a record says. The numbers are persisted.
+/// The type of a record. The numbers are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum RecordKind {
-    /// A log entry.
     Entry = 1,
-    /// Raft's vote.
     Vote = 2,
-    /// Raft's committed position: a hint.
+    /// Raft's committed position. It is only a hint.
     Committed = 3,
-    /// The entries after an index are void.
+    /// Drops the entries after an index.
     Truncate = 4,
-    /// The entries up to an index are no longer needed.
+    /// Drops the entries up to an index.
     Purge = 5,
-    /// All small facts of all partitions as of the start of a segment, or of one partition whose log is reset.
+    /// The [`Metadata`] of all partitions at the start of a segment, or of one whose log is reset.
     State = 6,
 }
 
@@ -143,10 +141,10 @@ pub(crate) struct RecordHeader {
     pub(crate) partition: PartitionId,
     pub(crate) body_bytes: u32,
     pub(crate) body_crc: u32,
-    pub(crate) life: u64,
-    pub(crate) drain: u64,
-    /// File position of the first record of the drain.
-    pub(crate) drain_at: u32,
+    pub(crate) salt: u64,
+    pub(crate) batch: u64,
+    /// File position of the batch's first record.
+    pub(crate) batch_at: u32,
     pub(crate) entry_kind: u8,
     pub(crate) index: u64,
     pub(crate) term: u64,
@@ -154,16 +152,16 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// A header of `kind` without index, term and leader; life and drain are the writer's to fill.
+    /// A header for `body` with a zero log position. The writer fills in the salt and the batch.
     pub(crate) fn new(kind: RecordKind, partition: PartitionId, body: &[u8]) -> Self {
         Self {
             kind,
             partition,
             body_bytes: u32::try_from(body.len()).expect("bodies are bounded before they are queued"),
             body_crc: crc32fast::hash(body),
-            life: 0,
-            drain: 0,
-            drain_at: 0,
+            salt: 0,
+            batch: 0,
+            batch_at: 0,
             entry_kind: 0,
             index: 0,
             term: 0,
@@ -171,7 +169,7 @@ impl RecordHeader {
         }
     }
 
-    /// The header with a log position.
+    /// Sets the log position.
     pub(crate) fn at(self, (index, term, leader): LogPosition) -> Self {
         Self {
             index,
@@ -188,9 +186,9 @@ impl RecordHeader {
         out[6..8].copy_from_slice(&self.partition.0.to_le_bytes());
         out[8..12].copy_from_slice(&self.body_bytes.to_le_bytes());
         out[12..16].copy_from_slice(&self.body_crc.to_le_bytes());
-        out[16..24].copy_from_slice(&self.life.to_le_bytes());
-        out[24..32].copy_from_slice(&self.drain.to_le_bytes());
-        out[32..36].copy_from_slice(&self.drain_at.to_le_bytes());
+        out[16..24].copy_from_slice(&self.salt.to_le_bytes());
+        out[24..32].copy_from_slice(&self.batch.to_le_bytes());
+        out[32..36].copy_from_slice(&self.batch_at.to_le_bytes());
         out[36] = self.entry_kind;
         out[40..48].copy_from_slice(&self.index.to_le_bytes());
         out[48..56].copy_from_slice(&self.term.to_le_bytes());
@@ -200,17 +198,17 @@ impl RecordHeader {
         out
     }
 
-    /// Whether `bytes` begins with a header of this life whose checksum matches, of any version and kind.
-    pub(crate) fn is_intact(bytes: &[u8], life: u64) -> bool {
-        // The life first: it alone rejects nearly every position of a search.
+    /// Whether `bytes` starts with a header with this salt and a valid checksum, of any version and kind.
+    pub(crate) fn is_intact(bytes: &[u8], salt: u64) -> bool {
+        // Compare the salt first: during a search, it cheaply rejects nearly every position.
         bytes.get(..RECORD_HEADER_BYTES).is_some_and(|bytes| {
-            u64_at(bytes, LIFE_AT) == life && u32_at(bytes, 0) == crc32fast::hash(&bytes[4..])
+            u64_at(bytes, SALT_AT) == salt && u32_at(bytes, 0) == crc32fast::hash(&bytes[4..])
         })
     }
 
-    /// `None` if `bytes` does not begin with a header of this life.
-    pub(crate) fn decode(bytes: &[u8], life: u64) -> Option<Self> {
-        if !Self::is_intact(bytes, life) || bytes[4] != RECORD_VERSION {
+    /// `None` unless `bytes` starts with a valid header with this salt.
+    pub(crate) fn decode(bytes: &[u8], salt: u64) -> Option<Self> {
+        if !Self::is_intact(bytes, salt) || bytes[4] != RECORD_VERSION {
             return None;
         }
         Some(Self {
@@ -218,9 +216,9 @@ impl RecordHeader {
             partition: PartitionId(u16::from_le_bytes([bytes[6], bytes[7]])),
             body_bytes: u32_at(bytes, 8),
             body_crc: u32_at(bytes, 12),
-            life,
-            drain: u64_at(bytes, 24),
-            drain_at: u32_at(bytes, 32),
+            salt,
+            batch: u64_at(bytes, 24),
+            batch_at: u32_at(bytes, 32),
             entry_kind: bytes[36],
             index: u64_at(bytes, 40),
             term: u64_at(bytes, 48),
@@ -228,7 +226,7 @@ impl RecordHeader {
         })
     }
 
-    /// Index of a [`RecordKind::Truncate`]; `None` voids the whole log.
+    /// The last index that a [`RecordKind::Truncate`] keeps. `None` drops all entries.
     pub(crate) fn truncate_after(&self) -> Option<u64> {
         (self.entry_kind == 1).then_some(self.index)
     }
@@ -243,29 +241,28 @@ impl RecordHeader {
     }
 }
 
-/// The small facts of one partition at a position of the log.
+/// What the log stores about a partition besides its entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct Metadata {
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<Bytes>,
     pub(crate) purged: Option<LogPosition>,
-    /// Index of the last entry, or of the purge position if that is further.
+    /// Index of the last entry, or of the purge position if that is higher.
     pub(crate) last: Option<u64>,
 }
 
-impl Facts {
-    /// Entry `index` was appended; whatever was there from it on is void.
+impl Metadata {
+    /// Records an append at `index`, which replaces any entries from that index on.
     pub(crate) fn append(&mut self, index: u64) {
         self.last = Some(index);
     }
 
-    /// Entries after `index` are void.
     pub(crate) fn truncate_after(&mut self, index: Option<u64>) {
         let floor = self.purged.map(|(index, _, _)| index);
         self.last = self.last.min(index).max(floor);
     }
 
-    /// Entries up to `upto` are gone. A lower position than the one known changes nothing.
+    /// Records a purge. A position below an earlier purge changes nothing.
     pub(crate) fn purge(&mut self, upto: LogPosition) {
         if self.purged.is_none_or(|(index, _, _)| index < upto.0) {
             self.purged = Some(upto);
@@ -284,33 +281,32 @@ struct StateRow {
     last: Option<u64>,
 }
 
-/// Body of a [`RecordKind::State`].
-pub(crate) fn encode_state<'a>(facts: impl Iterator<Item = (&'a PartitionId, &'a Facts)>) -> Vec<u8> {
-    let rows: Vec<StateRow> = facts
-        .map(|(partition, facts)| StateRow {
+/// Encodes the body of a [`RecordKind::State`].
+pub(crate) fn encode_state<'a>(metadata: impl Iterator<Item = (&'a PartitionId, &'a Metadata)>) -> Vec<u8> {
+    let rows: Vec<StateRow> = metadata
+        .map(|(partition, metadata)| StateRow {
             partition: *partition,
-            vote: facts.vote.clone(),
-            committed: facts.committed.clone(),
-            purged: facts.purged,
-            last: facts.last,
+            vote: metadata.vote.clone(),
+            committed: metadata.committed.clone(),
+            purged: metadata.purged,
+            last: metadata.last,
         })
         .collect();
     encode(&rows)
 }
 
-/// See [`encode_state`].
-pub(crate) fn decode_state(body: &[u8]) -> Result<Vec<(PartitionId, Facts)>, DecodeError> {
+pub(crate) fn decode_state(body: &[u8]) -> Result<Vec<(PartitionId, Metadata)>, DecodeError> {
     let rows: Vec<StateRow> = decode(body)?;
-    let facts = |row: StateRow| {
-        let facts = Facts {
+    let metadata = |row: StateRow| {
+        let metadata = Metadata {
             vote: row.vote,
             committed: row.committed,
             purged: row.purged,
             last: row.last,
         };
-        (row.partition, facts)
+        (row.partition, metadata)
     };
-    Ok(rows.into_iter().map(facts).collect())
+    Ok(rows.into_iter().map(metadata).collect())
 }
 
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -321,13 +317,13 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// Position of the next place at or after `from` where a record header of `life` could stand.
-pub(crate) fn find_life(bytes: &[u8], life: u64, from: usize) -> Option<usize> {
-    let needle = life.to_le_bytes();
-    let mut at = from.checked_add(LIFE_AT)?;
+/// The first position at or after `from` that has `salt` where a record header would have it.
+pub(crate) fn find_salt(bytes: &[u8], salt: u64, from: usize) -> Option<usize> {
+    let needle = salt.to_le_bytes();
+    let mut at = from.checked_add(SALT_AT)?;
     loop {
         let rest = bytes.get(at..).filter(|rest| rest.len() >= needle.len())?;
-        // Most of a new segment is zeros, and no life begins with one.
+        // Most of a new segment is zeros, and salts are odd, so their first byte is never zero.
         if rest.len() > ZEROS.len() && needle[0] != 0 && rest[..ZEROS.len()] == ZEROS {
             at += ZEROS.len();
             continue;
@@ -335,7 +331,7 @@ pub(crate) fn find_life(bytes: &[u8], life: u64, from: usize) -> Option<usize> {
         let window = &rest[..rest.len().min(ZEROS.len())];
         match window.iter().position(|&byte| byte == needle[0]) {
             Some(skip) if rest.get(skip..skip + needle.len()) == Some(&needle[..]) => {
-                return Some(at + skip - LIFE_AT);
+                return Some(at + skip - SALT_AT);
             }
             Some(skip) => at += skip + 1,
             None => at += window.len(),

@@ -1,11 +1,11 @@
-//! Entry point for fuzzing.
+//! Exposes the parsing that recovery does to the fuzzer.
 
 use super::reader::scan_segment;
 use super::replay::Replay;
 
-/// Runs the segment reader and the replay over arbitrary bytes, as at start: for `cargo xtask fuzz` and tests only.
+/// Scans and replays arbitrary bytes as a segment. Only for `cargo xtask fuzz` and tests.
 ///
-/// Returns how many records were taken for sound. Never panics, and uses memory in proportion to `bytes`.
+/// Returns the number of valid records. Never panics, and uses memory in proportion to `bytes`.
 #[doc(hidden)]
 pub fn fuzz_segment(bytes: &[u8]) -> usize {
     let mut replay = Replay::default();

@@ -1,4 +1,4 @@
-//! Read-only checks of a WAL that is not open yet.
+//! Read-only checks of a WAL that is not open yet: finds data of a newer version, and the latest timestamp.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +21,8 @@ const ENTRY_KIND_COMMANDS: u8 = 1;
 /// The highest entry kind that Raft stores.
 const ENTRY_KIND_MAX: u8 = 2;
 
-/// What this version does not know in one file of the WAL. Entries up to `checkpointed` are skipped.
+/// Describes the first thing in a WAL file that this version cannot decode. Skips entries up to each
+/// partition's `checkpointed` index, because they are not applied again.
 pub(crate) fn find_unknown(
     vfs: &dyn Vfs,
     file: &Path,
@@ -41,9 +42,9 @@ pub(crate) fn find_unknown(
     if let Some(version) = SegmentHeader::newer_version(&bytes) {
         return Some(format!("format version {version}"));
     }
-    let life = SegmentHeader::decode(&bytes)?.life;
+    let salt = SegmentHeader::decode(&bytes)?.salt;
     let mut at = SEGMENT_HEADER_BYTES;
-    while let Some(record) = RecordHeader::decode(&bytes[at..], life) {
+    while let Some(record) = RecordHeader::decode(&bytes[at..], salt) {
         let end = at.checked_add(record.record_bytes())?;
         let body = bytes.slice_ref(bytes.get(at + RECORD_HEADER_BYTES..end)?);
         if record.kind == RecordKind::Entry
@@ -58,8 +59,8 @@ pub(crate) fn find_unknown(
         }
         at = end;
     }
-    // Recovery would cut such a record off as a torn write.
-    RecordHeader::is_intact(&bytes[at..], life).then(|| format!("unknown record at byte {at}"))
+    // A valid checksum means an unknown version or kind. Recovery would discard that record as a torn write.
+    RecordHeader::is_intact(&bytes[at..], salt).then(|| format!("unknown record at byte {at}"))
 }
 
 fn find_unknown_in_entry(record: &RecordHeader, body: &Bytes) -> Option<String> {
@@ -71,7 +72,7 @@ fn find_unknown_in_entry(record: &RecordHeader, body: &Bytes) -> Option<String> 
     error.map(|error| error.to_string())
 }
 
-/// The latest wall stamp in the newest segment that has any, purged entries included. Blocking.
+/// The latest wall time in the newest segment that has any, purged entries included. Blocks.
 pub fn newest_stamp(vfs: &dyn Vfs, dir: &Path) -> Option<WallTime> {
     let names = vfs.list(dir).ok()?;
     names

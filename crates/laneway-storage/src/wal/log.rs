@@ -1,7 +1,8 @@
-//! What is in the log, in memory: where each unpurged entry is, the newest bodies, and the segments.
+//! The in-memory index of the log: the location of each unpurged entry, a cache of the newest bodies, and the
+//! table of segments.
 //!
-//! This view runs ahead of the disk: an entry is here from the moment it is queued. Segments are counted as needed until
-//! the record that makes them needless is durable.
+//! The index runs ahead of the disk: it changes when an operation is queued. But a segment counts as needed
+//! until the purge or truncation of its entries is durable, because recovery would still look for them.
 
 mod partition;
 
@@ -11,54 +12,54 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 
-use super::drain::Located;
+use super::batch::BatchEntry;
 use super::{EntryLocation, LogPosition, SegmentInfo, WalEntry, WalError};
 use crate::vfs::VfsFile;
 
 use partition::{Cached, add_unneeded, cost, count, pop_last, uncache};
 pub(crate) use partition::{PartitionLog, Row, entry_of};
 
-/// Segment of a row whose entry is not on disk yet; its `at` is then the entry's ticket.
+/// The `segment` of an entry that is not on disk yet. Its `at` then holds its ticket, which distinguishes it
+/// from another entry queued at the same index (see `Queue::take_tickets`).
 pub(crate) const PENDING: u32 = u32::MAX;
 
-/// An open segment. Readers hold it by `Arc`: its file is recycled only when nobody else does.
+/// An open segment file. Readers hold an `Arc` to it, and it is not recycled while they do.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) id: u32,
     pub(crate) file: Arc<dyn VfsFile>,
-    /// Carried by each of its records.
-    pub(crate) life: u64,
+    pub(crate) salt: u64,
     pub(crate) file_bytes: u64,
-    /// Up to where the file had been written before it became this segment.
+    /// The file is known to be written up to here, so it needs no zero-filling below.
     pub(crate) filled: u64,
-    /// Whether it was made for one entry: never recycled.
+    /// Whether it was created for one very large entry. Such a file is never recycled.
     pub(crate) oversize: bool,
 }
 
-/// A segment's row in the table.
+/// A segment and its bookkeeping.
 #[derive(Debug)]
 pub(crate) struct SegmentState {
     pub(crate) segment: Arc<Segment>,
     pub(crate) bytes_used: u64,
-    /// Unpurged entries in it, as far as the disk knows.
+    /// The number of its entries that are not durably purged or truncated.
     pub(crate) needed: u64,
-    /// Position and length of every entry's body, ascending: purged ones too, for their payloads may be alive.
+    /// Position and length of every entry's body, in order. Purged entries stay: their payloads may be live.
     bodies: Vec<(u32, u32)>,
-    /// Every record of it was read and found sound, after it was written to for the last time.
+    /// Whether all its records were verified after it became inactive.
     pub(crate) verified: bool,
 }
 
 impl SegmentState {
-    /// The body that holds all of `[at, at + bytes)`.
+    /// The position and length of the body that contains `[at, at + bytes)`.
     pub(crate) fn body_around(&self, at: u32, bytes: u32) -> Option<(u32, u32)> {
-        let behind = self.bodies.partition_point(|&(body_at, _)| body_at <= at);
-        let (body_at, body_bytes) = *self.bodies.get(behind.checked_sub(1)?)?;
+        let after = self.bodies.partition_point(|&(body_at, _)| body_at <= at);
+        let (body_at, body_bytes) = *self.bodies.get(after.checked_sub(1)?)?;
         let end = u64::from(at) + u64::from(bytes);
         (end <= u64::from(body_at) + u64::from(body_bytes)).then_some((body_at, body_bytes))
     }
 }
 
-/// Everything that readers see. Guarded by one lock.
+/// Everything that readers see, under one lock.
 #[derive(Debug, Default)]
 pub(crate) struct LogState {
     partitions: BTreeMap<PartitionId, PartitionLog>,
@@ -69,10 +70,10 @@ pub(crate) struct LogState {
     cache_bytes_max: u64,
 }
 
-/// Segments and how many entries in each are no longer needed.
+/// Pairs of a segment id and the number of its entries that an operation dropped.
 pub(crate) type Unneeded = Vec<(u32, u64)>;
 
-/// Part of the answer to a read.
+/// An entry that a read found: either cached, or still to be read from disk once the lock is released.
 pub(crate) enum ReadPart {
     Hot(WalEntry),
     Cold(u64, Row, Arc<Segment>),
@@ -99,7 +100,7 @@ impl LogState {
         self.partitions.insert(id, log);
     }
 
-    /// Registers a segment, from now on the active one. `bodies` are those of the entries found in it.
+    /// Adds a segment and makes it the active one. `bodies` locates the entries that it already has.
     pub(crate) fn put_segment(&mut self, segment: Arc<Segment>, bytes_used: u64, bodies: Vec<(u32, u32)>) {
         let id = segment.id;
         self.segments.insert(
@@ -115,7 +116,7 @@ impl LogState {
         self.active = id;
     }
 
-    /// Adds queued entries, which are contiguous. `ticket` is that of the first.
+    /// Adds queued entries, and checks that they are consecutive. `ticket` is the first entry's ticket.
     pub(crate) fn append(
         &mut self,
         id: PartitionId,
@@ -193,7 +194,7 @@ impl LogState {
             log.first += 1;
         }
         if log.first <= upto.0 {
-            // The log ended before the purge position: it goes on behind it.
+            // The purge position is past the last entry, so the log continues after it.
             log.first = upto.0.saturating_add(1);
             while let Some(cached) = log.cached.pop_front() {
                 uncache(&cached, &mut log.cached_bytes, hot);
@@ -214,7 +215,7 @@ impl LogState {
         unneeded
     }
 
-    /// Takes back entries that were queued and will never be written.
+    /// Removes the unwritten entries at the end of a partition's log, after their append was rejected.
     pub(crate) fn drop_pending(&mut self, id: PartitionId) {
         let Self { partitions, hot, .. } = self;
         let Some(log) = partitions.get_mut(&id) else {
@@ -226,16 +227,16 @@ impl LogState {
         }
     }
 
-    /// An entry is on disk. If it was truncated or purged meanwhile, its segment counts as needed until that is durable
-    /// too: the answer is then `false`.
-    pub(crate) fn located(&mut self, segment: u32, located: &Located) -> bool {
-        let &Located {
+    /// Records where an entry was written. Returns `false` if it was truncated or purged in the meantime. It
+    /// still counts as needed in its segment, until that truncation or purge is durable too.
+    pub(crate) fn mark_written(&mut self, segment: u32, entry: &BatchEntry) -> bool {
+        let &BatchEntry {
             partition: id,
             index,
             ticket,
             at,
             bytes,
-        } = located;
+        } = entry;
         if let Some(state) = self.segments.get_mut(&segment) {
             state.needed += 1;
             state.bodies.push((at, bytes));
@@ -264,8 +265,8 @@ impl LogState {
         }
     }
 
-    /// Notes that a segment was found sound.
-    pub(crate) fn verified(&mut self, segment: u32) {
+    /// Remembers that a segment passed verification, unless it can still change.
+    pub(crate) fn mark_verified(&mut self, segment: u32) {
         if segment != self.active
             && let Some(state) = self.segments.get_mut(&segment)
         {
@@ -273,26 +274,25 @@ impl LogState {
         }
     }
 
-    /// Sets how far the active segment is written.
-    pub(crate) fn written_to(&mut self, segment: u32, bytes_used: u64) {
+    pub(crate) fn set_bytes_used(&mut self, segment: u32, bytes_used: u64) {
         if let Some(state) = self.segments.get_mut(&segment) {
             state.bytes_used = bytes_used;
         }
     }
 
-    /// The disk knows that these entries are no longer needed.
-    pub(crate) fn unneeded(&mut self, segment: u32, entries: u64) {
+    /// Records that `entries` entries of a segment are now durably purged or truncated.
+    pub(crate) fn subtract_needed(&mut self, segment: u32, entries: u64) {
         if let Some(state) = self.segments.get_mut(&segment) {
             state.needed = state.needed.saturating_sub(entries);
         }
     }
 
-    /// Forgets the oldest bodies of a partition beyond the bound. What is not on disk yet stays.
+    /// Evicts a partition's oldest bodies until its cache is within the limit. Unwritten entries stay.
     pub(crate) fn evict(&mut self, id: PartitionId) {
         self.evict_before(id, 0);
     }
 
-    /// The same, and also forgets the bodies of all entries before `index`.
+    /// Like [`Self::evict`], and also evicts the written entries before `index`.
     pub(crate) fn evict_before(&mut self, id: PartitionId, index: u64) {
         let Self {
             partitions,
@@ -314,7 +314,7 @@ impl LogState {
         }
     }
 
-    /// Entries of `[from, to)` until `bytes_max`, at least one if there is any.
+    /// The entries of `[from, to)`, up to `bytes_max` bytes but at least one.
     pub(crate) fn read(
         &self,
         id: PartitionId,
@@ -364,7 +364,7 @@ impl LogState {
         })
     }
 
-    /// A cached slice of a segment.
+    /// A byte range of a segment, if it is within a cached body.
     pub(crate) fn hot(&self, segment: u32, at: u32, bytes: u32) -> Option<Bytes> {
         let (&(hot_segment, body_at), body) = self.hot.range(..=(segment, at)).next_back()?;
         if hot_segment != segment {
@@ -390,7 +390,7 @@ impl LogState {
         self.segments.iter().map(info).collect()
     }
 
-    /// Takes a segment out, unless it is active or the log needs it.
+    /// Removes a segment from the table, unless it is active or still needed.
     pub(crate) fn take_unneeded(&mut self, id: u32) -> Result<Option<Arc<Segment>>, WalError> {
         let state = self.segments.get(&id).ok_or_else(|| WalError::NoSegment {
             segment: u64::from(id),
@@ -401,6 +401,7 @@ impl LogState {
         Ok(self.segments.remove(&id).map(|state| state.segment))
     }
 
+    /// The number of entries, the cached bytes and the bytes of all segment files.
     pub(crate) fn totals(&self) -> (u64, u64, u64) {
         let rows = self.partitions.values().map(|log| count(log.rows.len())).sum();
         let cached = self.partitions.values().map(|log| log.cached_bytes).sum();

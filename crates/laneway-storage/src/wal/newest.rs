@@ -1,17 +1,17 @@
-//! The file `newest`: which segment is the last one.
+//! The file `newest`, which names the log's last segment.
 //!
-//! Segments link backwards only, so without it a log whose last files were removed would look like one that ends earlier.
-//! It names a segment from the moment that is durable, and before anything in it is acknowledged: at most one segment,
-//! in which nobody was told of anything, is newer than the one it names.
+//! Segments link only backwards, so without it a log that lost its last files would look complete. It is
+//! updated after a new segment is durable, and before anything in that segment is acknowledged. So at most
+//! one segment is newer than the one it names, and that one holds nothing acknowledged.
 //!
 //! ```text
-//! two slots of 4096 bytes; a segment is written to the slot of its number's parity, so that the other slot stays whole
-//! slot   0 magic "LWns"   4 u8 version   5 zeros   8 u64 segment (0: none yet)   16 u64 life of the segment
+//! two slots of 4096 bytes; even and odd segments alternate, so a torn write leaves one slot valid
+//! slot   0 magic "LWns"   4 u8 version   5 zeros   8 u64 segment (0: none yet)   16 u64 segment's salt
 //!       24 u32 crc of 0..24   28 zeros
 //! ```
 //!
-//! Integers are little-endian. The file has its full length from the start and is written in place: moving to another
-//! segment costs one write and one sync, and needs no room on a full disk.
+//! Integers are little-endian. The file is created at full length and updated in place, so an update costs
+//! one write and one sync, and works on a full disk.
 
 use std::fmt;
 use std::io;
@@ -26,10 +26,9 @@ use crate::failpoint;
 use crate::version::Format;
 use crate::vfs::{Vfs, VfsFile, is_full};
 
-/// Its name in the log's directory.
 pub(super) const NAME: &str = "newest";
 
-/// A slot shares no block of a disk with the other one, so that a torn write harms only one.
+/// A whole disk block per slot, so that a torn write harms only one slot.
 pub(super) const SLOT_BYTES: usize = 4096;
 const FILE_BYTES: usize = 2 * SLOT_BYTES;
 const RECORD_BYTES: usize = 28;
@@ -43,23 +42,23 @@ pub(crate) const FORMAT: Format = Format {
     header_bytes: |_| Some(RECORD_BYTES),
 };
 
-/// What the file says.
+/// The content of a slot, which identifies a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Named {
-    /// Number of the segment; 0 before there is one.
+pub(crate) struct SegmentRef {
+    /// The segment's id, or 0 before there is a segment.
     pub(crate) segment: u64,
-    /// Tells it from another file of that number.
-    pub(crate) life: u64,
+    /// Distinguishes the segment from another file with the same id.
+    pub(crate) salt: u64,
 }
 
-impl Named {
-    /// Of a log that has no segment yet.
-    pub(crate) const NONE: Self = Self { segment: 0, life: 0 };
+impl SegmentRef {
+    /// The value for a log that has no segment yet.
+    pub(crate) const NONE: Self = Self { segment: 0, salt: 0 };
 
     pub(crate) fn of(segment: &Segment) -> Self {
         Self {
             segment: u64::from(segment.id),
-            life: segment.life,
+            salt: segment.salt,
         }
     }
 
@@ -76,40 +75,40 @@ impl Named {
         out[..4].copy_from_slice(MAGIC);
         out[4] = VERSION;
         out[8..16].copy_from_slice(&self.segment.to_le_bytes());
-        out[16..24].copy_from_slice(&self.life.to_le_bytes());
+        out[16..24].copy_from_slice(&self.salt.to_le_bytes());
         let crc = crc32fast::hash(&out[..24]);
         out[24..].copy_from_slice(&crc.to_le_bytes());
         out
     }
 
-    /// What one slot says; `None` if it is empty, torn or damaged.
+    /// Decodes one slot. `None` if it is empty, torn or corrupt.
     fn decode(slot: &[u8]) -> Option<Self> {
         let record = slot.get(..RECORD_BYTES)?;
-        let sound = record[..4] == *MAGIC
+        let is_valid = record[..4] == *MAGIC
             && record[4] == VERSION
             && u32_at(record, 24) == crc32fast::hash(&record[..24]);
-        sound.then(|| Self {
+        is_valid.then(|| Self {
             segment: u64_at(record, 8),
-            life: u64_at(record, 16),
+            salt: u64_at(record, 16),
         })
     }
 
-    /// What a whole file says: the newer of its slots. `None` if neither can be read.
+    /// Decodes both slots and returns the newer one. `None` if neither is valid.
     pub(crate) fn decode_file(bytes: &[u8]) -> Option<Self> {
         let slot = |at: usize| {
-            let named = Self::decode(bytes.get(at..at + SLOT_BYTES)?)?;
-            (named.slot_at() == at).then_some(named)
+            let segment = Self::decode(bytes.get(at..at + SLOT_BYTES)?)?;
+            (segment.slot_at() == at).then_some(segment)
         };
         slot(0).max(slot(SLOT_BYTES))
     }
 }
 
-/// The file, opened.
+/// The open file.
 pub(crate) struct Newest {
     pub(crate) path: PathBuf,
     file: Arc<dyn VfsFile>,
-    /// What it said at the start; `None` if it was made just now.
-    pub(crate) found: Option<Named>,
+    /// Its content when it was opened, or `None` if this process created it.
+    pub(crate) found: Option<SegmentRef>,
 }
 
 impl fmt::Debug for Newest {
@@ -121,14 +120,13 @@ impl fmt::Debug for Newest {
 }
 
 impl Newest {
-    /// Path of the file in a log's directory.
     pub(crate) fn path(dir: &Path) -> PathBuf {
         dir.join(NAME)
     }
 
-    /// Opens the file; `None` if there is none.
+    /// Opens the file, or returns `None` if it does not exist.
     ///
-    /// Errors: `Damaged` if neither slot can be read, which no crash explains.
+    /// Errors: `Damaged` if neither slot is valid, which a crash cannot cause.
     pub(crate) fn open(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Self>, WalOpenError> {
         let path = Self::path(dir);
         let io_error = |source| WalOpenError::Io {
@@ -146,7 +144,7 @@ impl Newest {
         if bytes == whole {
             file.read_exact_at(&mut buffer, 0).map_err(io_error)?;
         }
-        let Some(found) = Named::decode_file(&buffer) else {
+        let Some(found) = SegmentRef::decode_file(&buffer) else {
             return Err(WalOpenError::Damaged {
                 file: path.clone(),
                 at: bytes.min(whole),
@@ -160,16 +158,20 @@ impl Newest {
         }))
     }
 
-    /// Makes the file, durably, for a log that ends with `named` (`None`: has no segment yet).
-    pub(crate) fn create(vfs: &dyn Vfs, dir: &Path, named: Option<Named>) -> Result<Self, WalOpenError> {
+    /// Creates the file durably. `segment` is the log's last segment, if it has one.
+    pub(crate) fn create(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        segment: Option<SegmentRef>,
+    ) -> Result<Self, WalOpenError> {
         let path = Self::path(dir);
         let unfinished = dir.join(format!("{NAME}{UNFINISHED_SUFFIX}"));
         let make = || -> io::Result<Arc<dyn VfsFile>> {
             let file = vfs.create(&unfinished)?;
-            let named = named.unwrap_or(Named::NONE);
+            let segment = segment.unwrap_or(SegmentRef::NONE);
             let mut bytes = vec![0; FILE_BYTES];
-            let at = named.slot_at();
-            bytes[at..at + RECORD_BYTES].copy_from_slice(&named.encode());
+            let at = segment.slot_at();
+            bytes[at..at + RECORD_BYTES].copy_from_slice(&segment.encode());
             file.write_at(&bytes, 0)?;
             file.sync_data()?;
             failpoint::hit("newest-created");
@@ -180,7 +182,7 @@ impl Newest {
             Ok(file)
         };
         let file = make().map_err(|source| {
-            // Gives the space back; if that fails too, the next start does it.
+            // Free the space. If this fails too, the next start removes the file.
             let _ = vfs.remove(&unfinished);
             if is_full(&source) {
                 WalOpenError::Full {
@@ -201,10 +203,10 @@ impl Newest {
         })
     }
 
-    /// Names a segment, which is durable itself; durable when this returns. An error is final.
-    pub(crate) fn write(&self, named: Named) -> io::Result<()> {
-        let at = u64::try_from(named.slot_at()).expect("a small constant");
-        self.file.write_at(&named.encode(), at)?;
+    /// Durably records a segment, which must be durable itself. After an error the log must stop.
+    pub(crate) fn write(&self, segment: SegmentRef) -> io::Result<()> {
+        let at = u64::try_from(segment.slot_at()).expect("a small constant");
+        self.file.write_at(&segment.encode(), at)?;
         failpoint::hit("newest-written");
         self.file.sync_data()?;
         failpoint::hit("newest-synced");

@@ -1,4 +1,5 @@
-//! Free segment files, preallocated and ready, so that the hot path allocates nothing.
+//! The pool of spare segment files. They are preallocated in the background or recycled, so that the writer
+//! rarely has to create a file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,12 +8,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use crate::failpoint;
 use crate::vfs::{Vfs, VfsFile, is_full};
 
-/// Ending of a finished free file.
+/// Suffix of a spare file.
 pub(crate) const FREE_SUFFIX: &str = ".free";
-/// Ending of a file that is being made; removed at the next start.
+/// Suffix of a file that is still being created. The next start removes such files.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 
-/// Bytes of a new file that are written with zeros. The writer fills the rest where that pays.
+/// This much of a new file is zero-filled. `WalWriter::fill_ahead` fills the rest where that helps.
 const PREFILLED_BYTES: u64 = 64 * 1024;
 
 /// Size of a log's first files, so that a node with little data takes little space.
@@ -21,16 +22,16 @@ pub(crate) const INITIAL_FILE_BYTES: u64 = 4 * 1024 * 1024;
 /// The first segment and its spare.
 const INITIAL_FILES: u64 = 2;
 
-/// Calls of [`Pool::trim`] without a new segment, after which surplus files are deleted.
+/// After this many calls of [`Pool::trim`] without a new segment, surplus spares are deleted.
 const IDLE_TRIMS: u32 = 10;
 
-/// A free file under its pool name.
+/// A spare file.
 #[derive(Debug)]
 pub(crate) struct FreeFile {
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<dyn VfsFile>,
     pub(crate) bytes: u64,
-    /// Up to where it is known to have been written, so that zeros would gain nothing.
+    /// The file is known to be written up to here, so it needs no zero-filling below.
     pub(crate) filled: u64,
 }
 
@@ -47,15 +48,15 @@ pub(crate) struct Pool {
 struct PoolState {
     free: Vec<FreeFile>,
     next_name: u64,
-    /// A roll took the last spare: the pool's thread should make another.
-    wanted: bool,
+    /// The writer took the last spare, so the pool's thread should create another.
+    needs_spare: bool,
     closing: bool,
     warned: bool,
     trims_since_take: u32,
 }
 
 impl Pool {
-    /// A pool with the free files found in `dir`.
+    /// Creates a pool with the spares that recovery found in `dir`.
     pub(crate) fn new(
         vfs: Arc<dyn Vfs>,
         dir: PathBuf,
@@ -77,20 +78,20 @@ impl Pool {
         }
     }
 
-    /// A ready file of at least `bytes_min`, if there is one. Whoever takes the last one wakes the pool's thread.
+    /// Takes a spare of at least `bytes_min` bytes, if any. Wakes the pool's thread if none is left.
     pub(crate) fn take(&self, bytes_min: u64) -> Option<FreeFile> {
         let mut state = self.lock();
         state.trims_since_take = 0;
         let found = state.free.iter().rposition(|free| free.bytes >= bytes_min);
         let file = found.map(|at| state.free.remove(at));
         if state.free.is_empty() {
-            state.wanted = true;
+            state.needs_spare = true;
             self.wake.notify_all();
         }
         file
     }
 
-    /// Adds a file that lies under a pool name durably.
+    /// Adds a file. Its name in the pool must already be durable.
     pub(crate) fn put(&self, file: FreeFile) {
         self.lock().free.push(file);
     }
@@ -117,14 +118,14 @@ impl Pool {
         }
     }
 
-    /// A pool name that no file has.
+    /// An unused path for a spare.
     pub(crate) fn new_path(&self) -> PathBuf {
         let mut state = self.lock();
         state.next_name += 1;
         self.dir.join(format!("{:010}{FREE_SUFFIX}", state.next_name))
     }
 
-    /// Makes a file of at least `bytes_min`: allocated, synced, then named.
+    /// Creates a spare durably. `bytes_min` must not exceed the segment size.
     pub(crate) fn create(&self, bytes_min: u64) -> io::Result<FreeFile> {
         let is_initial = self.lock().next_name < INITIAL_FILES && bytes_min <= INITIAL_FILE_BYTES;
         let bytes = if is_initial {
@@ -136,7 +137,7 @@ impl Pool {
         let unfinished = path.with_extension(&UNFINISHED_SUFFIX[1..]);
         let made = self.make(&unfinished, &path, bytes);
         if made.is_err() {
-            // Gives the space back; if that fails too, the next start does it.
+            // Free the space. If this fails too, the next start removes the file.
             let _ = self.vfs.remove(&unfinished);
         }
         Ok(FreeFile {
@@ -169,7 +170,7 @@ impl Pool {
         }
         let made = self.create(0);
         let mut state = self.lock();
-        state.wanted = false;
+        state.needs_spare = false;
         match made {
             Ok(file) => {
                 state.free.push(file);
@@ -187,24 +188,24 @@ impl Pool {
         }
     }
 
-    /// Makes a spare if the last one was taken.
-    pub(crate) fn make_wanted(&self) {
-        if std::mem::take(&mut self.lock().wanted) {
+    /// Creates a spare if the last one was taken.
+    pub(crate) fn replenish(&self) {
+        if std::mem::take(&mut self.lock().needs_spare) {
             self.reserve();
         }
     }
 
-    /// The pool's thread: makes a spare whenever the last one was taken.
+    /// The loop of the pool's thread, which creates a spare whenever the last one was taken.
     pub(crate) fn run(&self) {
         loop {
             let mut state = self.lock();
-            while !state.wanted && !state.closing {
+            while !state.needs_spare && !state.closing {
                 state = self.wake.wait(state).unwrap_or_else(PoisonError::into_inner);
             }
             if state.closing {
                 return;
             }
-            state.wanted = false;
+            state.needs_spare = false;
             drop(state);
             self.reserve();
         }

@@ -1,4 +1,4 @@
-//! What waits for the writer.
+//! The queue of operations that wait for the WAL's writer.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use laneway_core::ids::PartitionId;
 use super::log::Unneeded;
 use super::{Done, LogPosition, WalEntry, WalError};
 
-/// Something to be written.
+/// An operation to write. `unneeded` counts the entries that it drops, by segment.
 pub(crate) enum Op {
     Append {
         partition: PartitionId,
@@ -33,19 +33,18 @@ pub(crate) enum Op {
         partition: PartitionId,
         unneeded: Unneeded,
     },
-    /// Nothing; done when all before it is.
+    /// Writes nothing, and completes when all earlier operations have.
     Barrier,
 }
 
 pub(crate) struct Item {
-    /// Order of queueing.
+    /// Increases with each queued item.
     pub(crate) sequence: u64,
     pub(crate) op: Op,
     pub(crate) done: Done,
 }
 
 impl Item {
-    /// Whether this appends to `partition`.
     pub(crate) fn appends_to(&self, partition: PartitionId) -> bool {
         matches!(&self.op, Op::Append { partition: own, .. } if *own == partition)
     }
@@ -54,21 +53,21 @@ impl Item {
 #[derive(Default)]
 pub(crate) struct Queue {
     pub(crate) items: Vec<Item>,
-    /// Of the entries that were queued since the writer last took the items.
+    /// Bytes of the entries queued since the writer last took the items.
     pub(crate) bytes: usize,
-    /// Newest committed position of each partition that has one unwritten.
+    /// Each partition's latest committed position, if it is not written yet.
     pub(crate) committed: BTreeMap<PartitionId, Bytes>,
-    /// Sequence of the next item.
     pub(crate) next_sequence: u64,
     next_ticket: u32,
     pub(crate) closing: bool,
-    /// Waking the writer is a system call, which is skipped while it runs.
+    /// Whether the writer is asleep. Waking it is a system call, which is skipped otherwise.
     pub(crate) writer_waits: bool,
     pub(crate) failed: Option<WalError>,
 }
 
 impl Queue {
-    /// Numbers for `count` entries on their way to the disk; unique among those.
+    /// Allocates `count` consecutive tickets and returns the first. A ticket identifies an unwritten entry.
+    /// Its index would not, because the entry can be truncated and replaced before it is written.
     pub(crate) fn take_tickets(&mut self, count: usize) -> u32 {
         let first = self.next_ticket;
         let count = u32::try_from(count % (1 << 32)).expect("a remainder of 2^32 fits u32");
@@ -88,7 +87,7 @@ impl Queue {
         self.next_sequence += 1;
     }
 
-    /// Takes the items that append to `partition` out.
+    /// Removes and returns the items that append to `partition`.
     pub(crate) fn take_appends(items: &mut Vec<Item>, partition: PartitionId) -> Vec<Item> {
         let (appends, rest) = std::mem::take(items)
             .into_iter()

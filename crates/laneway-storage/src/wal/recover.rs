@@ -1,4 +1,5 @@
-//! Opens a log: reads all segments, cuts a torn last drain off, refuses what no crash explains.
+//! Opens a log: replays all segments, discards a torn last batch, and rejects corruption or missing files.
+//! See "After a crash" in `docs/internals/wal.md`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,14 +9,14 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, RwLock};
 use laneway_core::ids::PartitionId;
 
 use super::buffer::SegmentBuffer;
-use super::format::{Facts, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::format::{Metadata, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::log::{LogState, PartitionLog, Segment};
-use super::newest::{Named, Newest};
+use super::newest::{Newest, SegmentRef};
 use super::pool::{FREE_SUFFIX, FreeFile, INITIAL_FILE_BYTES, Pool, UNFINISHED_SUFFIX};
 use super::queue::Queue;
 use super::reader::{SegmentScan, scan_segment};
 use super::replay::Replay;
-use super::roll::{Stop, create_segment, position};
+use super::roll::{WriteError, create_segment, position};
 use super::shared::{Shared, segment_id, segment_name};
 use super::stats::Counters;
 use super::writer::WalWriter;
@@ -26,12 +27,12 @@ use crate::failpoint;
 use crate::log_limit::LogLimit;
 use crate::vfs::{Vfs, VfsFile, VfsLock};
 
-/// No segment is longer: one body of the largest size, and room for the rest.
+/// A longer file cannot be a segment, even one created for an entry of the largest size.
 pub(super) const FILE_BYTES_MAX: u64 = 2 * SEGMENT_BYTES_MAX;
 
 const LOCK_NAME: &str = "lock";
 
-/// A segment as read.
+/// A segment that was scanned and replayed.
 struct ReadSegment {
     segment: Segment,
     header: SegmentHeader,
@@ -63,7 +64,7 @@ pub(crate) fn open(
     for (position, &id) in ids.iter().enumerate() {
         let is_last = position + 1 == ids.len();
         let read = read_segment(vfs.as_ref(), &dir, id, is_last, segments.last(), &mut replay)?;
-        check_named(&dir, newest.as_ref(), &read)?;
+        check_against_newest(&dir, newest.as_ref(), &read)?;
         if is_last {
             torn_bytes_cut = repair_tail(&dir, &read)?;
         }
@@ -78,8 +79,8 @@ pub(crate) fn open(
     vfs.sync_dir(&dir).map_err(|source| io_error(&dir, source))?;
     failpoint::hit("recovery-synced");
     let pool = open_pool(&vfs, &dir, &names, bytes)?;
-    let last = segments.last().map(|read| Named::of(&read.segment));
-    let newest = name_last(vfs.as_ref(), &dir, newest, last)?;
+    let last = segments.last().map(|read| SegmentRef::of(&read.segment));
+    let newest = update_newest(vfs.as_ref(), &dir, newest, last)?;
     let shared = Arc::new(Shared {
         vfs,
         dir,
@@ -92,7 +93,7 @@ pub(crate) fn open(
         on_queued: OnceLock::new(),
         takes_write: OnceLock::new(),
         log: RwLock::new(LogState::new(options.tail_cache_bytes)),
-        small: Mutex::default(),
+        latest: Mutex::default(),
         log_limit: LogLimit::default(),
         lock: Mutex::new(Some(lock)),
     });
@@ -116,7 +117,7 @@ fn lock(vfs: &dyn Vfs, dir: &Path) -> Result<Box<dyn VfsLock>, WalOpenError> {
     })
 }
 
-/// Reads one segment into `replay`, and checks that it belongs where it stands.
+/// Replays one segment, and checks its header against its name, its length and the segment `before` it.
 fn read_segment(
     vfs: &dyn Vfs,
     dir: &Path,
@@ -170,7 +171,7 @@ fn read_segment(
         filled: 0,
         id: number,
         file,
-        life: header.life,
+        salt: header.salt,
         file_bytes: length,
         oversize,
     };
@@ -182,31 +183,31 @@ fn read_segment(
     })
 }
 
-/// The segment that was the newest must be there. A newer one may be: the process died while it moved on to that.
+/// Checks that the segment named by `newest` exists. A crash during a roll can leave a newer one too.
 fn check_newest(dir: &Path, newest: Option<&Newest>, ids: &[u64]) -> Result<(), WalOpenError> {
-    let named = newest.and_then(|newest| newest.found).unwrap_or(Named::NONE);
-    if named == Named::NONE || ids.contains(&named.segment) {
+    let recorded = newest.and_then(|newest| newest.found).unwrap_or(SegmentRef::NONE);
+    if recorded == SegmentRef::NONE || ids.contains(&recorded.segment) {
         return Ok(());
     }
     Err(WalOpenError::NewestSegmentMissing {
-        file: dir.join(segment_name(named.segment)),
+        file: dir.join(segment_name(recorded.segment)),
         newest: Newest::path(dir),
     })
 }
 
-/// What a segment's header and the file `newest` say of each other. Only segments older than that file exist without it.
-fn check_named(dir: &Path, newest: Option<&Newest>, read: &ReadSegment) -> Result<(), WalOpenError> {
+/// Checks that a segment's header agrees with `newest`. Only version 1 segments may exist without that file.
+fn check_against_newest(dir: &Path, newest: Option<&Newest>, read: &ReadSegment) -> Result<(), WalOpenError> {
     let Some(newest) = newest else {
         let path = Newest::path(dir);
-        return if read.header.named {
+        return if read.header.needs_newest {
             Err(WalOpenError::NewestMissing { newest: path })
         } else {
             Ok(())
         };
     };
-    let own = Named::of(&read.segment);
+    let own = SegmentRef::of(&read.segment);
     match newest.found {
-        Some(named) if named.segment == own.segment && named != own => Err(WalOpenError::Damaged {
+        Some(recorded) if recorded.segment == own.segment && recorded != own => Err(WalOpenError::Damaged {
             file: dir.join(segment_name(own.segment)),
             at: 0,
             what: "it is not the file of this name that was written last".to_owned(),
@@ -215,13 +216,13 @@ fn check_named(dir: &Path, newest: Option<&Newest>, read: &ReadSegment) -> Resul
     }
 }
 
-/// Brings the file `newest` up to date before anything is written to the `last` segment. It is written even if it says
-/// the same, for what it says may never have been synced.
-fn name_last(
+/// Points `newest` at the `last` segment, before anything is written to that segment. It is written even if
+/// it looks current, because the previous process may not have synced it.
+fn update_newest(
     vfs: &dyn Vfs,
     dir: &Path,
     newest: Option<Newest>,
-    last: Option<Named>,
+    last: Option<SegmentRef>,
 ) -> Result<Newest, WalOpenError> {
     let Some(newest) = newest else {
         return Newest::create(vfs, dir, last);
@@ -234,7 +235,7 @@ fn name_last(
     Ok(newest)
 }
 
-/// A segment's header says where the one before it ended: if that was not found there, it lost records.
+/// Checks that the previous segment ends where `header` says. If it does not, it has lost records.
 fn check_link(dir: &Path, before: &ReadSegment, header: &SegmentHeader) -> Result<(), WalOpenError> {
     if header.previous != before.segment.id {
         return Ok(());
@@ -243,7 +244,7 @@ fn check_link(dir: &Path, before: &ReadSegment, header: &SegmentHeader) -> Resul
         u64::try_from(before.scan.end).expect("a length fits u64"),
         u64::from(header.previous_end),
     );
-    if end == wanted && header.first_drain == before.scan.last_drain.wrapping_add(1) {
+    if end == wanted && header.first_batch == before.scan.last_batch.wrapping_add(1) {
         return Ok(());
     }
     Err(WalOpenError::Damaged {
@@ -253,21 +254,22 @@ fn check_link(dir: &Path, before: &ReadSegment, header: &SegmentHeader) -> Resul
     })
 }
 
-/// Makes what was found of the last segment durable, and nothing else readable: voids the traces of a torn drain, and
-/// writes the last whole one again. It may never have been synced, and after a failed sync the pages count as clean, so
-/// that a sync alone would not write them.
+/// Zeroes the remains of a torn batch, and makes the last valid batch durable. Returns the bytes zeroed.
+///
+/// That batch may never have been synced. It is rewritten first, because after a failed sync the kernel marks
+/// its pages clean, and a sync alone would skip them.
 fn repair_tail(dir: &Path, read: &ReadSegment) -> Result<u64, WalOpenError> {
     let path = dir.join(segment_name(u64::from(read.segment.id)));
     let scan = &read.scan;
     let repair = || -> io::Result<()> {
         let file = read.segment.file.as_ref();
-        let first = scan.last_drain_at == SEGMENT_HEADER_BYTES;
-        let from = if first { 0 } else { scan.last_drain_at };
-        let mut drain = vec![0; scan.end - from];
+        let first = scan.last_batch_at == SEGMENT_HEADER_BYTES;
+        let from = if first { 0 } else { scan.last_batch_at };
+        let mut batch = vec![0; scan.end - from];
         let from = u64::try_from(from).expect("a length fits u64");
         let end = u64::try_from(scan.end).expect("a length fits u64");
-        file.read_exact_at(&mut drain, from)?;
-        file.write_at(&drain, from)?;
+        file.read_exact_at(&mut batch, from)?;
+        file.write_at(&batch, from)?;
         failpoint::hit("recovery-rewritten");
         file.write_zeros(end, u64::try_from(scan.torn_end).expect("a length fits u64"))?;
         failpoint::hit("recovery-zeroed");
@@ -279,7 +281,7 @@ fn repair_tail(dir: &Path, read: &ReadSegment) -> Result<u64, WalOpenError> {
     Ok(u64::try_from(scan.torn_end - scan.end).expect("a length fits u64"))
 }
 
-/// Finds the free files, and removes what a crash left unfinished.
+/// Collects the spare files. Removes those that are unfinished or have an outdated size.
 fn open_pool(
     vfs: &Arc<dyn Vfs>,
     dir: &Path,
@@ -321,7 +323,7 @@ fn open_pool(
     ))
 }
 
-/// Builds the readers' view and the writer; a new log gets its first segment.
+/// Builds the in-memory index and the writer. Creates the first segment of a new log.
 fn start(
     shared: Arc<Shared>,
     segments: Vec<ReadSegment>,
@@ -333,7 +335,7 @@ fn start(
         torn_bytes_cut,
         ..WalRecovery::default()
     };
-    let mut facts: BTreeMap<PartitionId, Facts> = BTreeMap::new();
+    let mut metadata: BTreeMap<PartitionId, Metadata> = BTreeMap::new();
     let mut tail = None;
     {
         let mut log = shared.log_write();
@@ -341,25 +343,25 @@ fn start(
             let segment = Arc::new(read.segment);
             let used = u64::try_from(read.scan.end).expect("a length fits u64");
             log.put_segment(segment.clone(), used, read.bodies);
-            tail = Some((segment, read.scan.end, read.scan.last_drain.wrapping_add(1)));
+            tail = Some((segment, read.scan.end, read.scan.last_batch.wrapping_add(1)));
         }
         for (id, partition) in replay.partitions {
-            let own = partition.facts.clone();
+            let own = partition.metadata.clone();
             let (first, rows) = partition.into_rows();
-            let log_of = PartitionLog::recovered(own.purged, first, rows);
+            let partition_log = PartitionLog::recovered(own.purged, first, rows);
             let (vote, committed, purged) = (own.vote.clone(), own.committed.clone(), own.purged);
-            recovery.entries += log_of.entries();
+            recovery.entries += partition_log.entries();
             recovery.partitions.insert(
                 id,
                 RecoveredPartition {
                     vote,
                     committed,
                     purged,
-                    last: log_of.last(),
+                    last: partition_log.last(),
                 },
             );
-            log.put_recovered(id, log_of);
-            facts.insert(id, own);
+            log.put_recovered(id, partition_log);
+            metadata.insert(id, own);
         }
     }
     let (active, at, number) = match tail {
@@ -367,18 +369,18 @@ fn start(
         None => first_segment(&shared)?,
     };
     shared.pool.reserve();
-    let writer = WalWriter::new(shared.clone(), active, at, number, facts);
+    let writer = WalWriter::new(shared.clone(), active, at, number, metadata);
     Ok((shared, writer, recovery))
 }
 
 fn first_segment(shared: &Shared) -> Result<(Arc<Segment>, usize, u64), WalOpenError> {
     let created = create_segment(shared, 1, None, 1, &BTreeMap::new(), 0);
-    let (segment, at) = created.map_err(|stop| match stop {
-        Stop::Full => WalOpenError::Full {
+    let (segment, at) = created.map_err(|error| match error {
+        WriteError::Full => WalOpenError::Full {
             dir: shared.dir.clone(),
             bytes: shared.options.segment_bytes,
         },
-        Stop::Failed(error) => io_error(&shared.dir, io::Error::other(error)),
+        WriteError::Failed(error) => io_error(&shared.dir, io::Error::other(error)),
     })?;
     let segment = Arc::new(segment);
     shared.log_write().put_segment(

@@ -1,4 +1,4 @@
-//! What the records of all segments, read in order, add up to.
+//! Rebuilds each partition's metadata and entry locations by replaying the records of all segments in order.
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 
-use super::format::{Facts, RecordHeader, RecordKind, decode_state};
+use super::format::{Metadata, RecordHeader, RecordKind, decode_state};
 use super::log::Row;
 
-/// Recovered state of all partitions. Later records win over earlier ones.
+/// The recovered state of all partitions. Later records override earlier ones.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     pub(crate) partitions: BTreeMap<PartitionId, ReplayPartition>,
@@ -17,13 +17,12 @@ pub(crate) struct Replay {
 
 #[derive(Debug, Default)]
 pub(crate) struct ReplayPartition {
-    pub(crate) facts: Facts,
-    /// Ascending. While segments are read there may be gaps: entries in released segments, which a record that is still
-    /// to come voids.
+    pub(crate) metadata: Metadata,
+    /// Entries by index. Released segments can leave gaps, until a later record drops those indexes.
     rows: VecDeque<(u64, Row)>,
 }
 
-/// Entries that must be there and are not: a segment that was still needed is gone.
+/// A range of entries, inclusive, that should exist: a segment that was still needed is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MissingEntries {
     pub(crate) partition: PartitionId,
@@ -32,7 +31,7 @@ pub(crate) struct MissingEntries {
 }
 
 impl Replay {
-    /// Takes in the next record; `body_at` is its body's place in the file of `segment`.
+    /// Applies the next record. `body_at` is the position of its body in `segment`.
     pub(crate) fn apply(
         &mut self,
         record: &RecordHeader,
@@ -49,14 +48,14 @@ impl Replay {
                 let at = u32::try_from(body_at).map_err(|_| "an entry lies beyond 4 GiB")?;
                 partition.append(record, segment, at)?;
             }
-            RecordKind::Vote => partition.facts.vote = Some(Bytes::copy_from_slice(body)),
-            RecordKind::Committed => partition.facts.committed = Some(Bytes::copy_from_slice(body)),
+            RecordKind::Vote => partition.metadata.vote = Some(Bytes::copy_from_slice(body)),
+            RecordKind::Committed => partition.metadata.committed = Some(Bytes::copy_from_slice(body)),
             RecordKind::Truncate => {
-                partition.facts.truncate_after(record.truncate_after());
+                partition.metadata.truncate_after(record.truncate_after());
                 partition.trim();
             }
             RecordKind::Purge => {
-                partition.facts.purge(record.position());
+                partition.metadata.purge(record.position());
                 partition.trim();
             }
             RecordKind::State => {}
@@ -65,15 +64,15 @@ impl Replay {
     }
 
     fn apply_state(&mut self, body: &[u8]) -> Result<(), &'static str> {
-        for (id, facts) in decode_state(body).map_err(|_| "its state record cannot be decoded")? {
+        for (id, metadata) in decode_state(body).map_err(|_| "its state record cannot be decoded")? {
             let partition = self.partitions.entry(id).or_default();
-            partition.facts = facts;
+            partition.metadata = metadata;
             partition.trim();
         }
         Ok(())
     }
 
-    /// Checks at the end that no entry is missing.
+    /// Checks that no entry is missing. Call it after the last record.
     pub(crate) fn check(&self) -> Result<(), MissingEntries> {
         for (&id, partition) in &self.partitions {
             partition.check(id)?;
@@ -87,7 +86,7 @@ impl ReplayPartition {
         if record.index == u64::MAX {
             return Err("an entry's index is out of range");
         }
-        // An append voids whatever stood at its index and after.
+        // An append replaces any entries from its index on.
         while self.rows.back().is_some_and(|&(index, _)| index >= record.index) {
             self.rows.pop_back();
         }
@@ -100,28 +99,28 @@ impl ReplayPartition {
             kind: record.entry_kind,
         };
         self.rows.push_back((record.index, row));
-        self.facts.append(record.index);
+        self.metadata.append(record.index);
         Ok(())
     }
 
-    /// Drops rows that the facts void.
+    /// Drops the rows that are purged or truncated according to the metadata.
     fn trim(&mut self) {
-        let purged = self.facts.purged.map(|(index, _, _)| index);
+        let purged = self.metadata.purged.map(|(index, _, _)| index);
         while self.rows.front().is_some_and(|&(index, _)| Some(index) <= purged) {
             self.rows.pop_front();
         }
         while self
             .rows
             .back()
-            .is_some_and(|&(index, _)| Some(index) > self.facts.last)
+            .is_some_and(|&(index, _)| Some(index) > self.metadata.last)
         {
             self.rows.pop_back();
         }
     }
 
     fn check(&self, partition: PartitionId) -> Result<(), MissingEntries> {
-        let purged = self.facts.purged.map(|(index, _, _)| index);
-        let Some(last) = self.facts.last.filter(|&last| Some(last) > purged) else {
+        let purged = self.metadata.purged.map(|(index, _, _)| index);
+        let Some(last) = self.metadata.last.filter(|&last| Some(last) > purged) else {
             return Ok(());
         };
         let mut wanted = purged.map_or(0, |index| index.saturating_add(1));
@@ -150,7 +149,7 @@ impl ReplayPartition {
         }
     }
 
-    /// Index of the first row (0 if there is none), and the rows, which [`Replay::check`] found to be without gaps.
+    /// The index of the first row (0 if there is none), and the rows. [`Replay::check`] must have passed.
     pub(crate) fn into_rows(self) -> (u64, VecDeque<Row>) {
         let first = self.rows.front().map_or(0, |&(index, _)| index);
         (first, self.rows.into_iter().map(|(_, row)| row).collect())

@@ -1,6 +1,7 @@
-//! What the handles, the writer and the pool's thread share.
+//! The state that the WAL's handles and threads share, and the operations that run on the caller's thread:
+//! queueing, reading, verifying and releasing segments.
 //!
-//! Locks are taken in this order: queue, log, small, pool.
+//! Locks are taken in this order: `queue`, `log`, `latest`, `pool`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,10 +30,10 @@ use crate::failpoint;
 use crate::log_limit::LogLimit;
 use crate::vfs::{Vfs, VfsLock};
 
-/// Up to this length a body is always read whole and checked; as much as a block of a backlog file.
+/// A body up to this size, that of a backlog block, is always read whole and verified.
 const CHECKED_BODY_BYTES_MAX: u32 = 64 * 1024;
 
-/// A longer one is, if no more than this many times the bytes wanted are read.
+/// A longer body is read whole if it is at most this many times as long as the requested range.
 const CHECKED_AMPLIFICATION_MAX: u32 = 4;
 
 pub(crate) struct Shared {
@@ -44,24 +45,23 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     pub(crate) queue: Mutex<Queue>,
     pub(crate) wake: Condvar,
-    /// Called when something was queued, where no thread waits for it.
+    /// Signals new work if the log has no writer thread.
     pub(crate) on_queued: OnceLock<OnQueued>,
     pub(super) takes_write: OnceLock<TakesWrite>,
     pub(crate) log: RwLock<LogState>,
-    /// Newest vote and committed position given for each partition, written or not.
-    pub(crate) small: Mutex<BTreeMap<PartitionId, RecoveredPartition>>,
-    /// While the disk is full every entry is refused.
+    /// Each partition's latest vote and committed position, whether written or not.
+    pub(crate) latest: Mutex<BTreeMap<PartitionId, RecoveredPartition>>,
+    /// Rate-limits the warning about a full disk, which every append would trigger.
     pub(crate) log_limit: LogLimit,
     /// Keeps other processes out until the log is closed.
     pub(crate) lock: Mutex<Option<Box<dyn VfsLock>>>,
 }
 
-/// File name of a segment.
 pub(crate) fn segment_name(id: u64) -> String {
     format!("{id:010}.wal")
 }
 
-/// The number in a segment's file name.
+/// Parses a segment's file name. `None` for any other name.
 pub(crate) fn segment_id(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     let id = digits.parse().ok()?;
@@ -85,19 +85,20 @@ impl Shared {
         self.log.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues what `make` yields, which sees and changes the readers' view in the same order as the queue.
+    /// Queues the operation that `make` returns. `make` runs under the queue's lock, so the in-memory index
+    /// changes in the same order as the log on disk.
     pub(crate) fn enqueue(
         &self,
         done: Done,
         make: impl FnOnce(&mut Queue, &mut LogState) -> Result<Op, WalError>,
     ) {
         let mut queue = self.queue();
-        let refused = match &queue.failed {
+        let rejected = match &queue.failed {
             Some(error) => Some(error.clone()),
             None if queue.closing => Some(WalError::Closed),
             None => None,
         };
-        let made = match refused {
+        let made = match rejected {
             Some(error) => Err(error),
             None => make(&mut queue, &mut self.log_write()),
         };
@@ -125,19 +126,19 @@ impl Shared {
     pub(crate) fn save_committed(&self, partition: PartitionId, committed: Bytes) {
         let mut queue = self.queue();
         if queue.failed.is_none() && !queue.closing {
-            self.small(|small| small.entry(partition).or_default().committed = Some(committed.clone()));
+            self.latest(|latest| latest.entry(partition).or_default().committed = Some(committed.clone()));
             queue.committed.insert(partition, committed);
         }
     }
 
-    pub(crate) fn small<T>(
+    pub(crate) fn latest<T>(
         &self,
-        look: impl FnOnce(&mut BTreeMap<PartitionId, RecoveredPartition>) -> T,
+        access: impl FnOnce(&mut BTreeMap<PartitionId, RecoveredPartition>) -> T,
     ) -> T {
-        look(&mut self.small.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.latest.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Everything queued. Committed positions alone are no reason to write, except at the end.
+    /// Takes everything that is queued. Committed positions alone cause no write, unless the log is closing.
     pub(crate) fn take_queue(&self) -> (Vec<Item>, BTreeMap<PartitionId, Bytes>) {
         let mut queue = self.queue();
         if queue.items.is_empty() && !queue.closing {
@@ -150,7 +151,7 @@ impl Shared {
         )
     }
 
-    /// Waits until something is queued; `false` once the log is closing and nothing is.
+    /// Waits until something is queued. Returns `false` if the log is closing and the queue is empty.
     pub(crate) fn wait(&self) -> bool {
         let mut queue = self.queue();
         while queue.items.is_empty() && !queue.closing {
@@ -161,7 +162,7 @@ impl Shared {
         !queue.items.is_empty()
     }
 
-    /// Lets another process have the log; nothing is written any more.
+    /// Releases the directory's lock. Nothing may be written afterwards.
     pub(crate) fn unlock(&self) {
         drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
     }
@@ -172,7 +173,7 @@ impl Shared {
         self.pool.close();
     }
 
-    /// Takes no more writes, for good. Returns what was queued.
+    /// Rejects all future writes. Returns the queued items, for the caller to fail.
     pub(crate) fn fail(&self, error: &WalError) -> Vec<Item> {
         let mut queue = self.queue();
         queue.failed.get_or_insert_with(|| error.clone());
@@ -261,7 +262,7 @@ impl Shared {
         if scan.end != used {
             return Err(corrupt(scan.end));
         }
-        self.log_write().verified(id);
+        self.log_write().mark_verified(id);
         Ok(())
     }
 
@@ -277,7 +278,7 @@ impl Shared {
         let free = self.pool.free_files();
         let room =
             free == 0 || segments + free < usize::try_from(self.options.segments_max).unwrap_or(usize::MAX);
-        // Somebody still reads it if there is another owner: then its bytes must not change.
+        // A reader may still hold the segment. Then delete it, because recycling would change its bytes.
         let path = self.segment_path(id);
         let released = match Arc::try_unwrap(taken) {
             Ok(unshared) if room && !oversize => self.recycle(&path, unshared),
@@ -291,7 +292,7 @@ impl Shared {
         let free = self.pool.new_path();
         self.vfs.rename(path, &free)?;
         failpoint::hit("release-renamed");
-        // Before anybody writes another segment's header into it.
+        // The rename must be durable before another segment's header overwrites the file.
         self.vfs.sync_dir(&self.dir)?;
         failpoint::hit("release-dir-synced");
         self.pool.put(FreeFile {
@@ -336,7 +337,7 @@ impl Shared {
         Ok(())
     }
 
-    pub(crate) fn count_drain(&self, bytes: usize, entries: usize) {
+    pub(crate) fn count_batch(&self, bytes: usize, entries: usize) {
         self.counters.drains.fetch_add(1, Ordering::Relaxed);
         let add = |counter: &std::sync::atomic::AtomicU64, more: usize| {
             counter.fetch_add(u64::try_from(more).expect("a length fits u64"), Ordering::Relaxed);
@@ -346,12 +347,12 @@ impl Shared {
     }
 }
 
-/// Whether a slice of `wanted` bytes is read with all of its body, whose checksum covers only the whole.
+/// Whether a read of `wanted` bytes should load the whole body, so that its checksum can be verified.
 fn worth_checking(body_bytes: u32, wanted: u32) -> bool {
     body_bytes <= CHECKED_BODY_BYTES_MAX || body_bytes / CHECKED_AMPLIFICATION_MAX <= wanted
 }
 
-/// Reads a record of which it is known where its body is and how long, and checks its own checksums.
+/// Reads the entry record whose body is at `body_at`, and verifies its checksums.
 fn read_record(segment: &Segment, body_at: u32, body_bytes: u32) -> Result<(RecordHeader, Bytes), WalError> {
     let header_bytes = u32::try_from(RECORD_HEADER_BYTES).expect("a small constant");
     let corrupt = || WalError::Corrupt {
@@ -365,7 +366,7 @@ fn read_record(segment: &Segment, body_at: u32, body_bytes: u32) -> Result<(Reco
         .file
         .read_exact_at(&mut buffer, u64::from(at))
         .map_err(|error| io_error(segment.id, &error))?;
-    let record = RecordHeader::decode(&buffer, segment.life).ok_or_else(corrupt)?;
+    let record = RecordHeader::decode(&buffer, segment.salt).ok_or_else(corrupt)?;
     let body = Bytes::from(buffer).slice(RECORD_HEADER_BYTES..);
     let same = record.kind == RecordKind::Entry
         && record.body_bytes == body_bytes
@@ -373,7 +374,7 @@ fn read_record(segment: &Segment, body_at: u32, body_bytes: u32) -> Result<(Reco
     if same { Ok((record, body)) } else { Err(corrupt()) }
 }
 
-/// Reads an entry from disk and checks that it is the one.
+/// Reads an entry from disk, and checks that it has the expected partition and log position.
 fn read_cold(partition: PartitionId, index: u64, row: &Row, segment: &Segment) -> Result<WalEntry, WalError> {
     let (record, body) = read_record(segment, row.at, row.bytes)?;
     if record.partition == partition && record.position() == (index, row.term, row.leader) {

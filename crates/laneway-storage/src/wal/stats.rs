@@ -1,4 +1,4 @@
-//! Figures of the log.
+//! The WAL's counters and sync latency histogram, for metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,39 +8,37 @@ pub(crate) const LATENCY_BOUNDS_US: [u64; 14] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
 ];
 
-/// Counts of `fdatasync` calls by how long they took.
+/// A histogram of the duration of `fdatasync` calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LatencyHistogram {
-    /// (Upper bound in µs, inclusive; `u64::MAX` for the last; calls in this bucket alone.)
+    /// Pairs of an inclusive upper bound in µs (`u64::MAX` for the last) and a count. Not cumulative.
     pub buckets: Vec<(u64, u64)>,
-    /// Sum of all, in µs.
+    /// Total duration, in µs.
     pub sum_us: u64,
 }
 
-/// Figures since the log was opened, and of what there is now.
+/// Counters since the log was opened, and its current size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WalStats {
-    /// Drains written.
+    /// Batches written.
     pub drains: u64,
-    /// `fdatasync` calls of the writer: one per drain, one per new segment.
+    /// The writer's `fdatasync` calls: one per batch, and one per new segment.
     pub fsyncs: u64,
     /// Bytes written to segments.
     pub bytes_written: u64,
-    /// Entries written.
     pub entries_written: u64,
-    /// How long the `fdatasync` calls took.
     pub fsync_latency: LatencyHistogram,
     /// Segments in the log.
     pub segments: u64,
-    /// Free segment files.
+    /// Spare segment files.
     pub segments_free: u64,
-    /// Bytes of all segment files, free ones included.
+    /// Bytes of all segment files, spares included.
     pub file_bytes: u64,
     /// Unpurged entries.
     pub entries: u64,
     /// Bytes of cached bodies, with their overhead.
     pub cached_bytes: u64,
-    /// Whether the log failed for good.
+    /// Whether the log has failed permanently.
     pub failed: bool,
 }
 
@@ -70,7 +68,7 @@ impl Counters {
         (self.fsyncs.load(Ordering::Relaxed), total)
     }
 
-    /// The counters' part of the figures.
+    /// Fills in the fields that come from counters, and leaves the others at their defaults.
     pub(crate) fn stats(&self) -> WalStats {
         let bounds = LATENCY_BOUNDS_US.iter().copied().chain([u64::MAX]);
         let counts = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed));

@@ -1,4 +1,5 @@
-//! The one writer: turns the queue into drains.
+//! The WAL's only writer. It turns queued operations into records, writes and syncs them in batches, and
+//! rolls to a new segment when the active one is full. See `docs/internals/wal.md`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -9,19 +10,19 @@ use std::time::Instant;
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 
-use super::drain::{Drain, Located};
+use super::batch::{Batch, BatchEntry};
 use super::format::{
-    Facts, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, encode_state,
+    Metadata, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, encode_state,
 };
 use super::log::Segment;
 use super::queue::{Item, Op, Queue};
-use super::roll::{Stop, create_segment, failed, file_end, position, reserve_bytes};
+use super::roll::{WriteError, create_segment, failed, file_end, position, reserve_bytes};
 use super::shared::Shared;
 use super::{WalEntry, WalError};
 use crate::failpoint;
 
-/// After a shorter drain, zeros are written ahead. For longer ones, writing everything twice costs more than it saves.
-const SMALL_DRAIN_BYTES: usize = 16 * 1024;
+/// Only smaller batches trigger zero-filling. For larger ones, writing twice costs more than it saves.
+const SMALL_BATCH_BYTES: usize = 16 * 1024;
 
 const FILL_AHEAD_BYTES: u64 = 256 * 1024;
 
@@ -30,27 +31,26 @@ const FILL_AHEAD_BYTES: u64 = 256 * 1024;
 pub enum WalStep {
     /// Nothing was queued.
     Idle,
-    /// Everything that was queued is durable or refused, and everybody was told.
+    /// Every queued operation is durable or rejected, and its callback has run.
     Wrote,
     /// The log has failed, now or earlier.
     Failed,
 }
 
-/// The writer as a step function: driven by a thread in the product, by hand in simulation and tests.
+/// The writer. A thread calls [`WalWriter::step`] in production; simulations and tests call it directly.
 pub struct WalWriter {
     shared: Arc<Shared>,
     active: Arc<Segment>,
-    /// Where the next drain starts.
+    /// Where the next batch starts in the active segment.
     at: usize,
-    /// Up to where the active segment is known to be written.
+    /// The active segment is known to be written up to here, with records or zeros.
     filled: u64,
-    /// Number of the next drain.
-    number: u64,
-    /// Small facts as of what is written.
-    facts: BTreeMap<PartitionId, Facts>,
-    /// (Item, segment, entries): needless as soon as that item is durable.
+    batch_number: u64,
+    /// Each partition's metadata, including the current batch. It becomes the next segment's state record.
+    metadata: BTreeMap<PartitionId, Metadata>,
+    /// (Sequence number, segment, count): entries that stop being needed once that queue item is durable.
     deferred: Vec<(u64, u32, u64)>,
-    drain: Drain,
+    batch: Batch,
 }
 
 impl fmt::Debug for WalWriter {
@@ -63,27 +63,27 @@ impl fmt::Debug for WalWriter {
 }
 
 impl WalWriter {
-    /// A writer that goes on at `at` in `active` with drain `number`.
+    /// Creates a writer that continues at position `at` of `active`.
     pub(crate) fn new(
         shared: Arc<Shared>,
         active: Arc<Segment>,
         at: usize,
-        number: u64,
-        facts: BTreeMap<PartitionId, Facts>,
+        batch_number: u64,
+        metadata: BTreeMap<PartitionId, Metadata>,
     ) -> Self {
         Self {
             shared,
             filled: active.filled,
             active,
             at,
-            number,
-            facts,
+            batch_number,
+            metadata,
             deferred: Vec::new(),
-            drain: Drain::default(),
+            batch: Batch::default(),
         }
     }
 
-    /// Drives the writer until the log is closed or has failed. [`super::Wal::write_inline`] may take turns with it.
+    /// The writer thread's loop, until the log closes or fails. [`super::Wal::write_inline`] also writes.
     pub(crate) fn run(writer: &Mutex<Self>, shared: &Shared) {
         let step = || match writer.lock() {
             Ok(mut writer) => writer.step(),
@@ -95,14 +95,14 @@ impl WalWriter {
         };
         while step() != WalStep::Failed {
             if !shared.wait() {
-                // Whatever came before the end, and the committed positions.
+                // The log is closing: write the remaining committed positions.
                 step();
                 return;
             }
         }
     }
 
-    /// Writes everything that is queued, in as few drains as segments allow (usually one), and tells everybody.
+    /// Writes everything that is queued and runs the callbacks. This is one batch unless a segment fills up.
     pub fn step(&mut self) -> WalStep {
         let (items, committed) = self.shared.take_queue();
         if self.shared.queue().failed.is_some() {
@@ -127,21 +127,21 @@ impl WalWriter {
         committed: BTreeMap<PartitionId, Bytes>,
     ) -> Result<(), WalError> {
         while let Some(item) = items.pop_front() {
-            match self.place(&item.op, item.sequence) {
+            match self.add_op(&item.op, item.sequence) {
                 Ok(()) => {
-                    self.drain.done.push(item.done);
-                    self.drain.last_item = Some(item.sequence);
+                    self.batch.done.push(item.done);
+                    self.batch.last_item = Some(item.sequence);
                 }
-                Err(Stop::Full) => self.refuse(item, items)?,
-                Err(Stop::Failed(error)) => {
+                Err(WriteError::Full) => self.reject(item, items)?,
+                Err(WriteError::Failed(error)) => {
                     items.push_front(item);
                     return Err(error);
                 }
             }
         }
         for (partition, committed) in committed {
-            // A hint: not worth a new segment, whose state record would hold it anyway.
-            self.facts.entry(partition).or_default().committed = Some(committed.clone());
+            // This is only a hint, so skip the record if it does not fit. The next state record has it.
+            self.metadata.entry(partition).or_default().committed = Some(committed.clone());
             if self.end() + RECORD_HEADER_BYTES + committed.len() <= self.append_end() {
                 self.push(
                     RecordHeader::new(RecordKind::Committed, partition, &committed),
@@ -152,16 +152,16 @@ impl WalWriter {
         self.flush()
     }
 
-    fn place(&mut self, op: &Op, sequence: u64) -> Result<(), Stop> {
+    fn add_op(&mut self, op: &Op, sequence: u64) -> Result<(), WriteError> {
         match op {
             Op::Append {
                 partition,
                 entries,
                 ticket,
-            } => return self.place_entries(*partition, entries, *ticket),
+            } => return self.add_entries(*partition, entries, *ticket),
             Op::Vote { partition, vote } => {
-                self.make_small_room(vote.len())?;
-                self.facts.entry(*partition).or_default().vote = Some(vote.clone());
+                self.make_metadata_room(vote.len())?;
+                self.metadata.entry(*partition).or_default().vote = Some(vote.clone());
                 self.push(RecordHeader::new(RecordKind::Vote, *partition, vote), vote);
             }
             Op::Truncate {
@@ -169,7 +169,7 @@ impl WalWriter {
                 index,
                 unneeded,
             } => {
-                self.make_small_room(0)?;
+                self.make_metadata_room(0)?;
                 self.push_truncation(*partition, *index);
                 self.defer(sequence, unneeded);
             }
@@ -178,8 +178,8 @@ impl WalWriter {
                 upto,
                 unneeded,
             } => {
-                self.make_small_room(0)?;
-                self.facts.entry(*partition).or_default().purge(*upto);
+                self.make_metadata_room(0)?;
+                self.metadata.entry(*partition).or_default().purge(*upto);
                 self.push(
                     RecordHeader::new(RecordKind::Purge, *partition, &[]).at(*upto),
                     &Bytes::new(),
@@ -187,14 +187,17 @@ impl WalWriter {
                 self.defer(sequence, unneeded);
             }
             Op::Reset { partition, unneeded } => {
-                let vote = self.facts.get(partition).and_then(|facts| facts.vote.clone());
-                let facts = Facts {
+                let vote = self
+                    .metadata
+                    .get(partition)
+                    .and_then(|metadata| metadata.vote.clone());
+                let metadata = Metadata {
                     vote,
-                    ..Facts::default()
+                    ..Metadata::default()
                 };
-                let state = Bytes::from(encode_state([(partition, &facts)].into_iter()));
-                self.make_small_room(state.len())?;
-                self.facts.insert(*partition, facts);
+                let state = Bytes::from(encode_state([(partition, &metadata)].into_iter()));
+                self.make_metadata_room(state.len())?;
+                self.metadata.insert(*partition, metadata);
                 self.push(RecordHeader::new(RecordKind::State, *partition, &state), &state);
                 self.defer(sequence, unneeded);
             }
@@ -203,15 +206,15 @@ impl WalWriter {
         Ok(())
     }
 
-    fn place_entries(
+    fn add_entries(
         &mut self,
         partition: PartitionId,
         entries: &[WalEntry],
         ticket: u32,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), WriteError> {
         let bytes: usize = entries.iter().map(entry_bytes).sum();
-        if self.end() + bytes > self.append_end() && bytes <= self.fresh_room() {
-            // All of them in one segment, so that a full disk refuses all or none.
+        if self.end() + bytes > self.append_end() && bytes <= self.new_segment_room() {
+            // Keep the append in one segment, so that a full disk rejects all of it or none.
             self.roll(bytes)?;
         }
         let mut ticket = ticket;
@@ -230,8 +233,8 @@ impl WalWriter {
                 },
                 &entry.body,
             );
-            self.facts.entry(partition).or_default().append(entry.index);
-            self.drain.located.push(Located {
+            self.metadata.entry(partition).or_default().append(entry.index);
+            self.batch.entries.push(BatchEntry {
                 partition,
                 index: entry.index,
                 ticket,
@@ -244,7 +247,7 @@ impl WalWriter {
     }
 
     fn push_truncation(&mut self, partition: PartitionId, index: Option<u64>) {
-        self.facts.entry(partition).or_default().truncate_after(index);
+        self.metadata.entry(partition).or_default().truncate_after(index);
         let header = RecordHeader::new(RecordKind::Truncate, partition, &[]);
         let header = header.at((index.unwrap_or(0), 0, 0));
         self.push(
@@ -264,24 +267,26 @@ impl WalWriter {
         );
     }
 
-    /// Room for a small record. It may use the reserve; if even that is used up and the disk full, the log fails, for
-    /// a vote or purge that cannot be written must not be forgotten.
-    fn make_small_room(&mut self, body_bytes: usize) -> Result<(), Stop> {
+    /// Makes room for a record other than an entry, which may use the reserve. If the reserve is used up and
+    /// the disk is full, the log fails, because a vote or purge must not be dropped.
+    fn make_metadata_room(&mut self, body_bytes: usize) -> Result<(), WriteError> {
         if self.end() + RECORD_HEADER_BYTES + body_bytes <= file_end(&self.active) {
             return Ok(());
         }
-        self.roll(0).map_err(|stop| match stop {
-            Stop::Full => Stop::Failed(failed("the disk is full and the log's reserve is used up")),
+        self.roll(0).map_err(|error| match error {
+            WriteError::Full => {
+                WriteError::Failed(failed("the disk is full and the log's reserve is used up"))
+            }
             failed => failed,
         })
     }
 
-    /// Position after what is gathered.
+    /// Where the current batch ends in the active segment.
     fn end(&self) -> usize {
-        self.at + self.drain.bytes
+        self.at + self.batch.bytes
     }
 
-    /// Up to where entries may be written.
+    /// Where the reserve starts. Entries must end before it.
     fn append_end(&self) -> usize {
         let reserve =
             usize::try_from(reserve_bytes(self.shared.options.segment_bytes)).expect("at most 256 KiB");
@@ -289,32 +294,32 @@ impl WalWriter {
     }
 
     /// Room for entries in a new segment.
-    fn fresh_room(&self) -> usize {
+    fn new_segment_room(&self) -> usize {
         let segment_bytes = self.shared.options.segment_bytes;
         let room = usize::try_from(segment_bytes - reserve_bytes(segment_bytes)).expect("at most 1 GiB");
         room.saturating_sub(self.head_bytes())
     }
 
-    /// Header and state record of a new segment.
+    /// Length of a new segment's header and state record.
     fn head_bytes(&self) -> usize {
-        SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + encode_state(self.facts.iter()).len()
+        SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + encode_state(self.metadata.iter()).len()
     }
 
     fn push(&mut self, header: RecordHeader, body: &Bytes) {
         let header = RecordHeader {
-            life: self.active.life,
-            drain: self.number,
-            drain_at: position(self.at),
+            salt: self.active.salt,
+            batch: self.batch_number,
+            batch_at: position(self.at),
             ..header
         };
-        self.drain.push(&header, body);
+        self.batch.push(&header, body);
     }
 
-    /// Writes and syncs what is gathered, publishes it and tells everybody. Nothing else is written before the sync.
+    /// Writes and syncs the current batch, publishes its locations and runs its callbacks.
     fn flush(&mut self) -> Result<(), WalError> {
-        if self.drain.bytes > 0 {
+        if self.batch.bytes > 0 {
             failpoint::hit("drain-before-write");
-            let buffers = self.drain.buffers();
+            let buffers = self.batch.buffers();
             let written = self
                 .active
                 .file
@@ -327,42 +332,43 @@ impl WalWriter {
                 .map_err(|error| self.io_failed("sync", &error))?;
             failpoint::hit("drain-synced");
             self.shared
-                .count_drain(self.drain.bytes, self.drain.located.len());
-            self.at += self.drain.bytes;
-            self.number += 1;
+                .count_batch(self.batch.bytes, self.batch.entries.len());
+            self.at += self.batch.bytes;
+            self.batch_number += 1;
         }
         self.publish();
         failpoint::hit("drain-published");
-        for done in self.drain.reset() {
+        for done in self.batch.reset() {
             done(Ok(()));
         }
         Ok(())
     }
 
-    /// The first write to a preallocated block makes the sync update file system metadata too. This pays that once for many drains.
+    /// Writes zeros after the batch. The first write to a preallocated block makes the sync update file
+    /// system metadata too, and this pays that cost once for many batches.
     fn fill_ahead(&mut self) {
         let end = u64::from(position(self.end()));
-        if end > self.filled && self.drain.bytes < SMALL_DRAIN_BYTES {
+        if end > self.filled && self.batch.bytes < SMALL_BATCH_BYTES {
             self.filled = (end + FILL_AHEAD_BYTES).min(self.active.file_bytes);
             // Nothing depends on the zeros, and the sync reports a failing disk.
             let _ = self.active.file.write_zeros(end, self.filled);
         }
     }
 
-    /// Shows readers where the entries are, and lets go of what is needless now.
+    /// Gives readers the locations of the batch's entries, and accounts for its purges and truncations.
     fn publish(&mut self) {
         let segment = self.active.id;
-        let mut void = 0;
+        let mut dropped = 0;
         let mut touched: Option<PartitionId> = None;
         let mut log = self.shared.log_write();
-        log.written_to(segment, u64::from(position(self.at)));
-        for located in &self.drain.located {
-            if !log.located(segment, located) {
-                void += 1;
+        log.set_bytes_used(segment, u64::from(position(self.at)));
+        for entry in &self.batch.entries {
+            if !log.mark_written(segment, entry) {
+                dropped += 1;
             }
             if let Some(done) = touched
-                .replace(located.partition)
-                .filter(|&done| done != located.partition)
+                .replace(entry.partition)
+                .filter(|&done| done != entry.partition)
             {
                 log.evict(done);
             }
@@ -370,26 +376,26 @@ impl WalWriter {
         if let Some(partition) = touched {
             log.evict(partition);
         }
-        if let Some(last_item) = self.drain.last_item {
+        if let Some(last_item) = self.batch.last_item {
             self.deferred.retain(|&(sequence, segment, entries)| {
                 let waits = sequence > last_item;
                 if !waits {
-                    log.unneeded(segment, entries);
+                    log.subtract_needed(segment, entries);
                 }
                 waits
             });
         }
         drop(log);
-        if void > 0 {
-            // Truncated or purged while they were on their way: by an item that is queued at the latest now.
+        if dropped > 0 {
+            // These were truncated or purged before they were written, by an item that is already queued.
             let newest = self.shared.queue().next_sequence.saturating_sub(1);
-            self.deferred.push((newest, segment, void));
+            self.deferred.push((newest, segment, dropped));
         }
     }
 
-    /// Goes on in a new segment with `room` bytes for entries.
-    fn roll(&mut self, room: usize) -> Result<(), Stop> {
-        self.flush().map_err(Stop::Failed)?;
+    /// Flushes the batch and switches to a new segment with `room` bytes for entries.
+    fn roll(&mut self, room: usize) -> Result<(), WriteError> {
+        self.flush().map_err(WriteError::Failed)?;
         let previous = self.active.clone();
         let segment = self.new_segment(room, Some((previous.id, self.at)))?;
         self.start_segment(segment);
@@ -404,17 +410,28 @@ impl WalWriter {
         self.filled = segment.filled;
         self.active = segment;
         self.at = at;
-        self.number += 1;
+        self.batch_number += 1;
     }
 
-    /// Makes a segment with header and state record, synced before it gets its name, named durably before it is used.
-    fn new_segment(&self, room: usize, previous: Option<(u32, usize)>) -> Result<(Segment, usize), Stop> {
+    fn new_segment(
+        &self,
+        room: usize,
+        previous: Option<(u32, usize)>,
+    ) -> Result<(Segment, usize), WriteError> {
         let id = previous.map_or(1, |(id, _)| id + 1);
-        create_segment(&self.shared, id, previous, self.number, &self.facts, room)
+        create_segment(
+            &self.shared,
+            id,
+            previous,
+            self.batch_number,
+            &self.metadata,
+            room,
+        )
     }
 
-    /// Refuses an append for want of space, with all appends of its partition that are queued behind it.
-    fn refuse(&mut self, item: Item, items: &mut VecDeque<Item>) -> Result<(), WalError> {
+    /// Rejects an append because the disk is full. The partition's later appends would leave a gap, so they
+    /// are rejected too.
+    fn reject(&mut self, item: Item, items: &mut VecDeque<Item>) -> Result<(), WalError> {
         let Op::Append {
             partition, entries, ..
         } = &item.op
@@ -422,20 +439,20 @@ impl WalWriter {
             unreachable!("only an append stops for want of space");
         };
         let (partition, sequence) = (*partition, item.sequence);
-        // A part of an append larger than a segment may be written already.
+        // An append that is larger than a segment may be partly written already.
         let before = entries.first().and_then(|entry| entry.index.checked_sub(1));
         let partial = self
-            .facts
+            .metadata
             .get(&partition)
-            .is_some_and(|facts| facts.last > before);
-        let mut refused = vec![item];
+            .is_some_and(|metadata| metadata.last > before);
+        let mut rejected = vec![item];
         let unneeded = {
             let mut queue = self.shared.queue();
             let mut log = self.shared.log_write();
             let mut rest: Vec<Item> = items.drain(..).collect();
-            refused.extend(Queue::take_appends(&mut rest, partition));
+            rejected.extend(Queue::take_appends(&mut rest, partition));
             items.extend(rest);
-            refused.extend(Queue::take_appends(&mut queue.items, partition));
+            rejected.extend(Queue::take_appends(&mut queue.items, partition));
             log.drop_pending(partition);
             if partial {
                 log.truncate_after(partition, before)
@@ -443,34 +460,35 @@ impl WalWriter {
                 Vec::new()
             }
         };
-        if partial && let Err(error) = self.void_partial(partition, before, sequence, &unneeded) {
-            items.extend(refused);
+        if partial && let Err(error) = self.truncate_partial(partition, before, sequence, &unneeded) {
+            items.extend(rejected);
             return Err(error);
         }
         let limit = &self.shared.log_limit;
         if let Some(left_out) = limit.due_at(Instant::now(), &partition.to_string(), "full") {
             tracing::warn!(%partition, left_out, "no space for another log segment, entries are rejected");
         }
-        for item in refused {
+        for item in rejected {
             (item.done)(Err(WalError::Full));
         }
         Ok(())
     }
 
-    fn void_partial(
+    /// Durably truncates the part of a rejected append that was already written.
+    fn truncate_partial(
         &mut self,
         partition: PartitionId,
         before: Option<u64>,
         sequence: u64,
         unneeded: &[(u32, u64)],
     ) -> Result<(), WalError> {
-        self.make_small_room(0).map_err(|stop| match stop {
-            Stop::Full => failed("the disk is full"),
-            Stop::Failed(error) => error,
+        self.make_metadata_room(0).map_err(|error| match error {
+            WriteError::Full => failed("the disk is full"),
+            WriteError::Failed(error) => error,
         })?;
         self.push_truncation(partition, before);
         self.defer(sequence, unneeded);
-        self.drain.last_item = Some(sequence);
+        self.batch.last_item = Some(sequence);
         self.flush()
     }
 
@@ -481,11 +499,11 @@ impl WalWriter {
         ))
     }
 
-    /// The end: everybody is told, nothing is written any more.
+    /// Stops the log permanently, and fails every pending callback.
     fn fail(&mut self, error: WalError, items: VecDeque<Item>) {
         tracing::error!(%error, "log failed");
         let queued = self.shared.fail(&error);
-        for done in self.drain.reset() {
+        for done in self.batch.reset() {
             done(Err(error.clone()));
         }
         for item in items.into_iter().chain(queued) {

@@ -1,8 +1,8 @@
-//! Looking runs up, and scanning all of them.
+//! Read-only queries of the payload index: finding a lane's extents, and scanning all runs.
 
 use laneway_core::ids::{LaneId, Offset};
 
-use super::{Index, LaneRun, Piece, ScanCursor};
+use super::{Extent, Index, LaneRun, ScanCursor};
 use crate::payload::runs::{LaneRuns, Run};
 
 impl Index {
@@ -14,26 +14,27 @@ impl Index {
         self.lanes.len()
     }
 
-    /// A run as a whole.
-    pub(crate) fn piece(&self, run: Run) -> Piece {
-        Piece {
+    /// The extent of a whole run.
+    pub(crate) fn extent(&self, run: Run) -> Extent {
+        Extent {
             run,
-            place: self.place(run.place).kind,
+            file: self.file(run.file).id,
             part_bytes: u64::from(run.bytes),
         }
     }
 
-    /// Runs and pinned messages within `[from, to)`, in order, clipped to it: as many as hold about `bytes_max` bytes and
-    /// at most `pieces_max`, but at least one. Returns also the end of what was looked at.
-    pub(crate) fn pieces(
+    /// The extents of the runs and pins within `[from, to)`, in order, and the offset where the search
+    /// stopped. Returns about `bytes_max` bytes and at most `extents_max` extents, but at least one if there
+    /// is any.
+    pub(crate) fn extents(
         &self,
         lane: LaneId,
         from: Offset,
         to: Offset,
         bytes_max: u64,
-        pieces_max: usize,
-    ) -> (Vec<Piece>, Offset) {
-        let mut pieces: Vec<Piece> = Vec::new();
+        extents_max: usize,
+    ) -> (Vec<Extent>, Offset) {
+        let mut extents: Vec<Extent> = Vec::new();
         let mut bytes = 0u64;
         let mut pins = self
             .pins_within(lane, from, to)
@@ -55,23 +56,23 @@ impl Index {
                 (Some(pin), Some(run)) if run.0.first() < pin.0.first() => run,
                 (Some(pin), _) => pin,
                 (None, Some(run)) => run,
-                (None, None) => return (pieces, to),
+                (None, None) => return (extents, to),
             };
-            if !pieces.is_empty() && (bytes >= bytes_max || pieces.len() >= pieces_max) {
-                return (pieces, next.first());
+            if !extents.is_empty() && (bytes >= bytes_max || extents.len() >= extents_max) {
+                return (extents, next.first());
             }
             if pins.next_if(|pin| pin.run == next).is_none() {
                 runs.next();
             }
             bytes = bytes.saturating_add(next_bytes);
-            pieces.push(Piece {
+            extents.push(Extent {
                 part_bytes: next_bytes,
-                ..self.piece(next)
+                ..self.extent(next)
             });
         }
     }
 
-    /// The first offset from `from` on that no run and no pin in memory locates. It looks no further than `to`.
+    /// The first offset from `from` on that has no location in memory. The search stops once it reaches `to`.
     pub(crate) fn located_until(&self, lane: LaneId, from: Offset, to: Offset) -> Offset {
         let mut at = from;
         while at < to && matches!(self.pin(lane, at), Some(Some(_))) {
@@ -86,21 +87,20 @@ impl Index {
         at
     }
 
-    /// Whether a piece looked up earlier is still where it was.
-    pub(crate) fn still_there(&self, lane: LaneId, piece: &Piece) -> bool {
-        let offset = piece.run.first();
+    /// Whether an extent from an earlier lookup still has the same location.
+    pub(crate) fn is_unmoved(&self, lane: LaneId, extent: &Extent) -> bool {
+        let offset = extent.run.first();
         let now = match self.pin(lane, offset) {
             Some(Some(pin)) => Some(pin.run),
             _ => self.lanes.get(&lane).and_then(|runs| runs.find(offset)).copied(),
         };
         now.is_some_and(|run| {
-            run.at == piece.run.at
-                && run.bytes == piece.run.bytes
-                && self.place(run.place).kind == piece.place
+            run.at == extent.run.at && run.bytes == extent.run.bytes && self.file(run.file).id == extent.file
         })
     }
 
-    /// Runs of the given places from `cursor` on, about `runs_max` looked at; pins are not among them.
+    /// Visits about `runs_max` runs from `cursor` on, and adds the `wanted` ones to `out`. Pins are not
+    /// included. Returns where to resume, or `None` at the end.
     pub(crate) fn scan(
         &self,
         cursor: ScanCursor,
@@ -132,7 +132,7 @@ impl Index {
         None
     }
 
-    /// Pins whose location lies below the head, in one of the wanted places.
+    /// The `wanted` pins among those that have their own location.
     pub(crate) fn pins_in(&self, wanted: impl Fn(&Run) -> bool) -> Vec<LaneRun> {
         self.pins
             .iter()

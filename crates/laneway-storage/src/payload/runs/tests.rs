@@ -1,12 +1,12 @@
-//! Long lists against a plain vector.
+//! Tests `LaneRuns` against a plain vector as its model.
 
 use proptest::prelude::*;
 
 use super::*;
 
-fn run(first: u64, count: u32, place: u32) -> Run {
-    let stored = Stored {
-        place: PlaceSlot(place),
+fn run(first: u64, count: u32, file: u32) -> Run {
+    let location = Location {
+        file: FileSlot(file),
         at: u32::try_from(first).unwrap(),
         bytes: count * 10,
     };
@@ -15,11 +15,11 @@ fn run(first: u64, count: u32, place: u32) -> Run {
         0,
         count,
         WallTime(first + u64::from(count)),
-        stored,
+        location,
     )
 }
 
-/// Neighbouring runs of these lengths from offset 0 on.
+/// Consecutive runs of these lengths, starting at offset 0.
 fn runs(counts: &[u32]) -> Vec<Run> {
     let mut first = 0;
     let mut runs = Vec::new();
@@ -36,7 +36,7 @@ fn list(runs: &[Run]) -> LaneRuns {
     list
 }
 
-/// Everything that can be asked gives the same answer.
+/// Checks that every query agrees with the model.
 fn check(list: &LaneRuns, naive: &[Run]) {
     assert_eq!(list.from(Offset(0)).copied().collect::<Vec<_>>(), naive);
     assert_eq!(
@@ -114,7 +114,7 @@ proptest! {
                     }
                 }
                 1 => {
-                    // Some neighbours become runs of another length, in another place.
+                    // Replace some adjacent runs with runs of another length, in another file.
                     let last = (at + length).min(naive.len()) - 1;
                     let (from, to) = (naive[at].first().0, naive[last].end().0);
                     let mut new = Vec::new();
@@ -155,7 +155,7 @@ fn replacing_piece_by_piece_keeps_the_rest_of_a_long_run() {
     let new: Vec<Run> = (0..10).map(|number| run(number * 10, 10, 9)).collect();
     for part in new.chunks(3) {
         let range = part[0].first()..part[part.len() - 1].end();
-        list.replace(range, |run| run.place == PlaceSlot(1), part);
+        list.replace(range, |run| run.file == FileSlot(1), part);
         let covered: u64 = list.from(Offset(0)).map(|run| u64::from(run.count)).sum();
         assert_eq!(covered, 135);
     }

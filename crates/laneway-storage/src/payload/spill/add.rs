@@ -1,7 +1,8 @@
-//! Adds rows so that no two hold the same message.
+//! Adds spilled runs to the row store so that no two rows hold the same message.
 //!
-//! Files can overlap: a snapshot includes messages that were stored after its checkpoint, and the receiver's log stores them
-//! again. Each row is charged to its file, so a row that replaced another would leave a charge that nothing takes back.
+//! Files can overlap: a snapshot includes messages that were stored after its checkpoint, and the receiver's
+//! log stores them again. Each row is charged to its file, so a row that overwrote another would leave a
+//! charge that is never removed.
 
 use laneway_core::ids::{LaneId, Offset};
 
@@ -9,20 +10,20 @@ use super::Row;
 use crate::backlog::BacklogEntry;
 use crate::payload::evacuate::run_of;
 use crate::payload::index::Index;
-use crate::payload::runs::{PlaceSlot, Run};
+use crate::payload::runs::{FileSlot, Run};
 use crate::payload::{PayloadError, PayloadStore};
 use crate::rows::RowChange;
 
 impl PayloadStore {
-    /// Writes and charges the rows for what is alive of a file's blocks. A lane without a head is skipped.
+    /// Writes and charges the rows for the live parts of a file's blocks. A lane without a head is skipped.
     pub(in crate::payload) fn add_rows(
         &self,
         number: u64,
-        slot: PlaceSlot,
+        slot: FileSlot,
         entries: &[BacklogEntry],
         head_of: impl Fn(&Index, LaneId) -> Option<Offset>,
     ) -> Result<(), PayloadError> {
-        let (mut alive, mut heads) = (Vec::new(), Vec::new());
+        let (mut live, mut heads) = (Vec::new(), Vec::new());
         {
             let mut index = self.index();
             for entry in entries {
@@ -30,14 +31,14 @@ impl PayloadStore {
                     continue;
                 };
                 let run = run_of(entry, slot);
-                index.keep_pinned(entry.lane, &run, head);
+                index.locate_pins(entry.lane, &run, head);
                 if let Some(run) = run.clipped(head, run.end()) {
-                    alive.push((entry.lane, run));
+                    live.push((entry.lane, run));
                     heads.push((entry.lane, head));
                 }
             }
         }
-        let written = self.write_new_rows(&alive, number)?;
+        let written = self.write_new_rows(&live, number)?;
         let mut index = self.index();
         for ((lane, head), parts) in heads.into_iter().zip(written) {
             for part in &parts {
@@ -47,7 +48,7 @@ impl PayloadStore {
         Ok(())
     }
 
-    /// Writes rows for the parts of `runs` that have none, and returns those parts of each run. The runs are in their file's order.
+    /// Writes rows for the parts of `runs` that have none, and returns those parts. `runs` must be sorted.
     pub(super) fn write_new_rows(
         &self,
         runs: &[(LaneId, Run)],

@@ -1,4 +1,4 @@
-//! The log of one partition, in memory.
+//! One partition's part of the in-memory index: a row for each unpurged entry, and its newest bodies.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,10 +7,10 @@ use bytes::Bytes;
 use super::{PENDING, Unneeded};
 use crate::wal::{LogPosition, WalEntry};
 
-/// What a cached body costs beside its bytes.
+/// Estimated memory per cached body, in addition to its length.
 const CACHED_OVERHEAD_BYTES: u64 = 128;
 
-/// Where an entry is: 32 bytes.
+/// An entry without its body, and the body's location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) term: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Row {
 
 const _: () = assert!(size_of::<Row>() == 32, "millions of rows are kept");
 
-/// A body in memory.
+/// A cached body and its location on disk.
 #[derive(Debug)]
 pub(super) struct Cached {
     pub(super) body: Bytes,
@@ -32,21 +32,20 @@ pub(super) struct Cached {
     pub(super) at: u32,
 }
 
-/// The log of one partition.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionLog {
     pub(crate) purged: Option<LogPosition>,
     /// Index of the first row (of the next entry, if there is no row).
     pub(super) first: u64,
     pub(super) rows: VecDeque<Row>,
-    /// Bodies of the entries from `cached_first` up to the last one. May reach back behind `first`.
+    /// The bodies from index `cached_first` to the last entry. They can include purged entries.
     pub(super) cached: VecDeque<Cached>,
     pub(super) cached_first: u64,
     pub(super) cached_bytes: u64,
 }
 
 impl PartitionLog {
-    /// A log as recovered.
+    /// Builds the log from recovered rows, with an empty cache.
     pub(crate) fn recovered(purged: Option<LogPosition>, first: u64, rows: VecDeque<Row>) -> Self {
         let after_purged = purged.map_or(0, |(index, _, _)| index.saturating_add(1));
         let first = if rows.is_empty() { after_purged } else { first };
@@ -95,7 +94,7 @@ impl PartitionLog {
         }
     }
 
-    /// Whether an entry of this index may be appended. A log that never had an entry begins at 0 or 1.
+    /// Checks that `index` may be appended next; the error is the expected index. A new log starts at 0 or 1.
     pub(super) fn check_next(&self, index: u64) -> Result<(), u64> {
         let fresh = self.rows.is_empty() && self.purged.is_none();
         if index == self.next() || fresh && index <= 1 {
@@ -123,7 +122,7 @@ pub(super) fn pop_last(
 ) {
     let Some(row) = log.rows.pop_back() else { return };
     add_unneeded(unneeded, row.segment);
-    // The cache reaches up to the last row, or it is empty and begins behind it.
+    // The cache either ends at the last row, or is empty and starts after it.
     match log.cached.pop_back() {
         Some(cached) => uncache(&cached, &mut log.cached_bytes, hot),
         None => log.cached_first = log.next(),
@@ -137,7 +136,7 @@ pub(super) fn uncache(cached: &Cached, cached_bytes: &mut u64, hot: &mut BTreeMa
 
 pub(super) fn add_unneeded(unneeded: &mut Unneeded, segment: u32) {
     if segment == PENDING {
-        // It gets its segment when it is written, and is found to be void then.
+        // It has no segment yet. The writer accounts for it when `mark_written` returns `false`.
         return;
     }
     match unneeded.iter_mut().find(|(known, _)| *known == segment) {

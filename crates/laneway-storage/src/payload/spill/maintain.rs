@@ -1,4 +1,5 @@
-//! Maintenance of the rows: spilling, removing dead ones, writing all anew, moving them with their file.
+//! Maintains the spilled runs in the row store: spills files, removes dead rows, rebuilds all rows after a
+//! failure, and updates them when compaction rewrites a file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -8,18 +9,18 @@ use laneway_core::ids::{LaneId, Offset};
 use super::{ROWS_PER_READ, Row};
 use crate::backlog::BacklogEntry;
 use crate::failpoint;
-use crate::payload::evacuate::{Moved, run_of};
-use crate::payload::index::{PlaceKind, SpilledLane};
-use crate::payload::runs::{PlaceSlot, Run, Stored};
+use crate::payload::evacuate::{NewFile, run_of};
+use crate::payload::index::{FileId, SpilledLane};
+use crate::payload::runs::{FileSlot, Location, Run};
 use crate::payload::{Maintenance, PayloadError, PayloadStore};
 use crate::rows::RowChange;
 use crate::sealed;
 
-/// Matches no generation of the row store, so that readers do not take half-written rows for all.
+/// Matches no generation of the row store, so that readers reject the rows while they are incomplete.
 const REBUILDING: u64 = u64::MAX;
 
 impl PayloadStore {
-    /// Has the next [`Self::tend_rows`] write all rows again.
+    /// Makes the next [`Self::maintain_rows`] rebuild all rows.
     pub(in crate::payload) fn rows_failed(&self, maintenance: &mut Maintenance, error: &PayloadError) {
         maintenance.rows.failed = true;
         if let PayloadError::Rows(_) = error {
@@ -27,9 +28,9 @@ impl PayloadStore {
         }
     }
 
-    /// Brings the row store up to date: removes dead rows, spills what is too much for memory, and writes all rows anew
-    /// after a failure. A failure now leaves that to the next call; nothing is lost by it.
-    pub(in crate::payload) fn tend_rows(&self, maintenance: &mut Maintenance) {
+    /// Rebuilds the rows if they were lost, removes dead rows, and spills the runs that exceed the memory
+    /// limit. A failure loses nothing, and the next call retries.
+    pub(in crate::payload) fn maintain_rows(&self, maintenance: &mut Maintenance) {
         let rows = &*self.shared.rows;
         let lost = rows.generation() != self.rows_generation() && !self.index().spilled.is_empty();
         let failed_before = maintenance.rows.failed;
@@ -42,7 +43,7 @@ impl PayloadStore {
             Ok(())
         };
         let result = result
-            .and_then(|()| self.settle_rows())
+            .and_then(|()| self.remove_dead_rows())
             .and_then(|()| self.spill_excess(maintenance));
         match &result {
             Ok(()) => maintenance.rows.failed = false,
@@ -54,20 +55,20 @@ impl PayloadStore {
                 tracing::warn!(%partition, "payload locations in the row store were lost and are rebuilt");
             }
             Ok(()) => {}
-            // It is tried again with every call; the disk may be full for long.
+            // Every call retries, and the disk may stay full for long, so warn only once.
             Err(error) if failed_before => tracing::debug!(%partition, %error, "the row store fails still"),
             Err(error) => tracing::warn!(%partition, %error, "the row store failed"),
         }
     }
 
     /// Removes rows that lie below their lane's head.
-    fn settle_rows(&self) -> Result<(), PayloadError> {
+    fn remove_dead_rows(&self) -> Result<(), PayloadError> {
         loop {
-            let Some(lane) = self.index().spilled_moved.first().copied() else {
+            let Some(lane) = self.index().lanes_to_trim.first().copied() else {
                 return Ok(());
             };
             let Some(head) = self.index().spilled.get(&lane).map(|spilled| spilled.head) else {
-                self.index().spilled_moved.remove(&lane);
+                self.index().lanes_to_trim.remove(&lane);
                 continue;
             };
             let from = self.row_key(lane, Offset(0));
@@ -77,7 +78,7 @@ impl PayloadStore {
                 .range(&from, &self.row_key(lane, head), ROWS_PER_READ)?;
             let full = rows.len() == ROWS_PER_READ;
             let rows = self.decode_rows(lane, rows)?;
-            let changes = self.kill_rows(lane, head, &rows);
+            let changes = self.trim_rows(lane, head, &rows);
             self.shared.rows.put_batch(&changes)?;
             let mut index = self.index();
             if !full
@@ -86,40 +87,40 @@ impl PayloadStore {
                     .get(&lane)
                     .is_none_or(|spilled| spilled.head == head)
             {
-                index.spilled_moved.remove(&lane);
+                index.lanes_to_trim.remove(&lane);
             }
         }
     }
 
-    /// Accounts for rows that begin below `head`; returns what to change.
-    fn kill_rows(&self, lane: LaneId, head: Offset, rows: &[Row]) -> Vec<RowChange> {
+    /// Updates the index for rows that start below `head`. Returns the changes that delete or clip them.
+    fn trim_rows(&self, lane: LaneId, head: Offset, rows: &[Row]) -> Vec<RowChange> {
         let mut index = self.index();
-        index.moves += 1;
+        index.change_count += 1;
         let mut changes = Vec::new();
         for row in rows {
-            let Some(slot) = index.slot(PlaceKind::File(row.file)) else {
+            let Some(slot) = index.slot(FileId::Backlog(row.file)) else {
                 changes.push((self.row_key(lane, row.run.first()), None));
                 continue;
             };
-            let stored = Stored {
-                place: slot,
-                ..row.run.stored()
+            let location = Location {
+                file: slot,
+                ..row.run.location()
             };
-            let run = Run::new(row.run.first(), 0, row.run.count, row.run.wall_last, stored);
-            index.keep_pinned(lane, &run, head);
+            let run = Run::new(row.run.first(), 0, row.run.count, row.run.wall_last, location);
+            index.locate_pins(lane, &run, head);
             changes.push((self.row_key(lane, run.first()), None));
             match run.clipped(head, run.end()) {
                 Some(rest) => changes.push(self.row_change(lane, &rest, row.file)),
                 None => {
-                    index.discharge(slot, run.bytes);
-                    index.uncount_spilled(lane, run.bytes);
+                    index.uncharge(slot, run.bytes);
+                    index.uncount_row(lane, run.bytes);
                 }
             }
         }
         changes
     }
 
-    /// Moves the runs of the oldest backlog files to rows until memory holds few enough.
+    /// Spills the oldest backlog files until the runs in memory are within the limit.
     fn spill_excess(&self, maintenance: &mut Maintenance) -> Result<(), PayloadError> {
         let runs_max = u64::try_from(self.shared.options.runs_in_memory_max).unwrap_or(u64::MAX);
         loop {
@@ -127,11 +128,9 @@ impl PayloadStore {
                 Some(number) => Some(number),
                 None => {
                     let index = self.index();
-                    let in_memory = index
-                        .places()
-                        .filter(|(_, place)| !place.spilled && place.parts > 0);
+                    let in_memory = index.files().filter(|(_, file)| !file.spilled && file.refs > 0);
                     let files: BTreeMap<u64, u64> = in_memory
-                        .filter_map(|(_, place)| Some((place.kind.file()?, place.parts)))
+                        .filter_map(|(_, file)| Some((file.id.backlog_number()?, file.refs)))
                         .collect();
                     if files.values().sum::<u64>() <= runs_max {
                         return Ok(());
@@ -149,10 +148,10 @@ impl PayloadStore {
     fn spill_file(&self, number: u64) -> Result<(), PayloadError> {
         let slot = {
             let mut index = self.index();
-            let Some(slot) = index.slot(PlaceKind::File(number)) else {
+            let Some(slot) = index.slot(FileId::Backlog(number)) else {
                 return Ok(());
             };
-            index.place_mut(slot).spilled = true;
+            index.file_mut(slot).spilled = true;
             slot
         };
         let file = self.open_file(number)?;
@@ -163,10 +162,10 @@ impl PayloadStore {
         Ok(())
     }
 
-    /// Moves the live runs of some blocks to rows. True if some changed meanwhile and are still in memory.
+    /// Spills the live runs of some blocks. Returns `true` if some changed meanwhile and need another pass.
     fn spill_entries(
         &self,
-        slot: PlaceSlot,
+        slot: FileSlot,
         number: u64,
         entries: &[BacklogEntry],
     ) -> Result<bool, PayloadError> {
@@ -180,7 +179,7 @@ impl PayloadStore {
                 let lowest = runs.first().first();
                 // Where files overlap, only parts of the block are in use.
                 let within = runs.from(entry.first).take_while(|run| run.first() < entry.end());
-                let own = within.filter(|run| run.place == slot && run.at == entry.at);
+                let own = within.filter(|run| run.file == slot && run.at == entry.at);
                 for run in own.copied().collect::<Vec<_>>() {
                     found.push((entry.lane, run));
                     let new = SpilledLane {
@@ -199,7 +198,7 @@ impl PayloadStore {
             let mut index = self.index();
             for ((lane, run), parts) in found.iter().zip(written) {
                 if index.spill(*lane, run) {
-                    index.discharge(slot, run.bytes);
+                    index.uncharge(slot, run.bytes);
                     for part in &parts {
                         index.charge_row(*lane, part, run.first());
                     }
@@ -208,28 +207,29 @@ impl PayloadStore {
                     stale.extend(parts.iter().map(|part| (self.row_key(*lane, part.first()), None)));
                 }
             }
-            found.iter().for_each(|(lane, _)| index.drop_unspilled(*lane));
+            found.iter().for_each(|(lane, _)| index.forget_if_no_rows(*lane));
         }
         self.shared.rows.put_batch(&stale)?;
         Ok(has_changed)
     }
 
-    /// Writes the rows of all spilled files anew, from the files' own indexes.
+    /// Rebuilds the rows of all spilled files from the files' own indexes.
     fn rebuild_rows(&self, maintenance: &Maintenance) -> Result<(), PayloadError> {
         let rows = &*self.shared.rows;
         self.shared.rows_generation.store(REBUILDING, Ordering::Release);
-        // Clearing costs every partition its rows, so it is only for a store that failed and that nobody has cleared since.
+        // Clearing drops the rows of every partition. So do it only if the store itself failed, and no other
+        // partition has cleared it since.
         if maintenance.rows.broken_in == Some(rows.generation()) {
             rows.clear()?;
         }
         let generation = rows.generation();
         rows.remove_prefix(&self.shared.partition.0.to_be_bytes())?;
-        let spilled: BTreeSet<(u64, PlaceSlot)> = {
+        let spilled: BTreeSet<(u64, FileSlot)> = {
             let mut index = self.index();
             index.forget_rows();
-            let spilled = index.places().filter(|(_, place)| place.spilled);
+            let spilled = index.files().filter(|(_, file)| file.spilled);
             spilled
-                .filter_map(|(slot, place)| Some((place.kind.file()?, slot)))
+                .filter_map(|(slot, file)| Some((file.id.backlog_number()?, slot)))
                 .collect()
         };
         for (number, slot) in spilled {
@@ -246,13 +246,13 @@ impl PayloadStore {
         Ok(())
     }
 
-    /// Writes a mostly dead file anew whose runs are in rows; they stay there.
+    /// Compacts one spilled file. The new file is spilled too.
     pub(in crate::payload) fn rewrite_spilled(
         &self,
         maintenance: &mut Maintenance,
-        slot: PlaceSlot,
+        slot: FileSlot,
         number: u64,
-    ) -> Result<Option<Moved>, PayloadError> {
+    ) -> Result<Option<NewFile>, PayloadError> {
         let file = self.open_file(number)?;
         let mut rows: Vec<(LaneId, Row)> = Vec::new();
         let mut sections = file.index();
@@ -266,35 +266,35 @@ impl PayloadStore {
         // Blocks of an earlier release can overlap within a file.
         rows.sort_by_key(|(lane, row)| (*lane, row.run.first()));
         rows.dedup_by_key(|(lane, row)| (*lane, row.run.first()));
-        let within = |run: &Run| run.place == slot;
-        let mut pieces: Vec<_> = rows.iter().map(|(lane, row)| (*lane, row.piece())).collect();
-        pieces.extend(self.pinned_pieces(within));
-        let Some(moved) = self.copy(maintenance, pieces, &[number])? else {
+        let within = |run: &Run| run.file == slot;
+        let mut extents: Vec<_> = rows.iter().map(|(lane, row)| (*lane, row.extent())).collect();
+        extents.extend(self.pinned_extents(within));
+        let Some(new_file) = self.copy(maintenance, extents, &[number])? else {
             return Ok(None);
         };
         let new_slot = {
             let mut index = self.index();
-            let new_slot = index.slot_of(PlaceKind::File(moved.number), moved.bytes);
-            index.place_mut(new_slot).spilled = true;
+            let new_slot = index.register(FileId::Backlog(new_file.number), new_file.bytes);
+            index.file_mut(new_slot).spilled = true;
             new_slot
         };
-        if let Err(error) = self.replace_rows(&rows, slot, &moved, new_slot) {
+        if let Err(error) = self.replace_rows(&rows, slot, &new_file, new_slot) {
             self.index().forget(new_slot);
-            sealed::remove(&*self.shared.vfs, &self.path_of(moved.number))?;
+            sealed::remove(&*self.shared.vfs, &self.path_of(new_file.number))?;
             failpoint::hit("backlog-moved-removed");
             return Err(error);
         }
-        self.relocate_pins(&moved.entries, new_slot, within);
-        Ok(Some(moved))
+        self.relocate_pins(&new_file.entries, new_slot, within);
+        Ok(Some(new_file))
     }
 
-    /// New rows first, so that a reader finds each message in one or the other.
+    /// Replaces the old file's rows. The new rows are written first, so that readers always find a row.
     fn replace_rows(
         &self,
         old: &[(LaneId, Row)],
-        old_slot: PlaceSlot,
-        moved: &Moved,
-        new_slot: PlaceSlot,
+        old_slot: FileSlot,
+        new_file: &NewFile,
+        new_slot: FileSlot,
     ) -> Result<(), PayloadError> {
         // Pinned messages at the front of a block get no row.
         let live_part = |entry: &BacklogEntry| {
@@ -305,10 +305,10 @@ impl PayloadStore {
                 run_of(entry, new_slot).clipped(row.run.first(), entry.end())?,
             ))
         };
-        let live: Vec<(LaneId, Run)> = moved.entries.iter().filter_map(live_part).collect();
+        let live: Vec<(LaneId, Run)> = new_file.entries.iter().filter_map(live_part).collect();
         let changes: Vec<RowChange> = live
             .iter()
-            .map(|(lane, run)| self.row_change(*lane, run, moved.number))
+            .map(|(lane, run)| self.row_change(*lane, run, new_file.number))
             .collect();
         self.shared.rows.put_batch(&changes)?;
         let new: BTreeSet<(LaneId, Offset)> = live.iter().map(|(lane, run)| (*lane, run.first())).collect();
@@ -324,10 +324,10 @@ impl PayloadStore {
             index.charge_row(*lane, run, run.first());
         }
         for (lane, row) in old {
-            index.discharge(old_slot, row.run.bytes);
-            index.uncount_spilled(*lane, row.run.bytes);
+            index.uncharge(old_slot, row.run.bytes);
+            index.uncount_row(*lane, row.run.bytes);
         }
-        index.moves += 1;
+        index.change_count += 1;
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! What is gathered for one write.
+//! A batch: the records that the writer collects for one vectored write and one sync.
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
@@ -6,33 +6,33 @@ use laneway_core::ids::PartitionId;
 use super::Done;
 use super::format::RecordHeader;
 
-/// Bodies from this length on are written from where they are; shorter ones are copied together first.
+/// Shorter bodies are copied into one buffer. Longer ones are written without a copy.
 const GATHER_BYTES_MAX: usize = 16 * 1024;
 
-/// A gather buffer larger than this is not kept for the next drain.
+/// The copy buffer shrinks to this size between batches.
 const GATHER_KEPT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What is gathered and not written yet.
+/// Records that are not written yet, and the callbacks to run once they are synced.
 #[derive(Default)]
-pub(crate) struct Drain {
+pub(crate) struct Batch {
     small: Vec<u8>,
     parts: Vec<Part>,
     pub(crate) bytes: usize,
-    pub(crate) located: Vec<Located>,
+    pub(crate) entries: Vec<BatchEntry>,
     pub(crate) done: Vec<Done>,
-    /// Sequence of the last item that is wholly in here.
+    /// Sequence number of the last queue item whose records have all been added.
     pub(crate) last_item: Option<u64>,
 }
 
-/// A piece of a drain.
+/// One buffer of the vectored write.
 enum Part {
-    /// So many bytes more of the gather buffer.
+    /// The next this many bytes of `Batch::small`.
     Small(usize),
     Large(Bytes),
 }
 
-/// An entry in the drain, and where its body will be.
-pub(crate) struct Located {
+/// An entry of the batch, and the position of its body in the segment.
+pub(crate) struct BatchEntry {
     pub(crate) partition: PartitionId,
     pub(crate) index: u64,
     pub(crate) ticket: u32,
@@ -40,7 +40,7 @@ pub(crate) struct Located {
     pub(crate) bytes: u32,
 }
 
-impl Drain {
+impl Batch {
     /// Adds a record. A long body is not copied.
     pub(crate) fn push(&mut self, header: &RecordHeader, body: &Bytes) {
         self.push_small(&header.encode());
@@ -61,7 +61,7 @@ impl Drain {
         }
     }
 
-    /// What to write, in order.
+    /// The buffers to write, in order.
     pub(crate) fn buffers(&self) -> Vec<&[u8]> {
         let mut small = &self.small[..];
         let mut buffers = Vec::with_capacity(self.parts.len());
@@ -78,13 +78,13 @@ impl Drain {
         buffers
     }
 
-    /// Empties the drain and returns its callers.
+    /// Empties the batch and returns its callbacks.
     pub(crate) fn reset(&mut self) -> Vec<Done> {
         self.small.clear();
         self.small.shrink_to(GATHER_KEPT_BYTES_MAX);
         self.parts.clear();
         self.bytes = 0;
-        self.located.clear();
+        self.entries.clear();
         self.last_item = None;
         std::mem::take(&mut self.done)
     }

@@ -1,4 +1,4 @@
-//! The row store of the simulation: same answers, over a [`Vfs`], so that its faults reach it.
+//! The simulation's row store. It acts like the sled store, but uses a [`Vfs`] so that disk faults reach it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,11 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{ROW_BATCH_MAX, RowChange, RowStore, RowStoreError, StoredRow};
 use crate::vfs::{Vfs, VfsFile};
 
-/// Name of the store's file.
 const FILE_NAME: &str = "rows";
 
-/// Keeps all rows in memory and writes each change to a file that is never read back: rows do not outlive a process, but
-/// a full or failing disk is noticed as sled would notice it.
+/// Keeps all rows in memory. It also writes each change to a file that is never read, only so that a full or
+/// failing disk causes errors as it would with sled.
 #[derive(Debug)]
 pub struct VfsRowStore {
     vfs: Arc<dyn Vfs>,
@@ -29,7 +28,7 @@ struct State {
 }
 
 impl VfsRowStore {
-    /// An empty store with its file in `dir`, which is made if missing.
+    /// Opens an empty store with its file in `dir`, which is created if missing.
     pub fn open(vfs: Arc<dyn Vfs>, dir: &Path) -> Result<Self, RowStoreError> {
         vfs.create_dir_all(dir)?;
         let store = Self {
@@ -47,7 +46,7 @@ impl VfsRowStore {
 }
 
 impl State {
-    /// The file, unless a write failed: then nothing can be read either, as with sled.
+    /// The file, or an error after a failed write. As with sled, reads then fail too.
     fn file(&self) -> Result<&Arc<dyn VfsFile>, RowStoreError> {
         let failed = || io::Error::other("the store failed before").into();
         self.file.as_ref().ok_or_else(failed)
