@@ -1,4 +1,4 @@
-//! Bounds on work in progress. ractor's mailboxes are unbounded, so a permit rides in each message that asks for work.
+//! Limits the work in progress. ractor's mailboxes are unbounded, so each request carries a permit.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::options::NodeLimits;
 
-/// Of one partition: commands and payload bytes between the gateway and the applied entry.
+/// Limits one replica's commands and payload bytes, from their submission until they are applied.
 #[derive(Debug)]
 pub(crate) struct Admission {
     commands: Arc<Semaphore>,
@@ -15,7 +15,7 @@ pub(crate) struct Admission {
     bytes_max: u32,
 }
 
-/// The right to have one command in progress; given back when dropped.
+/// Allows one command to be in progress until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     _command: OwnedSemaphorePermit,
@@ -42,12 +42,12 @@ impl Admission {
         self.bytes_max as usize - self.bytes.available_permits()
     }
 
-    /// Never waits: over the bound the caller is told to come back.
+    /// Takes a permit, or fails at once with `Overloaded`.
     pub(crate) fn admit(&self, bytes: usize) -> Result<Permit, RequestError> {
         let command = Arc::clone(&self.commands)
             .try_acquire_owned()
             .map_err(|_| overloaded("commands"))?;
-        // A push larger than the whole bound is let in alone rather than never.
+        // A push larger than the whole limit takes all of it, or it could never be admitted.
         let wanted = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.bytes_max);
         let bytes = match wanted {
             0 => None,

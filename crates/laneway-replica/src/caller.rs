@@ -1,4 +1,4 @@
-//! Waiting for the outcome of something proposed, so that "not done" and "maybe done" are never mixed up.
+//! A request's reply channel, which tells "never proposed" from "outcome unknown".
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::memory::MemoryCharge;
 use crate::options::NodeLimits;
 
-/// Who waits for an answer of type `A`.
+/// The actor's end of the channel. It holds the request's permit and memory until it replies.
 #[derive(Debug)]
 pub(crate) struct Caller<A> {
     reply: oneshot::Sender<Result<A, RequestError>>,
@@ -21,20 +21,20 @@ pub(crate) struct Caller<A> {
     since: Instant,
     _permit: Option<Permit>,
     /// Memory for what the request may add to the machine.
-    room: Option<MemoryCharge>,
+    charge: Option<MemoryCharge>,
 }
 
-/// The other end of a [`Caller`].
+/// The requester's end of the channel.
 #[derive(Debug)]
 pub(crate) struct Waiting<A> {
     answer: oneshot::Receiver<Result<A, RequestError>>,
     ticket: Arc<Ticket>,
 }
 
-/// How long to wait.
+/// The timeouts of a request. Both count from its submission.
 #[derive(Clone, Copy, Debug)]
 pub struct Waits {
-    /// For the leader to take the request up.
+    /// For the leader to accept the request.
     pub leader: Duration,
     /// For its outcome.
     pub outcome: Duration,
@@ -50,22 +50,23 @@ impl Waits {
 }
 
 const WAITING: u8 = 0;
-const TAKEN: u8 = 1;
+const ACCEPTED: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
-/// Decides between "taken up" and "withdrawn": a time-out before proposing is then a definite refusal.
+/// The actor's acceptance and the requester's timeout race to set this. If the timeout wins, the request is
+/// never proposed, so its failure is definite.
 #[derive(Debug, Default)]
 struct Ticket(AtomicU8);
 
 impl Ticket {
-    fn settle(&self, state: u8) -> bool {
+    fn try_set(&self, state: u8) -> bool {
         self.0
             .compare_exchange(WAITING, state, Ordering::AcqRel, Ordering::Acquire)
             .is_ok()
     }
 }
 
-/// A caller and its waiting end.
+/// Creates both ends of a reply channel.
 pub(crate) fn caller<A>(permit: Option<Permit>) -> (Caller<A>, Waiting<A>) {
     let (reply, answer) = oneshot::channel();
     let ticket = Arc::new(Ticket::default());
@@ -75,7 +76,7 @@ pub(crate) fn caller<A>(permit: Option<Permit>) -> (Caller<A>, Waiting<A>) {
             ticket: Arc::clone(&ticket),
             since: Instant::now(),
             _permit: permit,
-            room: None,
+            charge: None,
         },
         Waiting { answer, ticket },
     )
@@ -84,10 +85,10 @@ pub(crate) fn caller<A>(permit: Option<Permit>) -> (Caller<A>, Waiting<A>) {
 impl<A> Caller<A> {
     /// Keeps `more` charged, beside what it holds already, until the reply is sent.
     pub(crate) fn hold(&mut self, more: Option<MemoryCharge>) {
-        match (&mut self.room, more) {
-            (Some(room), Some(more)) => room.resize(room.bytes() + more.bytes()),
+        match (&mut self.charge, more) {
+            (Some(charge), Some(more)) => charge.resize(charge.bytes() + more.bytes()),
             (Some(_), None) => {}
-            (None, more) => self.room = more,
+            (None, more) => self.charge = more,
         }
     }
 
@@ -95,30 +96,30 @@ impl<A> Caller<A> {
         self.since.elapsed()
     }
 
-    /// Marks the request as taken up; false when the asker has withdrawn it.
-    pub(crate) fn take_up(&self) -> bool {
-        self.ticket.settle(TAKEN)
+    /// Marks the request as accepted. Returns false if the requester has withdrawn it.
+    pub(crate) fn try_accept(&self) -> bool {
+        self.ticket.try_set(ACCEPTED)
     }
 
-    /// Gives the answer back when nobody waits for it any more.
+    /// Sends the reply, or returns it if the requester is gone.
     pub(crate) fn answer(self, answer: Result<A, RequestError>) -> Result<(), Result<A, RequestError>> {
-        // The asker's next request must find the room free.
-        drop(self.room);
+        // Freed first, so that the requester's next request can use this memory.
+        drop(self.charge);
         self.reply.send(answer)
     }
 }
 
 impl<A> Waiting<A> {
-    /// Waits for the outcome. `whose` names the group in errors; `refused` is the error of a request that was not taken up.
+    /// Waits for the outcome. `whose` names the group in errors.
     ///
-    /// Cancel safety: dropping the future withdraws nothing that is proposed.
+    /// Cancel safety: dropping the future does not withdraw the request.
     pub(crate) async fn outcome(mut self, waits: Waits, whose: &dyn WhoseOutcome) -> Result<A, RequestError> {
         let started = Instant::now();
         let mut deadline = started + waits.leader;
         loop {
             match tokio::time::timeout_at(deadline, &mut self.answer).await {
                 Ok(Ok(answer)) => return answer,
-                Ok(Err(_)) | Err(_) if self.ticket.settle(WITHDRAWN) => return Err(whose.not_taken_up()),
+                Ok(Err(_)) | Err(_) if self.ticket.try_set(WITHDRAWN) => return Err(whose.not_taken_up()),
                 Ok(Err(_)) => {
                     return Err(outcome_unknown(
                         "it was proposed, then the partition restarted",
@@ -137,17 +138,17 @@ impl<A> Waiting<A> {
     }
 }
 
-/// The group that was asked.
+/// The Raft group that a request went to, for error messages.
 pub trait WhoseOutcome: fmt::Display + Sync {
     /// The error of a request that was not proposed.
     fn not_taken_up(&self) -> RequestError;
 }
 
-/// What to do about an unknown outcome where request ids count.
+/// Ends the message of an unknown outcome, for requests that a request id makes safe to retry.
 pub(crate) const REPEAT_ADVICE: &str = "retry it: a request with the same x-laneway-request-id header gets the original outcome and is not applied twice";
 
 impl RequestError {
-    /// An unknown outcome of a request whose id, if it has one, is not kept: what to do about it instead.
+    /// Replaces the advice to retry with the same request id, for requests whose ids are not remembered.
     #[must_use]
     pub fn advising(mut self, advice: &str) -> Self {
         if let Some(what) = self.message.strip_suffix(REPEAT_ADVICE) {
@@ -157,7 +158,7 @@ impl RequestError {
     }
 }
 
-/// The request may or may not have been done.
+/// The error for a request that may or may not have been applied.
 pub fn outcome_unknown(why: &str, whose: &(impl fmt::Display + ?Sized)) -> RequestError {
     let message = format!("{why} ({whose}); {REPEAT_ADVICE}");
     RequestError::of(ErrorClass::OutcomeUnknown, ErrorCode::OutcomeUnknown, message)
@@ -199,30 +200,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn request_not_taken_up_is_refused_for_good() {
+    async fn request_that_timed_out_cannot_be_accepted() {
         let (caller, waiting) = caller::<u8>(None);
         let error = waiting.outcome(WAITS, &Whose).await.unwrap_err();
         assert_eq!(error.class, ErrorClass::Unavailable);
-        assert!(!caller.take_up());
+        assert!(!caller.try_accept());
     }
 
     #[tokio::test]
-    async fn request_taken_up_is_unknown_until_answered() {
+    async fn accepted_request_is_unknown_until_answered() {
         let (taken, waiting) = caller::<u8>(None);
-        assert!(taken.take_up());
+        assert!(taken.try_accept());
         assert_eq!(
             waiting.outcome(WAITS, &Whose).await.unwrap_err().class,
             ErrorClass::OutcomeUnknown
         );
         let (taken, waiting) = caller::<u8>(None);
-        assert!(taken.take_up());
+        assert!(taken.try_accept());
         drop(taken);
         assert_eq!(
             waiting.outcome(WAITS, &Whose).await.unwrap_err().class,
             ErrorClass::OutcomeUnknown
         );
         let (taken, waiting) = caller::<u8>(None);
-        assert!(taken.take_up());
+        assert!(taken.try_accept());
         assert!(taken.answer(Ok(7)).is_ok());
         assert_eq!(waiting.outcome(WAITS, &Whose).await, Ok(7));
     }

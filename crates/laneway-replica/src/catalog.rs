@@ -1,6 +1,6 @@
-//! The catalog: the group that orders what concerns all partitions (queues, consumer groups), and its handle.
+//! The handle of the catalog, the Raft group for definitions that all partitions share, such as queues.
 //!
-//! The machine is shared for reading, so that gateways look queues up without a message; only the actor changes it.
+//! Gateways read its machine under a lock, without a message to the actor. Only the actor changes it.
 
 mod actor;
 pub(crate) mod expiry;
@@ -101,7 +101,7 @@ impl CatalogHandle {
         }
     }
 
-    /// Waits until everything committed before now is applied here, as confirmed by a quorum. Fails on a follower.
+    /// Waits until all that was committed is applied here, as a quorum confirms. Fails on a follower.
     pub async fn read_index(&self) -> Result<(), RequestError> {
         self.confirm_read().await.map(drop)
     }

@@ -1,4 +1,4 @@
-//! The clock seam, and how a leader turns its clocks into the stamps of the log.
+//! The `Clock` trait, and how a leader derives each entry's stamps from it. See `docs/internals/time.md`.
 
 mod cluster;
 
@@ -9,32 +9,33 @@ use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 pub use cluster::ClusterClock;
 
-/// How long a follower's reading of the leader's lease time counts when it becomes leader, in µs.
+/// How long a measured skew stays valid for lease time, in µs.
 const SKEW_WINDOW_US: u64 = 10_000_000;
 
-/// The wall clock may be so far from the stamps before the log says so, in µs.
-const CLOCK_OFF_MAX_US: u64 = 60_000_000;
+/// A warning is logged when a clock is off by more than this, in µs.
+const WARN_OFFSET_US: u64 = 60_000_000;
 
-/// A first stamp waits no longer for the wall clock to be settled before it jumps to it, in µs.
+/// The longest wait for the cluster clock to settle, in µs.
 const SETTLE_MAX_US: u64 = 2_000_000;
 
-/// Where a node reads time. The real one and the simulated one differ; nothing else reads a clock for stamps.
+/// A node's source of time. The simulation replaces it, so stamps must come from no other clock.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Microseconds on a clock that never goes back and knows nothing of the time of day.
+    /// Microseconds on a clock that never goes back and is unrelated to the time of day.
     fn monotonic_us(&self) -> u64;
     /// Microseconds since 1970 UTC, as the machine or the cluster believes; may jump.
     fn wall_us(&self) -> u64;
-    /// Whether the wall clock rests on all that it is to rest on. A stamp should not jump to it before.
+    /// Whether enough peers have reported their clocks. Until then, stamps should not jump to the wall clock.
     fn is_settled(&self) -> bool {
         true
     }
-    /// The time of day as counted from a reading that an operator or the peers confirmed, or 0. Stamps catch up with it at once.
+    /// The time that an operator or the peers confirmed, plus the monotonic time since; 0 if there is none.
+    /// Stamps catch up with it at once.
     fn confirmed_us(&self) -> u64 {
         0
     }
 }
 
-/// The machine's clocks.
+/// The operating system's clocks.
 #[derive(Debug)]
 pub(crate) struct SystemClock {
     started: Instant,
@@ -64,26 +65,25 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Makes the stamps of one partition's entries (architecture §4).
+/// Makes the stamps of one Raft group's entries.
 ///
-/// Lease time is anchored once, on becoming leader, and then follows the monotonic clock alone. A follower remembers how
-/// far the leader's stamps run from its own clock, so that it continues from there and is never ahead of the old
-/// leader. Wall time follows the wall clock, but never back and within 5 % of the monotonic clock's pace; also over a change of
-/// leader, so that one node with a wrong clock makes no jump.
+/// Lease time is anchored on becoming leader, and then follows only the monotonic clock. A follower tracks
+/// the leader's [`Skew`], so that it can continue from there without getting ahead. Wall time slews towards
+/// the wall clock, also across a change of leader, so that one node with a wrong clock causes no jump.
 #[derive(Debug, Default)]
 pub(crate) struct TimeKeeper {
     leader: Option<LeaderClock>,
-    /// Of the newest leader that was seen to stamp an entry.
+    /// The skew of the last leader that this replica followed.
     skew: Option<Skew>,
 }
 
-/// How far a leader's stamps run from the own monotonic clock, in µs: the largest seen of late.
+/// A leader's stamps minus this node's monotonic clock, in µs. Delays lower it, so the largest is kept.
 #[derive(Clone, Copy, Debug)]
 struct Skew {
     term: u64,
     lease: i128,
     wall: i128,
-    /// Own monotonic time at which it was seen.
+    /// This node's monotonic time when it was measured.
     at: u64,
 }
 
@@ -92,7 +92,7 @@ struct LeaderClock {
     lease_anchor: u64,
     mono_anchor: u64,
     last: Stamps,
-    /// Own monotonic time at `last`.
+    /// This node's monotonic time at `last`.
     last_mono: u64,
     /// The next stamp may jump forward to the wall clock.
     may_jump: bool,
@@ -100,13 +100,13 @@ struct LeaderClock {
 }
 
 impl LeaderClock {
-    /// Follows the wall clock, but within 5 % of the monotonic clock, so that what waits for a time of day neither comes all
-    /// at once nor stands still when the wall clock jumps.
+    /// The next wall stamp. It slews within 5 % of the monotonic clock's rate, so that a clock step neither
+    /// releases all delayed work at once nor stalls it.
     fn wall(&self, clock: &dyn Clock, mono: u64) -> WallTime {
         let last = self.last.wall.0;
         let elapsed = mono.saturating_sub(self.last_mono);
         let slowest = last.saturating_add(elapsed - elapsed / 20).max(last + 1);
-        let fastest = if self.jumps(clock, mono) {
+        let fastest = if self.can_jump_now(clock, mono) {
             u64::MAX
         } else {
             last.saturating_add(elapsed + elapsed / 20)
@@ -119,16 +119,16 @@ impl LeaderClock {
         )
     }
 
-    /// Whether a stamp made now may be far ahead of the last one. Where nothing was ever stamped, there is nothing to wait with.
-    fn jumps(&self, clock: &dyn Clock, mono: u64) -> bool {
+    /// Whether wall time may jump forward now. A log without stamps need not wait for the clock to settle.
+    fn can_jump_now(&self, clock: &dyn Clock, mono: u64) -> bool {
         let waited = mono.saturating_sub(self.mono_anchor);
         self.may_jump && (clock.is_settled() || waited > SETTLE_MAX_US || self.last.wall.0 == 0)
     }
 }
 
 impl TimeKeeper {
-    /// Notes an entry that the leader of `term` stamped just now. What is read back from the log must not come here, as it
-    /// would seem that no time has passed since.
+    /// Measures the skew from an entry that the leader of `term` has just stamped. Do not pass a replayed
+    /// entry: it would seem that no time has passed since.
     pub(crate) fn observe(&mut self, clock: &dyn Clock, term: u64, stamps: Stamps) {
         let mono = clock.monotonic_us();
         let now = Skew {
@@ -138,7 +138,7 @@ impl TimeKeeper {
             at: mono,
         };
         match self.skew {
-            // Another leader's stamps may run behind those of the one before: a lease that it gave must not end early.
+            // Compare only within a term: a new leader may run behind, and its leases must not end early.
             Some(best)
                 if best.term == term
                     && best.lease >= now.lease
@@ -147,10 +147,10 @@ impl TimeKeeper {
         }
     }
 
-    /// Notes an entry that was stamped some time ago, say by a leader that this node followed and now succeeds.
+    /// Takes account of an entry of unknown age, which can only lower the skew.
     ///
-    /// Its leader may have begun behind the lease time of the one before: what is known of that one counts no more, or the
-    /// leases that the entry gave would end early.
+    /// Its leader may have started behind the lease time of an earlier one. Continuing from the earlier
+    /// leader's skew would end this entry's leases early.
     pub(crate) fn observe_late(&mut self, clock: &dyn Clock, term: u64, stamps: Stamps) {
         if let Some(skew) = self.skew.as_mut().filter(|skew| skew.term < term) {
             let lease = i128::from(stamps.lease.0) - i128::from(clock.monotonic_us());
@@ -160,8 +160,7 @@ impl TimeKeeper {
 
     /// Starts stamping entries after `last`, the stamps of the newest applied entry.
     ///
-    /// A process that has seen no leader at work since it started continues lease time from `last`, as the time while
-    /// nobody ran does not count, and wall time from its wall clock.
+    /// Without a skew, lease time continues from `last`, so downtime does not count, and wall time may jump.
     pub(crate) fn become_leader(&mut self, clock: &dyn Clock, last: Stamps) {
         let mono = clock.monotonic_us();
         let continued = |skew: i128| u64::try_from(skew + i128::from(mono)).unwrap_or(0);
@@ -207,7 +206,7 @@ impl TimeKeeper {
         let stamps = self.peek(clock)?;
         let leader = self.leader.as_mut()?;
         let off = clock.wall_us().abs_diff(stamps.wall.0);
-        if off > CLOCK_OFF_MAX_US && !leader.warned {
+        if off > WARN_OFFSET_US && !leader.warned {
             leader.warned = true;
             tracing::warn!(
                 seconds = off / 1_000_000,
@@ -215,7 +214,7 @@ impl TimeKeeper {
             );
         }
         let mono = clock.monotonic_us();
-        leader.may_jump = leader.may_jump && !leader.jumps(clock, mono);
+        leader.may_jump = leader.may_jump && !leader.can_jump_now(clock, mono);
         leader.last = stamps;
         leader.last_mono = mono;
         Some(stamps)
@@ -229,20 +228,20 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Default)]
-    pub(super) struct HandClock {
+    pub(super) struct ManualClock {
         mono: AtomicU64,
         wall: AtomicU64,
         unsettled: AtomicBool,
     }
 
-    impl HandClock {
+    impl ManualClock {
         pub(super) fn set(&self, mono: u64, wall: u64) {
             self.mono.store(mono, Ordering::Relaxed);
             self.wall.store(wall, Ordering::Relaxed);
         }
     }
 
-    impl Clock for HandClock {
+    impl Clock for ManualClock {
         fn monotonic_us(&self) -> u64 {
             self.mono.load(Ordering::Relaxed)
         }
@@ -263,7 +262,7 @@ mod tests {
 
     #[test]
     fn lease_time_ignores_wall_jumps() {
-        let clock = HandClock::default();
+        let clock = ManualClock::default();
         clock.set(1_000, 50_000_000);
         let mut keeper = TimeKeeper::default();
         keeper.become_leader(&clock, stamps(77, 5));
@@ -279,8 +278,8 @@ mod tests {
     }
 
     #[test]
-    fn wall_time_goes_on_behind_a_clock_that_was_set_back() {
-        let clock = HandClock::default();
+    fn wall_time_keeps_advancing_after_the_clock_was_set_back() {
+        let clock = ManualClock::default();
         let hour = 3_600_000_000;
         clock.set(1_000_000, 5 * hour);
         let mut keeper = TimeKeeper::default();
@@ -296,7 +295,7 @@ mod tests {
     fn first_stamp_jumps_once_the_clock_is_settled_or_after_a_while() {
         let hour = 3_600_000_000;
         for settled in [true, false] {
-            let clock = HandClock::default();
+            let clock = ManualClock::default();
             clock.unsettled.store(true, Ordering::Relaxed);
             clock.set(1_000_000, 11 * hour);
             let mut keeper = TimeKeeper::default();
@@ -324,7 +323,7 @@ mod tests {
 
     #[test]
     fn wall_time_of_entries_at_one_instant_still_grows() {
-        let clock = HandClock::default();
+        let clock = ManualClock::default();
         clock.set(1_000_000, 7);
         let mut keeper = TimeKeeper::default();
         keeper.become_leader(&clock, stamps(0, 9));
@@ -334,7 +333,7 @@ mod tests {
 
     #[test]
     fn lease_of_a_leader_that_began_behind_does_not_end_early_under_the_next() {
-        let clock = HandClock::default();
+        let clock = ManualClock::default();
         let mut keeper = TimeKeeper::default();
         clock.set(1_000_000, 0);
         keeper.observe(&clock, 1, stamps(5_000_000, 1));
@@ -348,7 +347,7 @@ mod tests {
 
     #[test]
     fn follower_continues_the_leaders_lease_time_but_is_never_ahead() {
-        let clock = HandClock::default();
+        let clock = ManualClock::default();
         let mut keeper = TimeKeeper::default();
         clock.set(1_000_000, 0);
         keeper.observe(&clock, 1, stamps(500_000, 1));
@@ -361,7 +360,7 @@ mod tests {
 
     #[test]
     fn lease_of_a_leader_that_runs_behind_the_one_before_is_not_cut() {
-        let clock = HandClock::default();
+        let clock = ManualClock::default();
         let mut keeper = TimeKeeper::default();
         clock.set(1_000_000, 0);
         keeper.observe(&clock, 1, stamps(1_000_000, 1));
@@ -376,11 +375,11 @@ mod tests {
     fn successor_with_a_wrong_clock_goes_on_from_the_old_leaders_wall_time() {
         let hour = 3_600_000_000;
         for wrong in [9 * hour, 11 * hour] {
-            let clock = HandClock::default();
+            let clock = ManualClock::default();
             let mut keeper = TimeKeeper::default();
             clock.set(1_000_000, wrong);
             keeper.observe(&clock, 1, stamps(0, 10 * hour));
-            // Nothing happened for long: only leases have a reason not to trust that.
+            // The skew is now too old for lease time, but still counts for wall time.
             clock.set(61_000_000, wrong + 60_000_000);
             keeper.become_leader(&clock, stamps(0, 10 * hour));
             clock.set(62_000_000, wrong + 61_000_000);
@@ -394,10 +393,10 @@ mod tests {
     fn successor_that_got_entries_late_stamps_the_agreed_time_but_slews_after_a_step() {
         let hour = 3_600_000_000;
         for late in [200_000, hour] {
-            let hand = std::sync::Arc::new(HandClock::default());
-            let clock = ClusterClock::new(hand.clone(), 2);
+            let manual = std::sync::Arc::new(ManualClock::default());
+            let clock = ClusterClock::new(manual.clone(), 2);
             let set_all = |mono, wall| {
-                hand.set(mono, wall);
+                manual.set(mono, wall);
                 clock.heard(2, wall, mono);
                 clock.heard(3, wall, mono);
             };
@@ -413,7 +412,7 @@ mod tests {
 
     #[test]
     fn downtime_of_all_replicas_does_not_count() {
-        let clock = HandClock::default();
+        let clock = ManualClock::default();
         let mut keeper = TimeKeeper::default();
         clock.set(5_000_000, 0);
         keeper.become_leader(&clock, stamps(9_000_000, 1));

@@ -1,7 +1,7 @@
 //! The driver connects a state machine to its Raft group. Partitions and the catalog share it.
 //!
-//! A request is queued by [`Handle::submit`], batched into an entry and proposed (`proposals.rs`), and answered when the committed
-//! entry is applied (`apply.rs`). Only a *serving* leader proposes: one that has applied the first entry of its term
+//! [`Handle::submit`] queues a request, `proposals.rs` proposes it in an entry, and `apply.rs` applies that
+//! entry and replies. Only a *serving* leader proposes: one that has applied the first entry of its term
 //! (`leadership.rs`). What differs between partitions and the catalog is behind the [`Replica`] trait.
 
 mod apply;
@@ -41,7 +41,7 @@ pub(crate) use handle::{Common, Handle, Link};
 pub(crate) use open::{Recovery, Start, recover};
 pub(crate) use proposals::Proposal;
 
-/// The reason an actor stops with after a snapshot was installed. The supervisor reopens such a replica at once.
+/// An actor's stop reason after a snapshot was installed. The supervisor reopens such a replica at once.
 pub(crate) const SNAPSHOT_PLACED: &str = "a snapshot was put in place";
 
 /// Waits for the reply to one request.
@@ -56,10 +56,10 @@ pub(crate) trait Replica: Sized + Send + 'static {
     /// Actor messages that only this kind of replica has.
     type Msg: Send;
 
-    /// How many entries may be proposed and not yet applied. Raft may reject any of them and accept the next.
+    /// How many entries may be proposed and not yet applied. Raft may reject one and accept the next.
     fn depth(settings: &NodeSettings) -> Depth;
 
-    /// Loads the replica as of its checkpoint, by calling [`Recovery::load`] and then [`Recovery::finish`]. Blocking.
+    /// Loads the checkpoint by calling [`Recovery::load`] and then [`Recovery::finish`]. Blocking.
     fn recover(driver: Driver<Self>, recovery: Recovery<'_>) -> Result<Self, OpenError>;
 
     fn driver(&mut self) -> &mut Driver<Self>;
@@ -125,7 +125,7 @@ pub(crate) enum Msg<R: Replica> {
     Request(R::Request, Caller<R>),
     /// Propose the queued requests.
     Flush,
-    /// The gap behind the newest entry in flight may have passed.
+    /// The minimum delay after the newest entry in flight may have passed (see `depth.rs`).
     GapPassed,
     Raft(FsmMsg),
     GroupOpened(Group),
@@ -156,7 +156,7 @@ pub(crate) struct Driver<R: Replica> {
     internal_queued: usize,
     /// A [`Msg::Flush`] is in the mailbox.
     flush_scheduled: bool,
-    /// A [`Msg::GapPassed`] is to come.
+    /// A timer will send [`Msg::GapPassed`].
     gap_timer_armed: bool,
     /// Oldest first.
     in_flight: Vec<Proposal<R>>,
@@ -201,7 +201,7 @@ impl<R: Replica> Driver<R> {
             depth: R::depth(&context.settings),
             faults: context.settings.pipeline_faults.clone(),
             draining: false,
-            // Random, so that an entry which an earlier process left in the log is not mistaken for a new proposal.
+            // Random, so that an entry from an earlier process is not mistaken for a new proposal.
             next_proposal: rand::random::<u64>() >> 1,
             applied: applied.map(|(index, term, leader)| LogPosition { index, term, leader }),
             membership: membership.clone(),

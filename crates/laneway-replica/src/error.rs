@@ -1,10 +1,10 @@
-//! Why a request failed.
+//! The error that requests fail with, its classes and its machine-readable codes.
 
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// What kind of failure a request met. The gateway derives status, retry advice and log level from it.
+/// The kind of a failure. The gateway derives the status, retry advice and log level from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorClass {
     /// The caller must change the request. Nothing changed.
@@ -13,15 +13,15 @@ pub enum ErrorClass {
     NotFound,
     /// The request contradicts the present state. Nothing changed.
     Conflict,
-    /// The request is over a size bound. Nothing changed.
+    /// The request exceeds a size limit. Nothing changed.
     TooLarge,
     /// The disk is (nearly) full. Nothing changed.
     StorageFull,
-    /// A bound of work in progress was met. Nothing changed.
+    /// Too much work is in progress. Nothing changed.
     Overloaded,
     /// No leader or no quorum. Nothing changed.
     Unavailable,
-    /// It may or may not have been done; repeat it with the same request id.
+    /// The request may or may not have been applied. Retry it with the same request id.
     OutcomeUnknown,
     /// A fault of the broker.
     Internal,
@@ -29,7 +29,7 @@ pub enum ErrorClass {
 
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// The machine-readable error codes of the wire contract.
+        /// The machine-readable error codes that clients see.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum ErrorCode {
@@ -84,7 +84,7 @@ error_codes! {
     Retry = "retry",
     /// The disk is low.
     StorageFull = "storage_full",
-    /// The request was routed by a slot table from before a split; nothing was done. Clients see `retry` instead.
+    /// The request was routed by a slot table from before a split; nothing was done. Clients see `retry`.
     WrongPartition = "wrong_partition",
     /// The cluster was handed over, or a standby was promoted in its place.
     Superseded = "superseded",
@@ -94,15 +94,14 @@ error_codes! {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize)]
 #[error("{message}")]
 pub struct RequestError {
-    /// Its kind.
     pub class: ErrorClass,
-    /// Machine-readable code of the wire contract, such as `no_leader` or `storage_full`.
+    /// The text of an [`ErrorCode`], such as `no_leader` or `storage_full`.
     pub code: &'static str,
     /// For a person: what happened, why, what to do.
     pub message: String,
 }
 
-/// A [`RequestError`] of a peer.
+/// A [`RequestError`] as a peer sends it, with a code that this release may not know.
 #[derive(Deserialize)]
 struct RequestErrorRow {
     class: ErrorClass,
@@ -120,12 +119,10 @@ impl<'de> Deserialize<'de> for RequestError {
 }
 
 impl RequestError {
-    /// An error of `class` with `code`.
     pub fn of(class: ErrorClass, code: ErrorCode, message: impl fmt::Display) -> Self {
         Self::new(class, code.as_str(), message)
     }
 
-    /// Whether the error has this code.
     pub fn is(&self, code: ErrorCode) -> bool {
         self.code == code.as_str()
     }
@@ -140,7 +137,7 @@ impl RequestError {
         }
     }
 
-    /// Nothing was done, because no leader took the request up.
+    /// Whether no leader accepted the request, so that nothing was done.
     pub fn is_no_leader(&self) -> bool {
         self.is(ErrorCode::NoLeader)
     }

@@ -1,6 +1,6 @@
 //! The fence stops a cluster from serving after a hand-over or a standby's promotion.
 //!
-//! It is a row of the registry under the cluster's id, so a restored copy, which has a new id, is free of it.
+//! It is a row of the catalog's registry under the cluster's id. A restored copy has a new id, and no fence.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -12,7 +12,7 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Fence {
-    /// The last point is not in the archive yet.
+    /// A hand-over has begun, but the last restore point is not in the archive yet.
     HandingOver = 1,
     HandedOver = 2,
     /// The archive has yet to confirm that no promotion came first.
@@ -26,7 +26,7 @@ impl Fence {
         [self as u8]
     }
 
-    /// An unknown value fences for good.
+    /// An unknown value counts as `Superseded`.
     pub fn decode(value: &[u8]) -> Self {
         [Self::HandingOver, Self::HandedOver, Self::Resuming]
             .into_iter()

@@ -1,4 +1,5 @@
-//! The part of the log that is kept because the archive lacks it. Every replica keeps it, since any may lead next.
+//! Tracks which log entries the archive lacks, so that they are not purged before they are uploaded
+//! (shipped). Every replica holds them, because any may lead next.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// How much of the log is in the archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shipped {
-    /// As after a restart. The whole log is held.
+    /// Not known yet, as after a restart. The whole log is held.
     #[default]
     Unknown,
     /// The last shipped index of each partition, then of the catalog.
@@ -37,7 +38,7 @@ impl Hold {
         *self.shipped.lock().unwrap_or_else(PoisonError::into_inner) = shipped;
     }
 
-    /// The group's first index that the archive lacks; `None` if it wants none.
+    /// The group's first index that the archive lacks. `None` if nothing is held.
     pub fn first_unshipped(&self, group: PartitionId) -> Option<u64> {
         match &*self.shipped.lock().unwrap_or_else(PoisonError::into_inner) {
             Shipped::Never => None,

@@ -31,11 +31,11 @@ pub trait PipelineFaults: fmt::Debug + Send + Sync {
     /// Whether partitions fill their pipelines whatever the commit time.
     fn is_eager(&self) -> bool;
 
-    /// Called for each entry that a group proposes behind `in_flight` others. `Some` keeps the entry out of the log, as if Raft
-    /// had rejected it. The leader learns of that only when the future ends.
+    /// Called for each entry that a group proposes behind `in_flight` others. `Some` keeps the entry out of
+    /// the log, as if Raft had rejected it. The leader learns of that only when the future ends.
     fn reject(&self, group: PartitionId, in_flight: usize) -> Option<BoxFuture<'static, ()>>;
 
-    /// How long a partition goes on applying entries between a snapshot's checkpoint and the export of its payloads.
+    /// A delay between a snapshot's checkpoint and the export of its payloads, while entries are applied.
     fn export_delay(&self) -> Option<Duration> {
         None
     }

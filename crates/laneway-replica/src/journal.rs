@@ -1,8 +1,8 @@
-//! The journal of a partition replica: every entry that it applied, with its answers, for those who look for faults.
+//! The debug journal of a partition replica: every entry that it applied, with the replies.
 //!
-//! A debugging aid beside the data: off unless `debug_journal_bytes_max` is set, never synced, bounded, and never a reason to
-//! stop. Each opening of the replica writes a file of its own, so that bytes torn by the end of a process stand at the end of a
-//! file: `u32 LE length ‖ u32 LE checksum ‖ line`, one line after the other, the first one telling who writes.
+//! It is off unless `debug_journal_bytes_max` is set. It is never synced, and its failure never stops the
+//! replica. Each opening of the replica starts a new file, so a torn write is always at the end of a file. A
+//! file is a sequence of `u32 LE length ‖ u32 LE checksum ‖ line`, and its first line names the writer.
 
 mod read;
 mod write;
@@ -18,22 +18,21 @@ use serde::{Deserialize, Serialize};
 pub use read::{Journal, Records, read_journal};
 pub(crate) use write::JournalWriter;
 
-/// Folder of all journals in a data directory.
+/// The directory of all journals, within the data directory.
 pub const FOLDER: &str = "journal";
 
-/// Says that no more is written: the bound is reached, or the disk failed.
+/// Marks a journal that reached its size limit or had a disk error. It contains that limit, or 0.
 const STOPPED_FILE: &str = "stopped";
 
-/// How names of files with lines end.
 const FILE_END: &str = ".journal";
 
-/// Length and checksum.
+/// A line's length and checksum.
 const LINE_HEADER_BYTES: usize = 8;
 
-/// What a file consists of.
+/// One record of a journal file.
 #[derive(Debug, Serialize, Deserialize)]
 enum Line {
-    /// First: the replica was opened, by this generation of a node's data.
+    /// The first line of a file.
     Opened {
         raft_id: u64,
     },
@@ -43,20 +42,18 @@ enum Line {
 /// Why there is no journal to read.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The node writes none.
+    /// The journal is turned off.
     #[error(
         "this node keeps no journal: set debug_journal_bytes_max in [storage] of its file and start it again; what it applied before is not told"
     )]
     Off,
-    /// There is no such partition.
     #[error("there is no partition {partition}: this cluster has {partitions}, from 0")]
     NoPartition {
-        /// As asked for.
+        /// The requested partition.
         partition: u16,
-        /// How many there are.
+        /// The cluster's partition count.
         partitions: usize,
     },
-    /// Its files cannot be read.
     #[error("the journal cannot be read: {0}")]
     Io(#[from] io::Error),
 }
@@ -65,7 +62,7 @@ fn folder(data_dir: &Path, partition: PartitionId) -> PathBuf {
     data_dir.join(FOLDER).join(format!("{:04}", partition.0))
 }
 
-/// Numbers of the files with lines, ascending.
+/// The numbers of the journal's files, ascending.
 fn numbers(vfs: &dyn Vfs, folder: &Path) -> io::Result<Vec<u64>> {
     if !vfs.exists(folder)? {
         return Ok(Vec::new());

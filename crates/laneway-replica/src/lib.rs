@@ -1,14 +1,16 @@
-//! The replicas of one node: partition and catalog actors under a supervisor, their timers, snapshots and disk maintenance.
+//! The replicas of one node: the actors of partitions and the catalog, their supervisor, and disk
+//! maintenance.
 //!
-//! A partition's actor plans each request into a command, batches queued commands into one entry and proposes it. When the entry
-//! is committed, the actor applies it to its machine, updates the stores and responds. The catalog works the same way, and
-//! the `driver` module holds what both share. Start reading at [`Replicas`].
+//! A partition's actor *plans* each request into a command, batches queued commands into one entry and
+//! proposes it. Once the entry is committed, the actor applies it to its machine, updates the stores and
+//! replies. The catalog works the same way, and `driver` holds what both share. Start reading at
+//! [`Replicas`].
 //!
-//! **Invariants.** Only an actor changes its machine. No handler waits for a commit. No reply, not even a rejection, rests on
-//! uncommitted state. A timeout before proposing is a definite rejection; after it, the outcome is unknown and reported as such.
-//! A plan of one term never enters another, and no plan depends on another entry in flight.
+//! **Invariants.** Only an actor changes its machine. No handler waits for a commit. No reply, not even a
+//! rejection, rests on uncommitted state. A timeout before proposing is a definite rejection; after it, the
+//! outcome is unknown. No plan outlives its term, or depends on another entry in flight.
 //!
-//! **Deliberately absent**: finding leaders and forwarding to them (`laneway-node`, which is this crate's only user).
+//! **Deliberately absent**: finding leaders and forwarding to them, which `laneway-node` does.
 
 mod admission;
 pub mod caller;

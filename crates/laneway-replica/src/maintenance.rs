@@ -1,6 +1,7 @@
-//! What keeps the disk in order: checkpoints, purging, recycling of WAL segments, compaction, free space.
+//! Disk maintenance: writes checkpoints and snapshots, purges the log, recycles WAL segments, compacts
+//! backlog files and watches the free space. See `docs/internals/snapshots.md` and `payload-store.md`.
 //!
-//! It runs in rounds, on a thread of its own, as most of it waits for files; where files do not block, as a task.
+//! It runs in rounds on its own thread, because it blocks on files. In the simulation it is a task.
 
 mod checkpoint;
 mod purge;
@@ -28,25 +29,24 @@ use crate::driver::{Handle, Msg};
 use crate::options::StorageOptions;
 use crate::partition::table::PartitionTable;
 use crate::partition::{PartitionHandle, PartitionMsg, Stores};
-use crate::snapshot::{MakeSnapshot, SnapshotHub};
+use crate::snapshot::{SnapshotHub, SnapshotRequest};
 use crate::supervisor::AnyReplica;
 
-/// The file that marks a data directory. If it disappears, the directory was removed under the running node.
+/// Marks a data directory. If it disappears, the directory was removed under the running node.
 pub const IDENTITY_FILE: &str = "identity";
 
-/// Between two rounds.
-const ROUND: Duration = Duration::from_millis(200);
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Between two looks at retention and at the free space.
-const RETAIN_EVERY: Duration = Duration::from_secs(1);
+/// The interval of retention passes, free-space checks and cache eviction.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bytes of entries after which a partition gets a checkpoint before its time.
+/// A partition gets an early checkpoint after applying this many bytes of entries.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// An applied entry stays cached for at least this many times [`RETAIN_EVERY`]. Consumers and followers that keep up have read it by then.
+/// An applied entry stays cached for this many [`RETENTION_INTERVAL`]s, for consumers and followers.
 const CACHE_PERIODS: usize = 2;
 
-/// An actor that does not answer for so long is being restarted; the checkpoint is given up.
+/// A checkpoint is abandoned if its actor sends no rows for this long.
 const ROWS_WAIT: Duration = Duration::from_secs(30);
 
 /// Free space of the data directory's file system, as last seen.
@@ -54,7 +54,7 @@ const ROWS_WAIT: Duration = Duration::from_secs(30);
 pub struct Disk {
     free: AtomicU64,
     low: AtomicBool,
-    /// The data directory was removed under the node: its open files go when the process ends.
+    /// The data directory was removed under the node, so its open files are lost when the process ends.
     removed: AtomicBool,
     free_bytes_min: u64,
 }
@@ -81,8 +81,8 @@ impl Disk {
         self.free.load(Ordering::Relaxed)
     }
 
-    /// Looks; says so once when it becomes low and once when it no longer is. `wal` says whether the log has room in
-    /// reserve: without it, it could take no push either.
+    /// Measures the free space, and logs when it becomes low or recovers. The disk also counts as low if
+    /// `wal` cannot get a spare segment.
     pub fn look(&self, vfs: &dyn Vfs, dir: &std::path::Path, wal: &Wal) {
         if matches!(vfs.exists(&dir.join(IDENTITY_FILE)), Ok(false)) {
             self.removed.store(true, Ordering::Relaxed);
@@ -111,7 +111,7 @@ impl Disk {
     }
 }
 
-/// What the thread works on.
+/// The parts of the node that maintenance uses.
 pub(crate) struct Work {
     pub vfs: Arc<dyn Vfs>,
     pub wal: Wal,
@@ -125,7 +125,7 @@ pub(crate) struct Work {
     pub checkpoint_bytes: Arc<AtomicU64>,
 }
 
-/// What drives the rounds; stopping it waits for the round under way.
+/// The handle of the maintenance thread.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
     stop: Mutex<Option<mpsc::Sender<()>>>,
@@ -142,19 +142,19 @@ enum Worker {
 impl Maintenance {
     pub(crate) fn start(work: Work) -> std::io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
-        let (maker, wanted) = unbounded_channel();
+        let (sender, snapshot_requests) = unbounded_channel();
         let snapshots = Arc::clone(&work.catalog.context().snapshots);
-        snapshots.connect(maker);
+        snapshots.connect(sender);
         let worker = if work.vfs.blocks() {
             let runtime = work.runtime.clone();
-            let run = move || Round::new(work, wanted).run(&runtime, &stopped);
+            let run = move || Round::new(work, snapshot_requests).run(&runtime, &stopped);
             let thread = std::thread::Builder::new().name("maintenance".to_owned());
             Worker::Thread(thread.spawn(run)?)
         } else {
-            let mut round = Round::new(work, wanted);
+            let mut round = Round::new(work, snapshot_requests);
             let run = async move {
                 loop {
-                    tokio::time::sleep(ROUND).await;
+                    tokio::time::sleep(ROUND_INTERVAL).await;
                     round.step().await;
                 }
             };
@@ -167,7 +167,7 @@ impl Maintenance {
         })
     }
 
-    /// Blocking.
+    /// Blocks until the thread has finished its current round.
     pub(crate) fn stop(&self) {
         self.snapshots.disconnect();
         drop(self.stop.lock().unwrap_or_else(PoisonError::into_inner).take());
@@ -186,14 +186,14 @@ impl Maintenance {
     }
 }
 
+/// The state that maintenance keeps from one round to the next.
 struct Round {
     work: Work,
     /// The hosted partitions as of the start of the round, and then the catalog.
     replicas: Vec<AnyReplica>,
-    /// Snapshots asked for.
-    wanted: UnboundedReceiver<MakeSnapshot>,
+    snapshot_requests: UnboundedReceiver<SnapshotRequest>,
     last_checkpoint: HashMap<PartitionId, Instant>,
-    full_wanted: HashMap<PartitionId, bool>,
+    needs_full: HashMap<PartitionId, bool>,
     checkpoint_bytes: HashMap<PartitionId, u64>,
     last_retain: Instant,
     /// Each replica's applied index in the last periods, oldest first.
@@ -201,11 +201,11 @@ struct Round {
     scrubs: Scrubs,
     /// Segments that cannot be copied from because they are damaged.
     damaged_segments: HashSet<u64>,
-    /// What last kept each chore from being done, so that it is told once and not in every round.
-    hindrances: HashMap<(&'static str, PartitionId), String>,
+    /// The last error of each step, so that a lasting failure is logged once and not in every round.
+    last_errors: HashMap<(&'static str, PartitionId), String>,
 }
 
-/// Why a checkpoint was not written.
+/// Why a maintenance step failed.
 #[derive(Debug, thiserror::Error)]
 enum RoundError {
     #[error("its actor does not respond")]
@@ -227,7 +227,7 @@ enum RoundError {
 }
 
 impl RoundError {
-    /// A segment is not what was written: another attempt would end like this one.
+    /// Whether a segment is corrupt, so that a retry would fail too.
     fn is_damage(&self) -> bool {
         matches!(
             self,
@@ -237,25 +237,25 @@ impl RoundError {
 }
 
 impl Round {
-    fn new(work: Work, wanted: UnboundedReceiver<MakeSnapshot>) -> Self {
+    fn new(work: Work, snapshot_requests: UnboundedReceiver<SnapshotRequest>) -> Self {
         Self {
             work,
             replicas: Vec::new(),
-            wanted,
+            snapshot_requests,
             last_checkpoint: HashMap::new(),
-            full_wanted: HashMap::new(),
+            needs_full: HashMap::new(),
             checkpoint_bytes: HashMap::new(),
             last_retain: Instant::now(),
             applied_indexes: VecDeque::new(),
             scrubs: Scrubs::default(),
             damaged_segments: HashSet::new(),
-            hindrances: HashMap::new(),
+            last_errors: HashMap::new(),
         }
     }
 
     fn run(&mut self, runtime: &tokio::runtime::Handle, stopped: &Receiver<()>) {
         loop {
-            match stopped.recv_timeout(ROUND) {
+            match stopped.recv_timeout(ROUND_INTERVAL) {
                 Err(RecvTimeoutError::Timeout) => runtime.block_on(self.step()),
                 Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -285,11 +285,11 @@ impl Round {
             .store(self.checkpoint_bytes.values().sum(), Ordering::Relaxed);
     }
 
-    /// One round.
+    /// Runs one round.
     async fn step(&mut self) {
         let partitions = self.work.table.hosted();
         self.refresh_replicas(&partitions);
-        if self.last_retain.elapsed() >= RETAIN_EVERY {
+        if self.last_retain.elapsed() >= RETENTION_INTERVAL {
             self.last_retain = Instant::now();
             self.work
                 .disk
@@ -297,15 +297,15 @@ impl Round {
             for partition in &partitions {
                 partition.cast(Msg::Custom(PartitionMsg::Retain));
             }
-            self.purge_kept().await;
+            self.purge_deferred().await;
             self.work.wal.trim_spares();
             self.evict_old_entries();
         }
         let is_low = self.work.disk.is_low();
         self.snapshots()
-            .give_up(is_low, |partition| self.leads(partition));
-        while let Ok(ask) = self.wanted.try_recv() {
-            self.make_snapshot(ask).await;
+            .release_expired(is_low, |partition| self.leads(partition));
+        while let Ok(request) = self.snapshot_requests.try_recv() {
+            self.make_snapshot(request).await;
         }
         self.checkpoints().await;
         self.recycle().await;
@@ -314,17 +314,18 @@ impl Round {
     }
 
     async fn checkpoints(&mut self) {
-        // While the log is held for a snapshot's receiver or the archive, more checkpoints would not make it shorter.
-        let pressed = self.is_pressed() && !self.snapshots().holds_any() && !self.holds_oldest_segment();
+        // More checkpoints would not shorten a log that is held for a snapshot or the archive.
+        let is_urgent =
+            self.is_wal_at_limit() && !self.snapshots().holds_any() && !self.holds_oldest_segment();
         for replica in self.replicas.clone() {
-            if self.needs_checkpoint(&replica, pressed) {
+            if self.needs_checkpoint(&replica, is_urgent) {
                 let outcome = self.checkpoint(&replica, None).await;
-                self.written(replica.id(), outcome.map(|written| written.bytes));
+                self.record_checkpoint(replica.id(), outcome.map(|written| written.bytes));
             }
         }
     }
 
-    fn needs_checkpoint(&self, replica: &AnyReplica, pressed: bool) -> bool {
+    fn needs_checkpoint(&self, replica: &AnyReplica, is_urgent: bool) -> bool {
         let (handle, storage) = (replica.handle(), &self.work.storage);
         let mut has_grown = false;
         if let AnyReplica::Partition(partition, _) = replica {
@@ -336,23 +337,23 @@ impl Round {
         let interval = Duration::from_millis(storage.checkpoint_ms_max);
         let last = self.last_checkpoint.get(&handle.id);
         handle.applied_index.load(Ordering::Acquire) > handle.checkpoint_index.load(Ordering::Acquire)
-            && (pressed || has_grown || last.is_none_or(|last| last.elapsed() >= interval))
+            && (is_urgent || has_grown || last.is_none_or(|last| last.elapsed() >= interval))
     }
 
-    fn written(&mut self, partition: PartitionId, outcome: Result<u64, RoundError>) {
+    fn record_checkpoint(&mut self, partition: PartitionId, outcome: Result<u64, RoundError>) {
         self.last_checkpoint.insert(partition, Instant::now());
         match outcome {
             Ok(bytes) => {
-                self.full_wanted.insert(partition, false);
+                self.needs_full.insert(partition, false);
                 self.checkpoint_bytes.insert(partition, bytes);
                 let sum = self.checkpoint_bytes.values().sum();
                 self.work.checkpoint_bytes.store(sum, Ordering::Relaxed);
             }
-            // What was to be written is of the past.
+            // The replica's files were replaced, so this checkpoint is obsolete.
             Err(RoundError::Superseded) => {}
             Err(error) => {
-                // The rows of the failed one are lost to the next delta: it must be whole.
-                self.full_wanted.insert(partition, true);
+                // A delta could miss the rows of the failed attempt, so the next checkpoint is a full one.
+                self.needs_full.insert(partition, true);
                 tracing::warn!(%partition, %error, "checkpoint not written, the log is kept");
             }
         }
@@ -379,8 +380,8 @@ impl Round {
         replica.is_some_and(|replica| replica.handle().leadership.borrow().is_self)
     }
 
-    /// The log has as many segments as it should.
-    fn is_pressed(&self) -> bool {
+    /// Whether the WAL has reached `wal_segments_max`.
+    fn is_wal_at_limit(&self) -> bool {
         self.segments_in_use() >= self.work.storage.wal_segments_max as usize
     }
 
@@ -388,7 +389,7 @@ impl Round {
         self.work.wal.segments().len()
     }
 
-    /// Moves what lives in the oldest segments to backlog files, until the log is small again.
+    /// Releases purged segments. While the WAL is at its limit, it evacuates their live payloads to do so.
     async fn recycle(&mut self) {
         let forks = Arc::clone(&self.work.catalog.context().forks);
         let Some(forked) = forks.settled() else { return };
@@ -407,7 +408,7 @@ impl Round {
         }
         let segments = self.work.wal.segments();
         let mut in_use = segments.len();
-        let mut hindrance = None;
+        let mut failure = None;
         for segment in segments
             .iter()
             .filter(|segment| !segment.active && !segment.log_needed)
@@ -416,11 +417,11 @@ impl Round {
                 .iter()
                 .map(|stores| stores.payloads.segment_live_bytes(segment.id))
                 .sum();
-            let wanted = live == 0 || in_use >= self.work.storage.wal_segments_max as usize;
-            if !wanted || live > 0 && self.damaged_segments.contains(&segment.id) {
+            let should_recycle = live == 0 || in_use >= self.work.storage.wal_segments_max as usize;
+            if !should_recycle || live > 0 && self.damaged_segments.contains(&segment.id) {
                 continue;
             }
-            match free(&self.work.wal, &stores, segment.id, || {
+            match recycle_segment(&self.work.wal, &stores, segment.id, || {
                 forks.settled() == Some(forked)
             }) {
                 Ok(true) => {
@@ -432,13 +433,13 @@ impl Round {
                     if error.is_damage() {
                         self.damaged_segments.insert(segment.id);
                     }
-                    hindrance.get_or_insert(error);
+                    failure.get_or_insert(error);
                 }
             }
         }
         drop(disks);
-        // A damaged segment is passed over from now on, and was told of.
-        self.tell("recycle wal segments", PartitionId::CATALOG, hindrance);
+        // A damaged segment is logged only this once, because later rounds skip it.
+        self.log_failure("recycle wal segments", PartitionId::CATALOG, failure);
     }
 
     async fn compact(&mut self, partitions: &[Arc<PartitionHandle>]) {
@@ -446,7 +447,7 @@ impl Round {
             let _disk = partition.link.disk.lock().await;
             let Ok(stores) = partition.stores() else { continue };
             let outcome = stores.payloads.compact();
-            self.tell(
+            self.log_failure(
                 "compact backlog files",
                 partition.id,
                 outcome.err().map(RoundError::from),
@@ -454,22 +455,22 @@ impl Round {
         }
     }
 
-    /// Says what keeps a chore from being done, when it begins to, or another thing does.
-    fn tell(&mut self, chore: &'static str, partition: PartitionId, hindrance: Option<RoundError>) {
-        let Some(error) = hindrance else {
-            self.hindrances.remove(&(chore, partition));
+    /// Logs a step's failure, unless it is the same as last time.
+    fn log_failure(&mut self, chore: &'static str, partition: PartitionId, failure: Option<RoundError>) {
+        let Some(error) = failure else {
+            self.last_errors.remove(&(chore, partition));
             return;
         };
         let text = error.to_string();
-        if self.hindrances.get(&(chore, partition)) != Some(&text) {
+        if self.last_errors.get(&(chore, partition)) != Some(&text) {
             tracing::warn!(%partition, chore, %error, "maintenance step failed, will retry");
-            self.hindrances.insert((chore, partition), text);
+            self.last_errors.insert((chore, partition), text);
         }
     }
 }
 
-/// Copies what is alive in a segment and gives it back. False: it is still needed.
-fn free(
+/// Evacuates a segment's live payloads and releases it. Returns false if it is still needed.
+fn recycle_segment(
     wal: &Wal,
     stores: &[Arc<Stores>],
     segment: u64,
@@ -479,6 +480,6 @@ fn free(
     for stores in stores {
         clear &= stores.payloads.evacuate(segment)?.clear;
     }
-    // What was applied in the meantime is copied in the next round; a recycled segment would take it along.
+    // Payloads applied meanwhile, or shared with a split's new partition, keep it until a later round.
     Ok(clear && no_new_store() && wal.release_segment(segment)?)
 }

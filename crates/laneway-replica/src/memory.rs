@@ -1,8 +1,8 @@
 //! The node's memory account. Everything whose size a caller chooses is charged to it.
 //!
-//! Stored state has a limit within the total, and work in flight gets what it leaves. Stored state beyond its limit, such as
-//! the data of an older release, takes nothing more from work in flight, so acks and deletions can always free it. A small
-//! reserve above the limit is for edits and for work that was accepted before.
+//! Stored state has its own limit within the total, and work in flight may use the rest. Stored state above
+//! its limit, such as an older release's data, does not shrink that rest, so acks and deletions can always
+//! run. A small reserve above the limit is for edits and for work that was already accepted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,8 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 /// The reserve is this fraction of the total.
 const RESERVE_DIVISOR: u64 = 16;
 
-/// Work in flight keeps a quarter of the total. A small node needs more for its largest requests: this much, or else half.
+/// Work in flight gets at least a quarter of the total. So that the largest requests fit on a small node, it
+/// also gets at least this much, or half of the total if that is less.
 const IN_FLIGHT_BYTES_MIN: u64 = 80 << 20;
 
 /// What memory is used for.
@@ -104,7 +105,7 @@ impl MemoryAccount {
         self.sum(true)
     }
 
-    /// What stored state now leaves for work in flight.
+    /// The current limit of work in flight: the total minus stored state, counted up to its limit.
     pub fn in_flight_bytes_max(&self) -> u64 {
         self.0.total - self.stored_bytes().min(self.0.stored_max)
     }
@@ -144,7 +145,7 @@ impl MemoryAccount {
         self.charge_within(kind, bytes, 0)
     }
 
-    /// Holds room for what a command may add, until its replica has applied it and measured itself again.
+    /// Charges what a command may add, until its replica has applied it and measured itself again.
     pub fn admit(&self, kind: MemoryKind, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
         let reserve = match growth {
             Growth::None => return Ok(None),

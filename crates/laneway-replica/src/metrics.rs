@@ -1,4 +1,4 @@
-//! Counters of this process; what must survive a restart is counted by the machines.
+//! In-memory counters and histograms of this process. The state machines count what must survive a restart.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub struct NodeCounters {
     pub duplicates: AtomicU64,
 }
 
-/// A histogram with fixed upper bounds; the last count is of what is above them all.
+/// A histogram with fixed upper bounds. The last count is of the values above all bounds.
 #[derive(Clone, Debug, Default)]
 pub struct Histogram {
     /// Upper bounds in seconds.

@@ -35,12 +35,7 @@ pub enum OpenError {
         "the checkpoint in {} is corrupt: {what}; restore the data directory from a backup, or move it aside and start empty",
         .dir.display()
     )]
-    Rows {
-        /// Where.
-        dir: PathBuf,
-        /// What is wrong.
-        what: String,
-    },
+    Rows { dir: PathBuf, what: String },
     /// The log ends before the checkpoint.
     #[error(
         "the log in {} ends before the checkpoint of partition {partition} at {checkpoint}: log segments are missing; put them back or restore the data directory from a backup",
@@ -49,9 +44,7 @@ pub enum OpenError {
     LogTooShort {
         /// The log's directory.
         dir: PathBuf,
-        /// Which partition.
         partition: PartitionId,
-        /// Index of its checkpoint.
         checkpoint: u64,
     },
     /// The log was purged beyond the checkpoint, so a newer checkpoint is missing.
@@ -62,7 +55,6 @@ pub enum OpenError {
     CheckpointMissing {
         /// The manifest of the partition's checkpoint.
         manifest: PathBuf,
-        /// Which partition.
         partition: PartitionId,
         /// The log begins after this entry.
         purged: u64,
@@ -75,9 +67,8 @@ pub enum OpenError {
         .dir.display()
     )]
     OtherIdentity {
-        /// The partition's folder.
+        /// The partition's directory.
         dir: PathBuf,
-        /// Which partition.
         partition: PartitionId,
     },
     /// The group has other members, but this node was started without peers.
@@ -85,9 +76,8 @@ pub enum OpenError {
         "partition {partition} has members on other nodes ({nodes:?}), and this node was started as a cluster of its own; start it with `laneway serve` and the cluster file that lists them under [[nodes]]"
     )]
     OneOfSeveral {
-        /// Which partition.
         partition: PartitionId,
-        /// The numbers of the others.
+        /// The node numbers of the other members.
         nodes: Vec<u16>,
     },
     /// Its actor or group does not start.

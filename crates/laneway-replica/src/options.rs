@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use laneway_raft::{ELECTION_MS_MAX, ELECTION_MS_MIN, FeatureLevel, HEARTBEAT_MS, PeerTransport};
 
-/// Largest part of a lease id, lane name, queue name or group name bound: see [`NodeLimits::names_bytes_max`].
+/// The default of [`NodeLimits::names_bytes_max`].
 pub const NAMES_BYTES_MAX: usize = 447 - 36;
 
 /// Settings of a node beyond `NodeOptions`. Start from [`Default`]: fields are added over time.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeSettings {
-    /// Largest forward jump of the system clock, downtime included, that needs no confirmation, in ms. 0 accepts any.
+    /// The largest forward clock jump, downtime included, that needs no confirmation, in ms. 0 accepts any.
     pub clock_jump_ms_max: u64,
     /// The key that API keys and other secrets derive from. The same on every node.
     pub master_key: Option<MasterKey>,
@@ -22,19 +22,19 @@ pub struct NodeSettings {
     pub peer_transport: Option<Arc<dyn PeerTransport>>,
     /// Where the spans of traced messages go. `None` turns tracing off.
     pub spans: Option<Arc<dyn crate::spans::SpanSink>>,
-    /// Messages in flight per message queue, divided evenly among its partitions. Beyond it a receive is rejected with 429.
+    /// Messages in flight per message queue, split evenly among its partitions; beyond it receives get 429.
     pub messages_in_flight_max: u64,
-    /// Log entries that a partition's leader may have in flight, from 1 to 8. It uses fewer while commits are fast.
+    /// Log entries that a partition's leader may have in flight, from 1 to 8. Fast commits use fewer.
     #[doc(hidden)]
     pub entries_in_flight_max: u16,
-    /// The replication factor, unless the cluster has one already. Without any, every node holds every partition.
+    /// The replication factor, unless the cluster has one. Without any, every node holds every partition.
     pub replicas: Option<u16>,
     /// This node's failure domain. The replicas of a partition are spread over zones.
     pub zone: Option<String>,
-    /// Begins the names of the attributes that a dead letter gains. Senders cannot use it. The same on every node.
+    /// The prefix of the attributes that a dead letter gains. Senders cannot use it. The same on every node.
     #[doc(hidden)]
     pub attribute_prefix: String,
-    /// While the catalog's leader cannot be reached, accepts the API keys of this node's replica, which may lack a revocation.
+    /// While the catalog's leader is unreachable, trusts this node's API keys, which may lack a revocation.
     #[doc(hidden)]
     pub trust_local_keys: bool,
     /// The total of the node's memory account, in bytes.
@@ -90,16 +90,16 @@ impl std::fmt::Debug for MasterKey {
     }
 }
 
-/// Bounds of a node. All are per node unless they say otherwise.
+/// The limits of a node. All are per node unless they say otherwise.
 #[derive(Clone, Debug)]
 pub struct NodeLimits {
     /// Commands waiting for or in the log, per partition; beyond it requests are refused with 429.
     pub commands_max: u32,
     /// Payload bytes waiting for or in the log, per partition; beyond it pushes are refused with 429.
     pub in_flight_bytes_max: u32,
-    /// Bytes at which an entry takes no further command (one larger command still goes alone).
+    /// The size at which an entry takes no further command. A single command may exceed it.
     pub entry_bytes_max: u32,
-    /// Pops that wait; beyond it a waiting pop is refused with 429.
+    /// Long polls that may wait at once; beyond it a waiting pop is refused with 429.
     pub parked_pops_max: u32,
     /// Lanes per partition; beyond it a push to a new lane is refused with 429.
     pub lanes_max: u32,
@@ -107,13 +107,13 @@ pub struct NodeLimits {
     pub queues_max: u32,
     /// Consumer groups per queue; beyond it a new one is refused with 429.
     pub groups_max: u32,
-    /// Answers kept for repeats, per partition.
+    /// Replies kept for retried requests, per partition.
     pub kept_answers_max: u32,
-    /// Time for which an answer is kept for repeats, in ms of lease time.
+    /// How long a reply is kept for retried requests, in ms of lease time.
     pub kept_answer_ms: u64,
-    /// Bytes of messages in one pop's answer; what has no room is given back uncharged.
+    /// Bytes of messages in one pop's response. Messages beyond it are released without costing an attempt.
     pub pop_bytes_max: u64,
-    /// Messages in one pop's answer.
+    /// Messages in one pop's response.
     pub pop_messages_max: u32,
     /// Acknowledgments of one request; a longer one is refused with 400.
     pub ack_items_max: u32,
@@ -129,7 +129,7 @@ pub struct NodeLimits {
     pub leader_wait_ms: u64,
     /// Longest wait for the outcome of a proposed command, in ms, before 503 `outcome_unknown`.
     pub outcome_wait_ms: u64,
-    /// Bytes of queue name and the longer of lane and group name together.
+    /// The combined bytes of a queue's name and the longer of its lane and group names.
     pub names_bytes_max: usize,
     /// Bytes of one transaction id.
     pub transaction_id_bytes_max: usize,
@@ -163,21 +163,20 @@ impl Default for NodeLimits {
 }
 
 impl NodeLimits {
-    /// So long after it was first sent a push may be sent again, nobody having heard of it: an attempt that ends without an answer, and
-    /// the search for the next leader.
+    /// How long a gateway retries a push with an unknown outcome: one attempt, and two searches for a leader.
     pub fn push_again_ms(&self) -> u64 {
         let searches_ms = self.leader_wait_ms.saturating_mul(2);
         searches_ms.saturating_add(self.outcome_wait_ms)
     }
 
-    /// For so long after it was stored a push is known when it comes again: much longer than it should take, as a gateway may stand still
-    /// between its look at the clock and what it sends.
-    pub(crate) fn push_repeats_seconds(&self) -> u64 {
+    /// The lifetime of a push row. It far exceeds [`Self::push_again_ms`], because a gateway may stall
+    /// between checking its deadline and sending. See `docs/internals/push-deduplication.md`.
+    pub(crate) fn push_row_seconds(&self) -> u64 {
         self.push_again_ms().saturating_mul(4).div_ceil(1_000)
     }
 }
 
-/// Durable storage of a node.
+/// The options of a node's storage.
 #[derive(Clone, Debug)]
 pub struct StorageOptions {
     /// Bytes of one WAL segment.
@@ -190,10 +189,10 @@ pub struct StorageOptions {
     pub checkpoint_ms_max: u64,
     /// Payload locations held in memory per partition; beyond it they go to the row store.
     pub runs_in_memory_max: usize,
-    /// Dedup rows held in memory per partition; beyond it pushes are refused with 429 until a checkpoint has written them out,
-    /// which is begun at a quarter of it.
+    /// Dedup rows held in memory per partition. A checkpoint starts at a quarter of this. Beyond it pushes
+    /// are refused with 429 until a checkpoint has written the rows.
     pub dedup_rows_in_memory_max: u64,
-    /// Bytes of the journal for finding faults, per partition; 0 = none is kept. See `Node::journal`.
+    /// The size limit of the debug journal, per partition. 0 turns it off. See `Node::journal`.
     pub debug_journal_bytes_max: u64,
 }
 
@@ -211,13 +210,13 @@ impl Default for StorageOptions {
     }
 }
 
-/// Election time-outs after which a leader without a quorum does not count as one.
+/// A leader counts as lost after this many election timeouts without a quorum.
 const QUORUM_LOST_ELECTIONS: u64 = 4;
 
 /// Raft timing.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
-    /// Between heartbeats, in ms.
+    /// The heartbeat interval, in ms.
     pub heartbeat_ms: u64,
     /// Shortest election time-out, in ms.
     pub election_ms_min: u64,
@@ -226,7 +225,7 @@ pub struct RaftOptions {
 }
 
 impl RaftOptions {
-    /// A leader that no quorum has acknowledged for so long does not count as one.
+    /// A leader counts as lost once no quorum has acknowledged it for this long.
     pub fn quorum_lost_after(&self) -> Duration {
         Duration::from_millis(self.election_ms_max * QUORUM_LOST_ELECTIONS)
     }

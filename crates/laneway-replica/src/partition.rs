@@ -1,4 +1,4 @@
-//! One partition: the actor that alone touches its machine, and the handle through which the rest of the node asks it.
+//! One partition: the actor that owns its machine (`running.rs`), and its handle for requests (`ask.rs`).
 
 mod apply;
 mod ask;

@@ -1,4 +1,4 @@
-//! Which entries of the log an answer rests on, for those who ask.
+//! Collects the log positions that a request's response is based on, for callers that want to check them.
 
 use std::cell::RefCell;
 
@@ -6,21 +6,20 @@ use laneway_core::journal::Position;
 use serde::{Deserialize, Serialize};
 
 tokio::task_local! {
-    /// Of the request that runs in this task, if it wants to know.
-    static NOTED: RefCell<Vec<Position>>;
+    /// The positions of the request in this task, if it runs within [`with_positions`].
+    static POSITIONS: RefCell<Vec<Position>>;
 }
 
-/// Runs a request of a `Node` and tells the log positions that its answer, refusals included, rests on: of a change
-/// the entry that holds it (of a repeat that got a kept answer, the entry that holds the repeat), of a read the last entry
-/// that was applied when it looked. Nothing for what no entry decided, such as a time-out.
+/// Runs a request of a `Node`, and returns the log positions that its response or rejection is based on.
 ///
-/// In order of partition and index, each once. Several when the request touched several partitions or took several entries.
-/// The request must run within `request` itself, not in a task that it spawns. Cancel safety: that of `request`.
+/// For a write that is its entry, also if it is a retry that got a kept answer. For a read it is the last
+/// applied entry. A timeout has none. The positions are sorted and distinct. Tasks that `request` spawns are
+/// not covered. It is as cancel safe as `request`.
 pub async fn with_positions<F: Future>(request: F) -> (F::Output, Vec<Position>) {
-    NOTED
+    POSITIONS
         .scope(RefCell::default(), async {
             let answer = request.await;
-            let mut noted = NOTED.with(RefCell::take);
+            let mut noted = POSITIONS.with(RefCell::take);
             noted.sort_unstable();
             noted.dedup();
             (answer, noted)
@@ -28,13 +27,13 @@ pub async fn with_positions<F: Future>(request: F) -> (F::Output, Vec<Position>)
         .await
 }
 
-/// The answer being formed in this task rests on this entry.
+/// Records that the current task's response is based on this entry.
 pub fn note(position: Position) {
-    // Without a scope nobody wants to know.
-    let _ = NOTED.try_with(|noted| noted.borrow_mut().push(position));
+    // This fails outside `with_positions`, where nobody collects them.
+    let _ = POSITIONS.try_with(|noted| noted.borrow_mut().push(position));
 }
 
-/// An answer with the entry that it rests on.
+/// A reply, and the log position that it is based on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct At<T> {
     pub position: Position,
@@ -42,7 +41,7 @@ pub struct At<T> {
 }
 
 impl<T> At<T> {
-    /// Notes the position; the answer goes on alone.
+    /// Records the position with [`note`], and returns the reply.
     pub fn noted(self) -> T {
         note(self.position);
         self.answer
@@ -71,7 +70,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn positions_are_told_to_who_asks_and_to_nobody_else() {
+    async fn positions_are_collected_only_within_their_scope() {
         note(position(0, 1));
         let request = async {
             note(position(1, 9));

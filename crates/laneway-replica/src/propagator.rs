@@ -1,7 +1,7 @@
-//! Brings catalog changes into every partition's log, until all have them.
+//! Copies catalog changes, such as new queues and consumer groups, into every partition's log.
 //!
-//! It needs no memory of its own: each partition says up to which catalog version it is, and the catalog says what has
-//! changed since. So a crash at any point leaves nothing half done for good.
+//! It keeps no state: each partition stores the catalog version that it has reached, and the catalog lists
+//! the changes since then. So it simply resumes after a crash.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,20 +22,18 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::partition::table::PartitionTable;
 use crate::partition::{Ask, LaneVisitor, PartitionHandle, Running};
 
-/// Changes in one entry.
 const CHANGES_PER_ENTRY_MAX: usize = 500;
 
-/// Beyond so many lanes that a group does not start at the beginning of, further changes wait for the next entry.
+/// An entry takes no further change once it lists this many start offsets of consumer groups.
 const STARTS_PER_ENTRY_MAX: usize = 1_000_000;
 
-/// Pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Deleted incarnations and groups remembered by the catalog before the propagator has them forgotten.
+/// The catalog's tombstones of deleted queues and groups are dropped once there are more than this.
 const TOMBSTONES_KEPT: usize = 64;
 
-/// Keeps one partition up to date while it is led here, from the catalog's replica here: so a leader needs nobody else for
-/// it. Runs until the task is aborted.
+/// Keeps one partition up to date while this node leads it. It reads the local replica of the catalog, so it
+/// needs no other node for that. Runs until the task is aborted.
 pub(crate) async fn propagate(catalog: Arc<CatalogHandle>, partition: Arc<PartitionHandle>) {
     let mut wanted = catalog.version.subscribe();
     let mut leadership = partition.leadership.subscribe();
@@ -44,7 +42,7 @@ pub(crate) async fn propagate(catalog: Arc<CatalogHandle>, partition: Arc<Partit
         let leads = leadership.borrow_and_update().is_self;
         let serving = || partition.serving.load(Ordering::Acquire);
         while serving() && *partition.catalog_version.borrow() < target {
-            if let Err(error) = bring(&catalog, &partition).await {
+            if let Err(error) = propagate_batch(&catalog, &partition).await {
                 tracing::debug!(partition = %partition.id, %error, "catalog change not taken yet");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -58,9 +56,12 @@ pub(crate) async fn propagate(catalog: Arc<CatalogHandle>, partition: Arc<Partit
     }
 }
 
-/// Brings what the partition lacks, in version order, a bounded number at a time. They go in one entry: were one refused
-/// and a later one taken, the partition would count as having both.
-async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Result<(), RequestError> {
+/// Proposes the next changes that the partition lacks, in version order. They share one entry: if one were
+/// rejected and a later one applied, the partition's version would cover both.
+async fn propagate_batch(
+    catalog: &CatalogHandle,
+    partition: &Arc<PartitionHandle>,
+) -> Result<(), RequestError> {
     let from = CatalogVersion(*partition.catalog_version.borrow());
     let changes = changes_since(catalog, from);
     let mut commands = release_ended_batches(partition, &changes).await?;
@@ -101,8 +102,8 @@ async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Res
     partition.ask(Ask::Changes(commands), 0).await.map(|_| ())
 }
 
-/// The next changes. A recovered partition can be behind deletions that the catalog has forgotten, and must still reach
-/// their version: it gets the deletion of a group of queue 0, which never exists.
+/// The next changes. A recovered partition may be behind deletions that the catalog has forgotten. To reach
+/// their version, it gets a no-op: the deletion of a group of queue 0, which never exists.
 fn changes_since(catalog: &CatalogHandle, from: CatalogVersion) -> Vec<CatalogChange> {
     let machine = catalog.machine();
     let mut changes = machine.first_changes_since(from, CHANGES_PER_ENTRY_MAX);
@@ -116,8 +117,8 @@ fn changes_since(catalog: &CatalogHandle, from: CatalogVersion) -> Vec<CatalogCh
     changes
 }
 
-/// After a recovery, a partition can hold a batch of a redrive that the catalog has ended or lost. Dropping the redrive
-/// would leave those messages hidden for ever.
+/// After a recovery, a partition can hold a batch of a redrive that the catalog has ended or lost. Dropping
+/// the redrive would leave those messages hidden for ever.
 async fn release_ended_batches(
     partition: &PartitionHandle,
     changes: &[CatalogChange],
@@ -143,7 +144,7 @@ async fn release_ended_batches(
     partition.look(releases).await
 }
 
-/// The partition's own stamp of a group deletion. An unreadable one counts as missing, as all later changes wait behind it.
+/// When the partition applied a group deletion. A read error gives `None`, so that later changes can proceed.
 async fn deleted_at(
     partition: &PartitionHandle,
     deletion: CatalogVersion,
@@ -158,7 +159,7 @@ async fn deleted_at(
     Ok(stamp.ok().flatten())
 }
 
-/// Resolves where a group that starts at a time of day starts in each lane.
+/// Builds a group's registration. If the group starts at a time, it looks up that offset in each lane.
 async fn register(
     partition: &Arc<PartitionHandle>,
     queue: QueueRow,
@@ -166,22 +167,22 @@ async fn register(
 ) -> Result<RegisterGroup, RequestError> {
     let starts = match group.start {
         GroupStart::Beginning | GroupStart::Registration => Vec::new(),
-        // All other changes wait behind this one: what cannot be read must not stop them.
+        // An unreadable lane must not block the changes that wait behind this one.
         GroupStart::At(at) => offsets_at(partition, queue.id, None, at, Unreadable::FromBeginning).await?,
     };
     Ok(RegisterGroup { queue, group, starts })
 }
 
-/// What becomes of a lane whose messages of a time cannot be looked up.
+/// What to do if a lane's offset at a given time cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreadable {
-    /// All is refused.
+    /// Fail the whole lookup.
     Refuse,
-    /// It counts from its oldest message on: too much, and nothing is passed over.
+    /// Start at the lane's oldest message, which may deliver too much but skips nothing.
     FromBeginning,
 }
 
-/// The first message pushed at or after `at`, for each lane of a queue (or the one) where its offset is not 0.
+/// The first offset pushed at or after `at`, in each lane of a queue or `only` one. 0 may be omitted.
 pub async fn offsets_at(
     partition: &Arc<PartitionHandle>,
     queue: QueueId,
@@ -197,7 +198,7 @@ pub async fn offsets_at(
     };
     let Tails { now, lanes, .. } = partition.scan_lanes(scan, tails).await?.answer;
     if at > now {
-        // All that was pushed so far is older; what comes until this is applied need not be.
+        // Every message so far is older than `at`, so each lane starts at its tail.
         return Ok(lanes);
     }
     let stores = partition.stores()?;
@@ -253,7 +254,7 @@ fn internal(error: impl std::fmt::Display) -> RequestError {
     )
 }
 
-/// Has the catalog forget deleted incarnations that every partition has dropped. Bounds its memory.
+/// Makes the catalog drop the tombstones that every partition has applied, which bounds its memory.
 pub(crate) async fn forget_tombstones(catalog: Arc<CatalogHandle>, partitions: Arc<PartitionTable>) {
     let mut version = catalog.version.subscribe();
     while version.changed().await.is_ok() {
@@ -261,7 +262,7 @@ pub(crate) async fn forget_tombstones(catalog: Arc<CatalogHandle>, partitions: A
             continue;
         }
         let count = catalog.slots().count();
-        let everywhere = (0..count)
+        let version_min = (0..count)
             .filter_map(|id| partitions.handle(PartitionId(id)))
             .map(|partition| partition.known_catalog_version())
             .min()
@@ -270,7 +271,7 @@ pub(crate) async fn forget_tombstones(catalog: Arc<CatalogHandle>, partitions: A
         if catalog.growth().target > count {
             continue;
         }
-        let up_to = CatalogVersion(everywhere);
+        let up_to = CatalogVersion(version_min);
         let tombstones = {
             let catalog = catalog.machine();
             catalog.tombstones_up_to(up_to).len() + catalog.group_tombstones_up_to(up_to).len()

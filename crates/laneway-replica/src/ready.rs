@@ -1,6 +1,6 @@
 //! Readiness: how much each consumer could claim from a partition.
 //!
-//! Every replica, leader or follower, publishes it as it applies its log. It only tells gateways where to claim; the log decides claims.
+//! Every replica publishes it as it applies its log. It is only a hint that tells gateways where to claim.
 
 use std::sync::Arc;
 

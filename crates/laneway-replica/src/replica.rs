@@ -1,4 +1,5 @@
-//! What a replica shares with the rest of its node, and the checks of its files and log that the driver runs when it opens one.
+//! The context that a replica runs in, and the steps of opening one: find its files, complete a switch to a
+//! snapshot, check its log and start its Raft group. `driver/open.rs` calls them in that order.
 
 mod forks;
 
@@ -28,7 +29,7 @@ use crate::snapshot::{ReplicaDisk, ReplicaSnapshots, SnapshotHub};
 
 pub(crate) use forks::{Forks, Stage};
 
-/// Kept for a restart of the actor. Cheap to clone.
+/// All that is needed to open a replica, and to reopen it after a failure. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicaContext {
     pub(crate) raft_id: u64,
@@ -36,9 +37,9 @@ pub(crate) struct ReplicaContext {
     pub(crate) journals: Arc<dyn Vfs>,
     pub(crate) wal: Wal,
     pub(crate) rows: Arc<dyn RowStore>,
-    /// The node's, which holds the journals of all replicas.
+    /// The node's data directory.
     pub(crate) data_dir: PathBuf,
-    /// The replica's own folder.
+    /// The replica's base directory.
     pub(crate) dir: PathBuf,
     pub(crate) ready: Arc<dyn ReadySink>,
     pub(crate) counters: Arc<NodeCounters>,
@@ -48,14 +49,13 @@ pub(crate) struct ReplicaContext {
     pub(crate) settings: Arc<NodeSettings>,
     pub(crate) storage: Arc<StorageOptions>,
     pub(crate) raft: Arc<RaftOptions>,
-    /// The way to the other replicas, if there are any.
+    /// The connections to the other nodes, if there are any.
     pub(crate) peers: Option<Peers>,
-    /// Those that are sent; shared by all replicas.
     pub(crate) snapshots: Arc<SnapshotHub>,
     pub(crate) forks: Arc<Forks>,
     pub(crate) fence: Arc<FenceState>,
     pub(crate) hold: Arc<Hold>,
-    /// Raft ids to found the group with, if this node founds it and it was never founded.
+    /// The Raft ids with which a node without peers initializes a new group.
     pub(crate) voters: Vec<u64>,
 }
 
@@ -68,24 +68,24 @@ impl ReplicaContext {
     }
 }
 
-/// What a replica was found to live on.
-pub(crate) struct Found {
-    /// The folder of its files now.
+/// Where a replica's files are.
+pub(crate) struct ReplicaFiles {
+    /// The directory of its current generation.
     pub(crate) dir: PathBuf,
-    /// It came as a snapshot: its membership may be older than this replica's part in it.
+    /// The files came as a snapshot, whose membership may not include this replica yet.
     pub(crate) received: bool,
     pub(crate) snapshots: ReplicaSnapshots,
 }
 
-impl Found {
-    /// Looks up where the replica with the base folder of `context` lives. Blocking, under the lock of its disk.
-    pub(crate) fn look(
+impl ReplicaFiles {
+    /// Finds the replica's current generation, and syncs its directories. Blocking; needs the file lock.
+    pub(crate) fn find(
         context: &ReplicaContext,
         partition: PartitionId,
         disk: &Arc<ReplicaDisk>,
     ) -> Result<(Self, Generation), FileError> {
         let generation = Generation::find(&*context.vfs, &context.dir)?;
-        // A process that was killed between a rename and its sync leaves a name that a loss of power takes away.
+        // A process killed between a rename and its sync leaves a name that a power loss could still undo.
         let forked = generation.restart.and_then(|_| context.dir.parent());
         for dir in forked.into_iter().chain([&*context.dir, &*generation.dir]) {
             match context.vfs.sync_dir(dir) {
@@ -96,7 +96,7 @@ impl Found {
                 _ => failpoint::hit("replica-names-synced"),
             }
         }
-        let found = Self {
+        let files = Self {
             dir: generation.dir.clone(),
             received: generation.id != 0,
             snapshots: ReplicaSnapshots {
@@ -105,18 +105,18 @@ impl Found {
                 base: context.dir.clone(),
                 partition,
                 disk: Arc::clone(disk),
-                opening: disk.opened(),
+                opened_as: disk.mark_opened(),
                 free_bytes_min: context.limits.disk_free_bytes_min,
-                making: Arc::default(),
+                building: Arc::default(),
             },
         };
-        Ok((found, generation))
+        Ok((files, generation))
     }
 }
 
-/// Ends the switch to a snapshot that was put in place, once the replica was read from it: the log goes on behind it, and what
-/// else there is of other generations goes. Without one it only tidies up. Blocking, under the lock of its disk.
-pub(crate) fn settle(
+/// Completes a switch to a snapshot once the replica has loaded it: restarts the log after it, and deletes
+/// other generations. Without a switch it only deletes leftovers. Blocking; needs the file lock.
+pub(crate) fn finish_switch(
     context: &ReplicaContext,
     partition: PartitionId,
     mut generation: Generation,
@@ -124,7 +124,7 @@ pub(crate) fn settle(
 ) -> Result<(), OpenError> {
     if let Some(at) = generation.restart {
         if applied.is_none() {
-            // The folder is gone: what the replica was before is still whole, and stays.
+            // The snapshot's checkpoint is missing. Fail before the old generation is deleted.
             return Err(OpenError::CheckpointMissing {
                 manifest: generation.dir.join(MANIFEST_NAME),
                 partition,
@@ -139,15 +139,15 @@ pub(crate) fn settle(
     generation.settle(&context.vfs, applied)?;
     context
         .snapshots
-        .take_up(&context.vfs, &context.wal, &context.dir, partition)?;
+        .recover_outgoing(&context.vfs, &context.wal, &context.dir, partition)?;
     Ok(())
 }
 
-/// The log must hold what follows the checkpoint: files that were taken away show here.
+/// Checks that the log continues from the checkpoint, which detects deleted files.
 fn check_log(
     context: &ReplicaContext,
     partition: PartitionId,
-    found: &Found,
+    files: &ReplicaFiles,
     checkpoint: Option<u64>,
     recovered: &RecoveredPartition,
 ) -> Result<(), OpenError> {
@@ -164,7 +164,7 @@ fn check_log(
         && checkpoint.is_none_or(|checkpoint| checkpoint < purged)
     {
         return Err(OpenError::CheckpointMissing {
-            manifest: found.dir.join(MANIFEST_NAME),
+            manifest: files.dir.join(MANIFEST_NAME),
             partition,
             purged,
             checkpoint,
@@ -173,17 +173,17 @@ fn check_log(
     Ok(())
 }
 
-/// Opens the Raft group; its messages, replay included, go through `to_actor` in order until that returns false.
+/// Opens the Raft group. Its messages, replay included, go to `to_actor` in order until that returns false.
 pub(crate) async fn open_group(
     context: &ReplicaContext,
     partition: PartitionId,
     checkpoint: Option<CheckpointName>,
-    found: Found,
+    files: ReplicaFiles,
     to_actor: impl Fn(FsmMsg) -> bool + Send + 'static,
 ) -> Result<Group, OpenError> {
     let start_error = |what: String| OpenError::Start(partition, what);
     let (fsm, mut messages) = mpsc::unbounded_channel();
-    // A dead actor drops them; then Raft sees that nobody applies, and stops.
+    // If the actor has ended, the channel closes, and Raft stops.
     tokio::spawn(async move {
         while let Some(message) = messages.recv().await {
             if !to_actor(message) {
@@ -206,7 +206,7 @@ pub(crate) async fn open_group(
     };
     let recovered = context.wal.recovered(partition);
     let checkpoint = applied.applied.map(|(index, _, _)| index);
-    check_log(context, partition, &found, checkpoint, &recovered)?;
+    check_log(context, partition, &files, checkpoint, &recovered)?;
     let group = Group::open(
         options,
         context.wal.clone(),
@@ -214,7 +214,7 @@ pub(crate) async fn open_group(
         applied,
         fsm,
         context.peers.clone(),
-        Some(Arc::new(found.snapshots)),
+        Some(Arc::new(files.snapshots)),
     )
     .await
     .map_err(|error| start_error(error.to_string()))?;
@@ -232,8 +232,8 @@ pub(crate) async fn open_group(
             return Err(OpenError::OneOfSeveral { partition, nodes });
         }
     }
-    // One of several nodes may have been removed, or wait to be added; its number and cluster are checked elsewhere.
-    if context.peers.is_none() && !found.received && !group.is_member() {
+    // With peers, a node may have been removed or not yet added. Its identity is then checked elsewhere.
+    if context.peers.is_none() && !files.received && !group.is_member() {
         group.shutdown().await;
         return Err(OpenError::OtherIdentity {
             dir: context.dir.clone(),

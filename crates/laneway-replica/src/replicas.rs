@@ -1,4 +1,4 @@
-//! All replicas of one node.
+//! [`Replicas`], the entry point of this crate: finds a node's replicas by id, and shuts them down in order.
 
 mod fence;
 mod forks;
@@ -30,7 +30,7 @@ use crate::options::{NodeLimits, NodeSettings};
 use crate::partition::PartitionHandle;
 use crate::partition::table::PartitionTable;
 use crate::replica::ReplicaContext;
-use crate::supervisor::{ACTOR_STOP_WAIT, SupervisorMsg, let_end};
+use crate::supervisor::{ACTOR_STOP_WAIT, SupervisorMsg, announce_shutdown};
 
 pub use start::{Setup, StartError};
 
@@ -73,7 +73,7 @@ impl Replicas {
         self.table.handle(id)
     }
 
-    /// Runs `task` once for every present and future handle, hosted or not. Aborting the result aborts them all.
+    /// Runs `task` for every present and future handle, hosted or not. Aborting the result aborts them all.
     pub fn spawn_per_partition<F>(
         &self,
         task: impl Fn(Arc<PartitionHandle>) -> F + Send + 'static,
@@ -101,7 +101,7 @@ impl Replicas {
         self.catalog.published.borrow().table.count()
     }
 
-    /// The partition on this node, whose leader it is asked to be.
+    /// Like [`Self::partition`], but fails with `no_leader` so that the gateway retries.
     pub fn own_partition(&self, id: PartitionId) -> Result<&Arc<PartitionHandle>, RequestError> {
         self.partition(id).ok_or_else(|| {
             let message = format!("this node has no replica of partition {id}; retry after a moment");
@@ -109,7 +109,7 @@ impl Replicas {
         })
     }
 
-    /// The group as it is open here.
+    /// The Raft group, if it is open on this node.
     pub fn group(&self, group: PartitionId) -> Option<Group> {
         if group == PartitionId::CATALOG {
             self.catalog.group()
@@ -157,7 +157,7 @@ impl Replicas {
         ))
     }
 
-    /// Files found damaged that are still needed, by who needs them.
+    /// The damaged files that are still needed, each with its partition.
     pub fn damaged_files(&self) -> impl Iterator<Item = (PartitionId, DamagedFile)> {
         self.partitions().into_iter().flat_map(|partition| {
             let damaged = partition.stores().map(|stores| stores.damaged());
@@ -178,10 +178,10 @@ impl Replicas {
         stores.any(|stores| stores.payloads.is_unreadable())
     }
 
-    /// First step of a shutdown: actors that end are no longer restarted. The groups still run, so leadership can be transferred.
+    /// First step of a shutdown: stops restarting actors. Groups still run, so leadership can be transferred.
     pub async fn begin_shutdown(&self) {
         *self.hosting.lock().await = true;
-        let_end(&self.supervisor).await;
+        announce_shutdown(&self.supervisor).await;
         self.tasks.get().into_iter().flatten().for_each(JoinHandle::abort);
     }
 

@@ -1,4 +1,4 @@
-//! What a node stands on: the places where a simulation puts its own disk, clocks and network.
+//! The *seams*: the interfaces at which the simulation replaces a node's files, rows, clock and network.
 
 use std::fmt;
 use std::path::Path;
@@ -11,32 +11,30 @@ use laneway_storage::wal::{OnQueued, Wal, WalOpenError, WalRecovery};
 
 use crate::clock::{Clock, SystemClock};
 
-/// Makes a node's row store in the folder given.
+/// Opens a node's row store in the given directory.
 pub type OpenRows = Arc<dyn Fn(&Path) -> Result<Arc<dyn RowStore>, RowStoreError> + Send + Sync>;
 
-/// Steps a log ([`Wal::step`]) in a task whenever it is told that something is queued.
+/// Runs the WAL's writer ([`Wal::step`]) in a task instead of a thread.
 pub trait WalDriver: fmt::Debug + Send + Sync + 'static {
-    /// Opens the log by `open`, which is given what is to be told, and drives it from then on. On the node's runtime.
+    /// Calls `open` with a callback for queued writes, and steps the log from then on. Needs the runtime.
     fn open(&self, open: OpenWal<'_>) -> Result<(Wal, WalRecovery), WalOpenError>;
 }
 
-/// Opens a log without threads.
+/// Opens a WAL that has no threads of its own.
 pub type OpenWal<'a> = &'a mut dyn FnMut(OnQueued) -> Result<(Wal, WalRecovery), WalOpenError>;
 
 /// The implementations of the four seams.
 #[derive(Clone)]
 pub struct Seams {
-    /// Files.
     pub vfs: Arc<dyn Vfs>,
-    /// Files of the journals for finding faults: a simulation keeps them where none of its faults reaches.
+    /// The file system of the debug journals. The simulation injects no faults there.
     pub journals: Arc<dyn Vfs>,
     /// Rows that can be rebuilt from files.
     pub rows: OpenRows,
-    /// Time.
     pub clock: Arc<dyn Clock>,
-    /// The way to the other nodes.
+    /// The network between nodes.
     pub transport: Arc<dyn PeerTransport>,
-    /// What drives the log where files do not block; without it, threads.
+    /// Drives the WAL where files do not block. With `None`, the WAL runs its own threads.
     pub wal_driver: Option<Arc<dyn WalDriver>>,
 }
 
@@ -52,7 +50,7 @@ impl fmt::Debug for Seams {
 }
 
 impl Seams {
-    /// The machine's own.
+    /// The real file system, sled, system clock and TCP.
     pub fn machine() -> Self {
         Self {
             vfs: Arc::new(RealVfs),

@@ -1,7 +1,7 @@
-//! Snapshots of this node's replicas: the one that each holds for sending, and putting received ones in place.
+//! Holds the snapshots that this node sends, and installs those that it receives.
 //!
-//! Making one is the maintenance thread's work, for that owns the files. What is held pins its files by names of its own, and
-//! keeps the log behind it from being purged; it goes when nobody has read from it for a while, or the disk gets low.
+//! The maintenance thread writes a snapshot's files. A held snapshot keeps the log after it from being
+//! purged, so it is released when it is idle or the disk is low. See `docs/internals/snapshots.md`.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -23,52 +23,50 @@ use tokio::time::Instant;
 
 use crate::stores::Stores;
 
-/// A snapshot of whose receivers nothing was heard for so long is given up. One may be opening a large machine on it.
+/// A snapshot is released after this long without contact. A receiver may need that to load a large machine.
 const IDLE_MAX: Duration = Duration::from_secs(120);
 
-/// One that a receiver has is given up after this, unless another one reads it: it holds the log.
+/// How long a snapshot stays for other receivers once one has installed it.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// A snapshot older than this is given up in any case, with the log that it holds.
+/// The longest that a snapshot is held, even while it is being read.
 const AGE_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// A node with damaged data sends it to nobody for so long: one with the whole data may come back, lead, and send that.
-const WHOLE_DATA_WAIT: Duration = Duration::from_secs(10 * 60);
+/// How long a leader with damaged files refuses to send them, so that an intact replica can take over.
+const INTACT_LEADER_WAIT: Duration = Duration::from_secs(10 * 60);
 
-/// Guards the files of one replica.
+/// The lock on one replica's files. Call the other methods only while holding it.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaDisk {
     lock: Arc<tokio::sync::Mutex<()>>,
-    /// A snapshot was put in place: the machine that runs must write no more.
+    /// The files were replaced or are being deleted, so the running actor must get no further checkpoint.
     superseded: AtomicBool,
-    /// How often the replica was opened: what was begun for an earlier machine is not ended for this one.
-    openings: AtomicU64,
+    /// Counts openings of the replica, so that a transfer begun before a reopening cannot finish after it.
+    open_count: AtomicU64,
 }
 
 impl ReplicaDisk {
-    /// Keeps everyone else from the files.
     pub(crate) async fn lock(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.lock).lock_owned().await
     }
 
-    /// Rejects further writes until the replica is opened again. Under the lock.
+    /// Rejects further writes until the replica is opened again.
     pub(crate) fn supersede(&self) {
         self.superseded.store(true, Ordering::Release);
     }
 
-    /// To be asked under the lock.
     pub(crate) fn is_superseded(&self) -> bool {
         self.superseded.load(Ordering::Acquire)
     }
 
-    /// The replica is being opened on what is in place now. Under the lock.
-    pub(crate) fn opened(&self) -> u64 {
+    /// Allows writes again, and returns the new open count.
+    pub(crate) fn mark_opened(&self) -> u64 {
         self.superseded.store(false, Ordering::Release);
-        self.openings.fetch_add(1, Ordering::AcqRel) + 1
+        self.open_count.fetch_add(1, Ordering::AcqRel) + 1
     }
 
-    fn check_opening(&self, opening: u64) -> Result<(), String> {
-        if self.openings.load(Ordering::Acquire) == opening && !self.is_superseded() {
+    fn check_not_reopened(&self, opened_as: u64) -> Result<(), String> {
+        if self.open_count.load(Ordering::Acquire) == opened_as && !self.is_superseded() {
             Ok(())
         } else {
             Err("the replica is being reopened".to_owned())
@@ -76,50 +74,50 @@ impl ReplicaDisk {
     }
 }
 
-/// Asks the maintenance thread to make a snapshot; the folder is still to be sealed.
-pub(crate) struct MakeSnapshot {
+/// Asks the maintenance thread to write a snapshot's files.
+pub(crate) struct SnapshotRequest {
     pub(crate) partition: PartitionId,
-    pub(crate) reply: oneshot::Sender<Result<MadeSnapshot, String>>,
+    pub(crate) reply: oneshot::Sender<Result<UnsealedSnapshot, String>>,
 }
 
-/// A folder that holds a snapshot.
-pub(crate) struct MadeSnapshot {
+/// A snapshot's directory, before it is checked and its offer is written.
+pub(crate) struct UnsealedSnapshot {
     pub(crate) id: u64,
     pub(crate) dir: PathBuf,
-    /// Whose files are linked there; the catalog has none.
+    /// The stores whose files are linked there. The catalog has none.
     pub(crate) stores: Option<Arc<Stores>>,
 }
 
-/// The snapshots of all replicas.
+/// The outgoing snapshots of all replicas.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotHub {
-    maker: Mutex<Option<mpsc::UnboundedSender<MakeSnapshot>>>,
-    slots: Mutex<HashMap<PartitionId, Slot>>,
-    /// Since when this node leads with damaged data while another replica wants a snapshot.
+    sender: Mutex<Option<mpsc::UnboundedSender<SnapshotRequest>>>,
+    outgoing: Mutex<HashMap<PartitionId, Outgoing>>,
+    /// When this node, as leader, first refused to send a snapshot because of damaged files.
     damaged: Mutex<HashMap<PartitionId, Instant>>,
 }
 
 #[derive(Debug, Default)]
-struct Slot {
-    /// Index of one that is being made.
-    making: Option<u64>,
-    held: Option<Arc<Held>>,
+struct Outgoing {
+    /// The index of the snapshot that is being built.
+    building: Option<u64>,
+    held: Option<Arc<HeldSnapshot>>,
 }
 
 #[derive(Debug)]
-struct Held {
+struct HeldSnapshot {
     snapshot: OutgoingSnapshot,
     made: Instant,
-    over: Mutex<Instant>,
+    expires_at: Mutex<Instant>,
 }
 
-impl Held {
+impl HeldSnapshot {
     fn new(snapshot: OutgoingSnapshot) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Self {
             snapshot,
             made: now,
-            over: Mutex::new(now + IDLE_MAX),
+            expires_at: Mutex::new(now + IDLE_MAX),
         })
     }
 
@@ -127,20 +125,20 @@ impl Held {
         self.snapshot.offer().applied.0
     }
 
-    /// Holds it for so long from now.
+    /// Sets the expiry to `time` from now.
     fn keep(&self, time: Duration) {
-        *self.over.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + time;
+        *self.expires_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + time;
     }
 
-    /// Holds it for no longer than so long from now.
+    /// Like `keep`, but never postpones the expiry.
     fn keep_at_most(&self, time: Duration) {
-        let mut over = self.over.lock().unwrap_or_else(PoisonError::into_inner);
-        *over = (Instant::now() + time).min(*over);
+        let mut expires_at = self.expires_at.lock().unwrap_or_else(PoisonError::into_inner);
+        *expires_at = (Instant::now() + time).min(*expires_at);
     }
 
-    fn is_over(&self) -> bool {
-        let over = *self.over.lock().unwrap_or_else(PoisonError::into_inner);
-        Instant::now() >= over || self.made.elapsed() > AGE_MAX
+    fn is_expired(&self) -> bool {
+        let expires_at = *self.expires_at.lock().unwrap_or_else(PoisonError::into_inner);
+        Instant::now() >= expires_at || self.made.elapsed() > AGE_MAX
     }
 
     fn remove(&self, partition: PartitionId) {
@@ -151,88 +149,88 @@ impl Held {
 }
 
 impl SnapshotHub {
-    fn slots(&self) -> MutexGuard<'_, HashMap<PartitionId, Slot>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    fn outgoing(&self) -> MutexGuard<'_, HashMap<PartitionId, Outgoing>> {
+        self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on snapshots can be made.
-    pub(crate) fn connect(&self, maker: mpsc::UnboundedSender<MakeSnapshot>) {
-        *self.maker.lock().unwrap_or_else(PoisonError::into_inner) = Some(maker);
+    /// Sets the channel to the maintenance thread. Without it, requests for a new snapshot fail.
+    pub(crate) fn connect(&self, sender: mpsc::UnboundedSender<SnapshotRequest>) {
+        *self.sender.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
     }
 
-    /// Nothing is made any more.
     pub(crate) fn disconnect(&self) {
-        self.maker.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.sender.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// The log of `partition` behind this entry is wanted by who receives a snapshot.
-    pub(crate) fn hold(&self, partition: PartitionId) -> Option<u64> {
-        let slots = self.slots();
-        let slot = slots.get(&partition)?;
-        let held = slot.held.as_ref().map(|held| held.index());
-        slot.making.into_iter().chain(held).min()
+    /// The last index that may be purged, because a snapshot's receiver needs the entries after it.
+    pub(crate) fn purge_limit(&self, partition: PartitionId) -> Option<u64> {
+        let outgoing = self.outgoing();
+        let state = outgoing.get(&partition)?;
+        let held = state.held.as_ref().map(|held| held.index());
+        state.building.into_iter().chain(held).min()
     }
 
     /// The replica was deleted, and its snapshots with it.
     pub(crate) fn forget(&self, partition: PartitionId) {
-        self.slots().remove(&partition);
+        self.outgoing().remove(&partition);
     }
 
     /// Whether the log of any partition is held.
     pub(crate) fn holds_any(&self) -> bool {
-        let mut slots = self.slots();
-        slots.retain(|_, slot| slot.making.is_some() || slot.held.is_some());
-        !slots.is_empty()
+        let mut outgoing = self.outgoing();
+        outgoing.retain(|_, state| state.building.is_some() || state.held.is_some());
+        !outgoing.is_empty()
     }
 
-    /// One is being made of what was applied up to `index`, or no longer.
-    pub(crate) fn making(&self, partition: PartitionId, index: Option<u64>) {
-        self.slots().entry(partition).or_default().making = index;
+    /// Records the index of the snapshot that is being built, or with `None` that building has ended.
+    pub(crate) fn set_building(&self, partition: PartitionId, index: Option<u64>) {
+        self.outgoing().entry(partition).or_default().building = index;
     }
 
-    /// Whether a snapshot may be sent though these files are damaged: the receiver's own copy would give way to it, and damage on one
-    /// disk become damage on all. After [`WHOLE_DATA_WAIT`] it may: then what is left is better than no replica.
+    /// Fails if there are damaged files, because the snapshot would replace the receiver's intact copy. After
+    /// [`INTACT_LEADER_WAIT`] it succeeds, because partial data is then better than no replica.
     pub(crate) fn check_damage(&self, partition: PartitionId, damaged: &[DamagedFile]) -> Result<(), String> {
         let Some(first) = damaged.first() else {
             return Ok(());
         };
         let mut since = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
         let since = *since.entry(partition).or_insert_with(Instant::now);
-        if since.elapsed() < WHOLE_DATA_WAIT {
+        if since.elapsed() < INTACT_LEADER_WAIT {
             return Err(format!(
                 "data of this node is corrupt, so a node with intact data should send the snapshot: start the nodes that are down. If none leads within {} minutes, this one sends what it has. {first}",
-                WHOLE_DATA_WAIT.as_secs() / 60
+                INTACT_LEADER_WAIT.as_secs() / 60
             ));
         }
         tracing::error!(%partition, damage = %first, "no node with intact data became leader; sending corrupt data to the others");
         Ok(())
     }
 
-    /// Gives up what is no longer used, or all of it. Only who leads a group sends its snapshots.
-    pub(crate) fn give_up(&self, all: bool, leads: impl Fn(PartitionId) -> bool) {
+    /// Releases the expired snapshots, or `all`. Those of groups that this node no longer leads expire soon.
+    pub(crate) fn release_expired(&self, all: bool, leads: impl Fn(PartitionId) -> bool) {
         self.damaged
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .retain(|partition, _| leads(*partition));
-        let over: Vec<(PartitionId, Arc<Held>)> = self
-            .slots()
+        let expired: Vec<(PartitionId, Arc<HeldSnapshot>)> = self
+            .outgoing()
             .iter_mut()
-            .filter_map(|(partition, slot)| {
-                if let Some(held) = slot.held.as_ref().filter(|_| !leads(*partition)) {
+            .filter_map(|(partition, state)| {
+                if let Some(held) = state.held.as_ref().filter(|_| !leads(*partition)) {
                     held.keep_at_most(LINGER);
                 }
-                let over = slot.held.take_if(|held| all || held.is_over())?;
-                Some((*partition, over))
+                let expired = state.held.take_if(|held| all || held.is_expired())?;
+                Some((*partition, expired))
             })
             .collect();
-        for (partition, held) in over {
+        for (partition, held) in expired {
             tracing::info!(%partition, index = held.index(), "released an outgoing snapshot");
             held.remove(partition);
         }
     }
 
-    /// Takes what an earlier process held, if it is still of use: a receiver may be in the middle of it. Blocking.
-    pub(crate) fn take_up(
+    /// Holds a snapshot that an earlier process left, so that its receiver can resume. Deletes it instead if
+    /// entries after it were purged. Blocking.
+    pub(crate) fn recover_outgoing(
         &self,
         vfs: &Arc<dyn Vfs>,
         wal: &Wal,
@@ -240,11 +238,11 @@ impl SnapshotHub {
         partition: PartitionId,
     ) -> Result<(), FileError> {
         let purged = wal.purged(partition).map(|(index, ..)| index);
-        let of_no_use = |index: u64| purged > Some(index);
+        let is_outdated = |index: u64| purged > Some(index);
         if let Some(held) = self.held(partition) {
-            // The log was begun anew behind a snapshot that was received meanwhile.
-            if of_no_use(held.index()) {
-                self.slots().entry(partition).or_default().held = None;
+            // This replica has installed a newer snapshot meanwhile, which restarted its log.
+            if is_outdated(held.index()) {
+                self.outgoing().entry(partition).or_default().held = None;
                 tracing::info!(%partition, index = held.index(), "released an outgoing snapshot: the entries after it were purged");
                 held.remove(partition);
             }
@@ -253,35 +251,35 @@ impl SnapshotHub {
         let Some(found) = OutgoingSnapshot::find(vfs, base, partition)? else {
             return Ok(());
         };
-        if of_no_use(found.offer().applied.0) {
+        if is_outdated(found.offer().applied.0) {
             return found.remove();
         }
-        self.slots().entry(partition).or_default().held = Some(Held::new(found));
+        self.outgoing().entry(partition).or_default().held = Some(HeldSnapshot::new(found));
         Ok(())
     }
 
-    fn held(&self, partition: PartitionId) -> Option<Arc<Held>> {
-        self.slots().get(&partition)?.held.clone()
+    fn held(&self, partition: PartitionId) -> Option<Arc<HeldSnapshot>> {
+        self.outgoing().get(&partition)?.held.clone()
     }
 
-    fn put(&self, partition: PartitionId, held: Arc<Held>) {
+    fn put(&self, partition: PartitionId, held: Arc<HeldSnapshot>) {
         let old = {
-            let mut slots = self.slots();
-            let slot = slots.entry(partition).or_default();
-            slot.making = None;
-            slot.held.replace(held)
+            let mut outgoing = self.outgoing();
+            let state = outgoing.entry(partition).or_default();
+            state.building = None;
+            state.held.replace(held)
         };
         if let Some(old) = old {
             old.remove(partition);
         }
     }
 
-    /// Reads all that is in it, so that damage that nobody has met yet is found before it is sent.
+    /// Scrubs the stores first, so that undetected damage is not sent. Then writes the offer.
     fn seal(
         &self,
         vfs: Arc<dyn Vfs>,
         partition: PartitionId,
-        made: MadeSnapshot,
+        made: UnsealedSnapshot,
     ) -> Result<OutgoingSnapshot, String> {
         if let Some(stores) = made.stores {
             stores.scrub();
@@ -301,9 +299,9 @@ impl SnapshotHub {
         partition: PartitionId,
     ) -> Result<SnapshotOffer, String> {
         let (reply, made) = oneshot::channel();
-        let maker = self.maker.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let ask = MakeSnapshot { partition, reply };
-        if maker.is_none_or(|maker| maker.send(ask).is_err()) {
+        let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let request = SnapshotRequest { partition, reply };
+        if sender.is_none_or(|sender| sender.send(request).is_err()) {
             return Err("this node is starting or stopping".to_owned());
         }
         let sealed = match made.await {
@@ -321,43 +319,43 @@ impl SnapshotHub {
                     %partition, index = offer.applied.0, bytes = offer.bytes(), files = offer.files.len(),
                     "made a snapshot for a lagging replica or a backup"
                 );
-                self.put(partition, Held::new(snapshot));
+                self.put(partition, HeldSnapshot::new(snapshot));
                 Ok(offer)
             }
             Err(reason) => {
-                self.making(partition, None);
+                self.set_building(partition, None);
                 Err(reason)
             }
         }
     }
 }
 
-/// The snapshots of one replica.
+/// Raft's access to the snapshots of one replica.
 pub(crate) struct ReplicaSnapshots {
     pub(crate) hub: Arc<SnapshotHub>,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) base: PathBuf,
     pub(crate) partition: PartitionId,
     pub(crate) disk: Arc<ReplicaDisk>,
-    pub(crate) opening: u64,
+    pub(crate) opened_as: u64,
     pub(crate) free_bytes_min: u64,
-    /// Held while one is made, so that several receivers share it.
-    pub(crate) making: Arc<tokio::sync::Mutex<()>>,
+    /// Locked while a snapshot is built, so that several receivers share it.
+    pub(crate) building: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ReplicaSnapshots {
     async fn offer_held_or_new(&self, index_min: u64) -> Result<SnapshotOffer, String> {
-        let making = Arc::clone(&self.making).lock_owned().await;
+        let building = Arc::clone(&self.building).lock_owned().await;
         if let Some(held) = self.hub.held(self.partition)
             && held.index() >= index_min
         {
             return Ok(held.snapshot.offer().clone());
         }
-        // A task of its own: it ends well even if who asked goes.
+        // Spawned, so that it finishes even if the caller is cancelled.
         let make = Arc::clone(&self.hub).make(Arc::clone(&self.vfs), self.partition);
         let made = tokio::spawn(async move {
             let made = make.await;
-            drop(making);
+            drop(building);
             made
         });
         made.await.unwrap_or_else(|error| Err(error.to_string()))
@@ -392,7 +390,7 @@ impl SnapshotStore for ReplicaSnapshots {
             let file = usize::try_from(part.file).map_err(|error| error.to_string())?;
             let bytes = usize::try_from(part.bytes).map_err(|error| error.to_string())?;
             let read = blocking(&*self.vfs, move || {
-                // Another thread has freed the earlier chunks, which the allocator would keep for this one.
+                // Another thread freed the earlier chunks, and the allocator would keep those pages.
                 laneway_storage::release_free_pages();
                 held.snapshot.read(file, part.at, bytes)
             });
@@ -417,12 +415,12 @@ impl SnapshotStore for ReplicaSnapshots {
 
     fn receive(&self, offer: SnapshotOffer) -> BoxFuture<'_, Result<IncomingSnapshot, String>> {
         let (vfs, base, partition) = (Arc::clone(&self.vfs), self.base.clone(), self.partition);
-        let (disk, opening, free_bytes_min) = (Arc::clone(&self.disk), self.opening, self.free_bytes_min);
+        let (disk, opened_as, free_bytes_min) = (Arc::clone(&self.disk), self.opened_as, self.free_bytes_min);
         Box::pin(async move {
             let lock = disk.lock().await;
             let work = move || {
                 let _disk = lock;
-                disk.check_opening(opening)?;
+                disk.check_not_reopened(opened_as)?;
                 receive(vfs, base, partition, offer, free_bytes_min)
             };
             blocking(&*self.vfs, work).await
@@ -431,12 +429,12 @@ impl SnapshotStore for ReplicaSnapshots {
 
     fn place(&self, received: IncomingSnapshot) -> BoxFuture<'_, Result<bool, String>> {
         let (vfs, partition) = (Arc::clone(&self.vfs), self.partition);
-        let (disk, opening) = (Arc::clone(&self.disk), self.opening);
+        let (disk, opened_as) = (Arc::clone(&self.disk), self.opened_as);
         Box::pin(async move {
             let lock = disk.lock().await;
             let work = move || {
                 let _disk = lock;
-                disk.check_opening(opening)?;
+                disk.check_not_reopened(opened_as)?;
                 let placed = place(&vfs, partition, &received)?;
                 if placed {
                     disk.superseded.store(true, Ordering::Release);
@@ -462,12 +460,12 @@ fn receive(
     if current.id == offer.id {
         return Err("this snapshot is in place already".to_owned());
     }
-    let wanted = offer.bytes();
+    let total_bytes = offer.bytes();
     let incoming =
         IncomingSnapshot::open(Arc::clone(&vfs), base.clone(), offer).map_err(|error| error.to_string())?;
     let files = 0..incoming.offer().files.len();
     let held: Result<u64, FileError> = files.map(|file| incoming.held(file)).sum();
-    let missing = wanted.saturating_sub(held.map_err(|error| error.to_string())?);
+    let missing = total_bytes.saturating_sub(held.map_err(|error| error.to_string())?);
     let free = vfs.free_bytes(&base).map_err(|error| error.to_string())?;
     if missing.saturating_add(free_bytes_min) > free {
         return Err(format!(
@@ -478,14 +476,14 @@ fn receive(
     Ok(incoming)
 }
 
-/// Under the disk's lock: nobody writes a checkpoint or purges the log for one meanwhile.
+/// Switches to the received generation, unless the replica's checkpoint is as new. Needs the file lock.
 fn place(vfs: &Arc<dyn Vfs>, partition: PartitionId, received: &IncomingSnapshot) -> Result<bool, String> {
     let text = |error: FileError| error.to_string();
     let (base, offer) = (received.base(), received.offer());
     let current = Generation::find(&**vfs, base).map_err(text)?;
     let (_, manifest) =
         CheckpointStore::open(Arc::clone(vfs), current.dir, partition).map_err(|error| error.to_string())?;
-    // The log may be purged up to that checkpoint: the snapshot would be of no use without the entries between.
+    // An older snapshot is useless, because the log may already be purged up to that checkpoint.
     if manifest.is_some_and(|manifest| manifest.applied.0 >= offer.applied.0) {
         received.remove().map_err(text)?;
         return Ok(false);

@@ -1,4 +1,4 @@
-//! Transaction ids of the messages under lease, so that an ack finds its offsets without touching the disk.
+//! Caches the transaction ids of each leased batch, a *span*, so that an ack finds its offsets in memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,11 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 struct Span {
     first: Offset,
     hashes: Vec<u64>,
-    /// Older messages under the same lease that were not delivered, where only the newest is.
+    /// For a conflating group, which gets only the newest message: how many older ones the lease covers.
     conflated: Option<u64>,
 }
 
-/// Bounded by messages; the oldest spans go first. Losing one costs a look at the disk, never an answer.
+/// Holds a limited number of messages, and evicts the oldest spans first. A miss only costs a disk read.
 #[derive(Debug)]
 pub struct SpanCache {
     inner: Mutex<Inner>,
@@ -82,12 +82,12 @@ impl SpanCache {
         inner.spans.get(&(lease, lane)).cloned()
     }
 
-    /// How many older messages are under the lease of which only the newest was delivered.
+    /// How many older messages a conflating group's lease covers, besides the one that was delivered.
     pub fn conflated(&self, lease: LeaseId, lane: LaneId) -> Option<u64> {
         self.span(lease, lane)?.conflated
     }
 
-    /// Every offset of the span with this transaction id, ascending; `None` when the span is not here.
+    /// The span's offsets with this transaction id, ascending. `None` if the span is not cached.
     pub fn find(&self, lease: LeaseId, lane: LaneId, transaction_id: &str) -> Option<Vec<Offset>> {
         let span = self.span(lease, lane)?;
         let wanted = Self::hash(transaction_id);

@@ -37,7 +37,7 @@ impl TraceParent {
         (is_valid && parent.trace_id != 0 && parent.span_id != 0).then_some(parent)
     }
 
-    /// The span that stored a lane queue's message. Only the trace id is stored, so the span id derives from the message id.
+    /// The span that stored a lane's message. Its id is not stored, so it derives from the message id.
     pub fn of_lane_message(trace_id: u128, message: MessageId) -> Self {
         Self {
             trace_id,

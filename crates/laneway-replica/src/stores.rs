@@ -1,4 +1,4 @@
-//! What a partition keeps outside its state machine: payloads, dedup keys and trace spans.
+//! What a partition keeps outside its state machine: payloads, dedup rows and the ids of leased messages.
 
 use std::sync::Arc;
 
@@ -21,13 +21,13 @@ pub struct Stores {
 }
 
 impl Stores {
-    /// Reads every sealed file in use once; [`Self::damaged`] tells what was found. Blocking.
+    /// Verifies every backlog and dedup file in use. [`Self::damaged`] then lists the corrupt ones. Blocking.
     pub(crate) fn scrub(&self) {
         self.payloads.scrub(&mut self.payloads.begin_scrub(), u64::MAX);
         self.dedup.scrub(&mut self.dedup.begin_scrub(), u64::MAX);
     }
 
-    /// Files found damaged that are still needed.
+    /// The damaged files that are still needed.
     pub fn damaged(&self) -> Vec<DamagedFile> {
         let mut damaged = self.payloads.damaged();
         damaged.extend(self.dedup.damaged());

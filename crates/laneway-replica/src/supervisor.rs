@@ -1,4 +1,4 @@
-//! Keeps the actors of a node alive: a panic in one of them restarts that one from disk and leaves the others alone.
+//! Supervises a node's replicas: an actor that panics is reopened from disk, and the others keep running.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -24,11 +24,10 @@ const PANICS_AT_ONE_INDEX_MAX: u32 = 3;
 /// Pause before a restart; doubles with each panic at one index.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
-/// Pause after a replica could not be read from the disk; doubles with each failure in a row, up to [`READ_AGAIN_MAX`].
-const READ_AGAIN: Duration = Duration::from_millis(500);
+/// Pause after a replica could not be loaded; doubles with each failure in a row.
+const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 
-/// Longest such pause.
-const READ_AGAIN_MAX: Duration = Duration::from_secs(30);
+const RELOAD_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A partition or the catalog, with what it takes to open it again.
 #[derive(Clone, Debug)]
@@ -62,37 +61,34 @@ impl AnyReplica {
     }
 }
 
-/// What the supervisor is told.
 pub(crate) enum SupervisorMsg {
     /// Watch this actor.
     Started(ActorId, AnyReplica),
-    /// Open this replica again now; so many attempts in a row have failed.
+    /// Reopen this replica now. The number counts the attempts that have failed in a row.
     Restart(AnyReplica, u32),
     /// Stop watching a replica, so that the caller can close it. The reply is false unless it is fully open.
     Release(AnyReplica, RpcReplyPort<bool>),
-    /// The node stops: let actors end. Answered when that holds.
+    /// The node is shutting down, so restart nothing. The reply confirms it.
     Stopping(RpcReplyPort<()>),
 }
 
-/// Tells the supervisor that the node stops. Returns when it knows, for it hears of the end of an actor before any message that waits:
-/// told without that, it takes the end of the first ones for failures.
-pub(crate) async fn let_end(supervisor: &ActorRef<SupervisorMsg>) {
-    let told = supervisor.call(SupervisorMsg::Stopping, Some(ACTOR_STOP_WAIT));
-    if let Ok(CallResult::Timeout) = told.await {
+/// Tells the supervisor of a shutdown, and waits for its reply. Supervision events overtake messages, so
+/// without waiting it would take the first actors that stop for failures.
+pub(crate) async fn announce_shutdown(supervisor: &ActorRef<SupervisorMsg>) {
+    let notified = supervisor.call(SupervisorMsg::Stopping, Some(ACTOR_STOP_WAIT));
+    if let Ok(CallResult::Timeout) = notified.await {
         tracing::warn!("timed out notifying the supervisor of the shutdown");
     }
 }
 
-/// The supervisor of one node.
 pub(crate) struct NodeSupervisor;
 
-/// Its state.
 #[derive(Default)]
-pub(crate) struct Watch {
+pub(crate) struct SupervisorState {
     replicas: HashMap<ActorId, AnyReplica>,
-    /// Why actors ended whose `Started` is still to come: supervision events overtake messages.
+    /// The stop reasons of actors whose `Started` is still queued: supervision events overtake messages.
     ended_early: HashMap<ActorId, String>,
-    /// Panics in a row at one applied index.
+    /// The applied index of each replica's last panic, and the number of panics in a row there.
     panics: HashMap<PartitionId, (u64, u32)>,
     /// Actors that are being closed on purpose.
     released: HashSet<ActorId>,
@@ -101,27 +97,31 @@ pub(crate) struct Watch {
 
 impl Actor for NodeSupervisor {
     type Msg = SupervisorMsg;
-    type State = Watch;
+    type State = SupervisorState;
     type Arguments = ();
 
-    async fn pre_start(&self, _: ActorRef<SupervisorMsg>, (): ()) -> Result<Watch, ActorProcessingErr> {
-        Ok(Watch::default())
+    async fn pre_start(
+        &self,
+        _: ActorRef<SupervisorMsg>,
+        (): (),
+    ) -> Result<SupervisorState, ActorProcessingErr> {
+        Ok(SupervisorState::default())
     }
 
     async fn handle(
         &self,
         myself: ActorRef<SupervisorMsg>,
         message: SupervisorMsg,
-        watch: &mut Watch,
+        state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         match message {
             SupervisorMsg::Started(actor, replica) => {
-                watch.replicas.insert(actor, replica);
-                if let Some(reason) = watch.ended_early.remove(&actor) {
-                    watch.ended(&myself, actor, &reason);
+                state.replicas.insert(actor, replica);
+                if let Some(reason) = state.ended_early.remove(&actor) {
+                    state.ended(&myself, actor, &reason);
                 }
             }
-            SupervisorMsg::Restart(replica, failures) if !watch.stopping => {
+            SupervisorMsg::Restart(replica, failures) if !state.stopping => {
                 tokio::spawn(restart(myself, replica, failures));
             }
             SupervisorMsg::Restart(..) => {}
@@ -129,12 +129,12 @@ impl Actor for NodeSupervisor {
                 let link = replica.handle().link;
                 let actor = link.group().and_then(|_| link.actor());
                 let actor = actor.map(|actor| actor.get_id());
-                let released = actor.filter(|actor| watch.replicas.remove(actor).is_some());
-                watch.released.extend(released);
+                let released = actor.filter(|actor| state.replicas.remove(actor).is_some());
+                state.released.extend(released);
                 drop(reply.send(released.is_some()));
             }
             SupervisorMsg::Stopping(known) => {
-                watch.stopping = true;
+                state.stopping = true;
                 drop(known.send(()));
             }
         }
@@ -146,15 +146,15 @@ impl Actor for NodeSupervisor {
         &self,
         myself: ActorRef<SupervisorMsg>,
         event: SupervisionEvent,
-        watch: &mut Watch,
+        state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
         match event {
             SupervisionEvent::ActorFailed(actor, error) => {
-                watch.ended(&myself, actor.get_id(), &error.to_string());
+                state.ended(&myself, actor.get_id(), &error.to_string());
             }
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
                 let reason = reason.unwrap_or_else(|| "it stopped".to_owned());
-                watch.ended(&myself, actor.get_id(), &reason);
+                state.ended(&myself, actor.get_id(), &reason);
             }
             SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => {}
         }
@@ -162,7 +162,7 @@ impl Actor for NodeSupervisor {
     }
 }
 
-impl Watch {
+impl SupervisorState {
     fn ended(&mut self, myself: &ActorRef<SupervisorMsg>, actor: ActorId, reason: &str) {
         let Some(replica) = self.replicas.remove(&actor) else {
             if !self.released.remove(&actor) {
@@ -171,7 +171,7 @@ impl Watch {
             return;
         };
         if self.stopping {
-            shut(replica.handle().detach(None));
+            shut_down_group(replica.handle().detach(None));
             return;
         }
         if reason == SNAPSHOT_PLACED {
@@ -190,7 +190,7 @@ impl Watch {
         if panics >= PANICS_AT_ONE_INDEX_MAX {
             let why = format!("its actor ended {panics} times at index {index}: {reason}");
             tracing::error!(%partition, index, "partition stays down");
-            shut(replica.handle().detach(Some(why)));
+            shut_down_group(replica.handle().detach(Some(why)));
             return;
         }
         let pause = RESTART_PAUSE * 2u32.saturating_pow(panics - 1);
@@ -198,7 +198,7 @@ impl Watch {
     }
 }
 
-/// Opens a replica again once its old group has let go of the log.
+/// Reopens a replica once its old Raft group has shut down and no longer uses the log.
 fn restart_after(pause: Duration, supervisor: ActorRef<SupervisorMsg>, replica: AnyReplica) {
     let group = replica.handle().detach(None);
     tokio::spawn(async move {
@@ -210,8 +210,8 @@ fn restart_after(pause: Duration, supervisor: ActorRef<SupervisorMsg>, replica: 
     });
 }
 
-/// A group whose machine is gone must not go on.
-fn shut(group: Option<laneway_raft::Group>) {
+/// Shuts down a Raft group whose actor has ended.
+fn shut_down_group(group: Option<laneway_raft::Group>) {
     if let Some(group) = group {
         tokio::spawn(async move { group.shutdown().await });
     }
@@ -224,14 +224,14 @@ async fn restart(supervisor: ActorRef<SupervisorMsg>, replica: AnyReplica, failu
     }
     let recovered = match replica.recover(&supervisor).await {
         Ok(recovered) => recovered,
-        // The disk may be full, and have room again by itself.
+        // Keep retrying, because the cause may pass, as with a full disk.
         Err(error) => {
             if failures == 0 {
                 tracing::error!(%partition, %error, "partition failed to restart, will retry");
             }
             replica.handle().detach(Some(error.to_string()));
-            let pause = READ_AGAIN * 2u32.saturating_pow(failures);
-            tokio::time::sleep(pause.min(READ_AGAIN_MAX)).await;
+            let pause = RELOAD_PAUSE * 2u32.saturating_pow(failures);
+            tokio::time::sleep(pause.min(RELOAD_PAUSE_MAX)).await;
             drop(supervisor.cast(SupervisorMsg::Restart(replica, failures.saturating_add(1))));
             return;
         }

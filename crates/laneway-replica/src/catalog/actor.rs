@@ -74,7 +74,7 @@ impl Replica for RunningCatalog {
                     }
                     _ => Some((command, caller)),
                 })
-                .filter(|(_, caller)| caller.as_ref().is_none_or(|caller| caller.take_up()))
+                .filter(|(_, caller)| caller.as_ref().is_none_or(|caller| caller.try_accept()))
                 .take(COMMANDS_PER_ENTRY_MAX)
                 .unzip();
             let entry = CatalogEntry { stamps, commands };

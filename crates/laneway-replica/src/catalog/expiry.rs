@@ -1,4 +1,4 @@
-//! Has the catalog delete idle unlisted queues and old records of group deletions.
+//! A task that makes the catalog delete idle unlisted queues and old records of group deletions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! Reads the fence from the catalog, and says which commands pass it.
+//! Reads the cluster's fence (see `crate::fence`) from the catalog, and says which commands pass it.
 
 use std::sync::atomic::Ordering;
 
@@ -49,7 +49,7 @@ impl CatalogHandle {
     }
 }
 
-/// Whether a fenced catalog still accepts the command. Nodes must be able to restart and move, and a backup is audited.
+/// Whether a fenced catalog accepts the command. Nodes must still restart and move, and backups are audited.
 pub(super) fn passes(command: &CatalogCommand) -> bool {
     match command {
         CatalogCommand::Registry(write) => [

@@ -1,4 +1,4 @@
-//! The partition count, which the catalog keeps in one entry of its registry.
+//! The partition count, which the catalog stores in its registry, and the slot table that follows from it.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub const GROWTH_TABLE: Table = tables::GROWTH;
 #[derive(Debug)]
 pub(crate) struct Published {
     pub(crate) table: Arc<SlotTable>,
-    /// Catalog changes up to this version may have been acknowledged without waiting for the newest partitions.
+    /// Catalog changes up to this version may have been acknowledged without the newest partitions.
     pub(crate) catalog_version: u64,
 }
 

@@ -9,7 +9,7 @@ use super::CatalogHandle;
 
 const WRITES_MAX: usize = 4_096;
 
-/// Table, resulting revision and key of each write, oldest first. It is neither stored nor replicated.
+/// The table, resulting revision and key of each write, oldest first. It is neither stored nor replicated.
 #[derive(Debug, Default)]
 pub(super) struct RegistryLog(Mutex<VecDeque<(Table, u64, u128)>>);
 
@@ -24,8 +24,8 @@ impl RegistryLog {
 }
 
 impl CatalogHandle {
-    /// The keys that changed after revision `from`, up to revision `to`. `None` if some are unknown: after a restart, a
-    /// snapshot, an expiry or many later writes.
+    /// The keys that changed after revision `from`, up to revision `to`. `None` if some are unknown: after a
+    /// restart, a snapshot, an expiry or many later writes.
     #[doc(hidden)]
     pub fn registry_changes(&self, table: Table, from: u64, to: u64) -> Option<Vec<u128>> {
         let writes = self.registry_log.0.lock().unwrap_or_else(PoisonError::into_inner);

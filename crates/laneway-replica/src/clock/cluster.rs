@@ -1,41 +1,41 @@
-//! The time of day that the nodes of a cluster agree on: one wrong clock among them is outvoted.
+//! The cluster's time of day: the median of the nodes' clocks, which outvotes a single wrong one.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use super::{CLOCK_OFF_MAX_US, Clock, SETTLE_MAX_US};
+use super::{Clock, SETTLE_MAX_US, WARN_OFFSET_US};
 
-/// Clocks that are no further apart agree: what is asked over a network is not known any better. In µs.
+/// Clocks this close count as equal, because a reading over the network is no more precise. In µs.
 const AGREE_WITHIN_US: i64 = 1_000_000;
 
-/// An answer that took longer says too little about when the peer read its clock. In µs.
+/// A slower response is ignored, because it says too little about when the peer read its clock. In µs.
 const ROUND_TRIP_MAX_US: u64 = 500_000;
 
-/// The machine's clocks, and what the other nodes said of theirs.
+/// This node's clock, corrected by those of its peers. See `docs/internals/time.md`.
 ///
-/// The wall clock of this machine counts while it is within a second of the median of all nodes' clocks, and the median otherwise;
-/// of two that disagree, the earlier one: stamps never go back, so what is too early is mended at once when it is found out.
-/// What a node that is gone said last stays, and stays right when the own clock is set.
+/// It uses its own wall clock while that is within a second of the median, and the median otherwise. Of two
+/// middle values it takes the earlier, because stamps can catch up but never go back. A peer's last report
+/// stays valid while that peer is down.
 #[derive(Debug)]
 pub struct ClusterClock {
     own: Arc<dyn Clock>,
-    /// The own monotonic time at the start.
+    /// The monotonic time at the start.
     started: u64,
     others: AtomicUsize,
-    /// How far each other node's wall clock is ahead of the own monotonic one, which nobody sets, in µs.
+    /// Each peer's wall clock minus this node's monotonic clock, in µs. A local clock step cannot affect it.
     offsets: Mutex<BTreeMap<u16, i64>>,
-    /// The median's offset from the monotonic clock while the own wall clock is outvoted, else 0. An offset from the wall
-    /// clock would be applied twice for a moment when that clock is corrected.
+    /// The median's offset from the monotonic clock while this node's wall clock is outvoted, else 0. An
+    /// offset from the wall clock would briefly count twice when that clock is corrected.
     median_offset: AtomicI64,
-    /// The agreed time's offset from the monotonic clock when it was first known, so without later clock steps.
+    /// The cluster time's offset from the monotonic clock when it first settled, so without later steps.
     first_offset: OnceLock<i64>,
     settled: AtomicBool,
     warned: AtomicBool,
 }
 
 impl ClusterClock {
-    /// Of a cluster with so many other nodes.
+    /// `others` is the number of peers.
     pub(crate) fn new(own: Arc<dyn Clock>, others: usize) -> Self {
         Self {
             started: own.monotonic_us(),
@@ -56,18 +56,18 @@ impl ClusterClock {
         self.others.store(peers.len(), Ordering::Relaxed);
     }
 
-    /// What this machine believes, whatever the others say: it is for them to compare.
+    /// This node's uncorrected wall clock, which it reports to its peers.
     pub fn own_wall_us(&self) -> u64 {
         self.own.wall_us()
     }
 
-    /// Whether every other node has said what its clock shows.
+    /// Whether every peer has reported its clock.
     pub fn has_heard_all(&self) -> bool {
         let offsets = self.offsets.lock().unwrap_or_else(PoisonError::into_inner);
         offsets.len() >= self.others.load(Ordering::Relaxed)
     }
 
-    /// A peer that was asked at `asked`, by the own monotonic clock, answered just now that its wall clock shows `wall_us`.
+    /// Records a peer's wall clock from a fresh response. `asked` is the request's monotonic time.
     pub fn heard(&self, peer: u16, wall_us: u64, asked: u64) {
         let now = self.own.monotonic_us();
         let round_trip = now.saturating_sub(asked);
@@ -94,7 +94,7 @@ impl ClusterClock {
         };
         let agree = clocks[clocks.len() - 1] - clocks[0] <= AGREE_WITHIN_US;
         let quorum = clocks.len() > self.others.load(Ordering::Relaxed).div_ceil(2);
-        // During an outage no quorum responds. A leader that waited for one could hand over before its stamps have caught up.
+        // In an outage no quorum responds. A leader that waited for one might step down before catching up.
         let has_waited = now.saturating_sub(self.started) > SETTLE_MAX_US;
         let settled = offsets.len() >= self.others.load(Ordering::Relaxed) || agree && (quorum || has_waited);
         let median_offset = if correction == 0 {
@@ -104,7 +104,7 @@ impl ClusterClock {
         };
         self.median_offset.store(median_offset, Ordering::Release);
         self.settled.store(settled, Ordering::Release);
-        // Of two clocks that disagree nobody knows which one is wrong.
+        // Until it is settled, it is unknown which of two differing clocks is wrong.
         if settled {
             self.first_offset.get_or_init(|| own.saturating_add(correction));
             self.warn(correction);
@@ -113,7 +113,7 @@ impl ClusterClock {
 
     fn warn(&self, correction: i64) {
         let off = correction.unsigned_abs();
-        if off <= CLOCK_OFF_MAX_US {
+        if off <= WARN_OFFSET_US {
             self.warned.store(false, Ordering::Relaxed);
         } else if !self.warned.swap(true, Ordering::Relaxed) {
             let direction = if correction < 0 { "ahead" } else { "behind" };
@@ -138,8 +138,8 @@ impl Clock for ClusterClock {
         }
     }
 
-    // A new leader's estimate of its predecessor's time lags by however late the entries reached it. That is no clock step,
-    // and catching up slowly would end delays early and deliver scheduled messages late.
+    // A new leader's estimate of its predecessor's time lags by the delay of the entries. That is no clock
+    // step, and slewing it away would end delays early and deliver scheduled messages late.
     fn confirmed_us(&self) -> u64 {
         let now = self.own.monotonic_us();
         let agreed = self
@@ -156,16 +156,16 @@ impl Clock for ClusterClock {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::HandClock;
+    use super::super::tests::ManualClock;
     use super::*;
 
     const HOUR: u64 = 3_600_000_000;
 
-    /// A node whose clock shows `own`, and what the others' show.
+    /// A node whose clock shows `own`, and whose peers have reported `heard`.
     fn clock(own: u64, others: usize, heard: &[u64]) -> ClusterClock {
-        let hand = HandClock::default();
-        hand.set(5_000_000, own);
-        let clock = ClusterClock::new(Arc::new(hand), others);
+        let manual = ManualClock::default();
+        manual.set(5_000_000, own);
+        let clock = ClusterClock::new(Arc::new(manual), others);
         for (peer, wall) in (2..).zip(heard) {
             clock.heard(peer, *wall, 5_000_000);
         }
@@ -189,17 +189,17 @@ mod tests {
 
     #[test]
     fn clock_that_is_set_is_outvoted_though_one_of_the_others_is_gone() {
-        let hand = HandClock::default();
-        hand.set(5_000_000, 10 * HOUR);
-        let hand = Arc::new(hand);
-        let clock = ClusterClock::new(Arc::<HandClock>::clone(&hand), 2);
+        let manual = ManualClock::default();
+        manual.set(5_000_000, 10 * HOUR);
+        let manual = Arc::new(manual);
+        let clock = ClusterClock::new(Arc::<ManualClock>::clone(&manual), 2);
         for peer in [2, 3] {
             clock.heard(peer, 10 * HOUR, 5_000_000);
         }
-        hand.set(6_000_000, 9 * HOUR);
+        manual.set(6_000_000, 9 * HOUR);
         clock.heard(2, 10 * HOUR + 1_000_000, 6_000_000);
         assert_eq!(clock.wall_us(), 10 * HOUR + 1_000_000);
-        hand.set(6_000_000, 10 * HOUR + 1_000_000);
+        manual.set(6_000_000, 10 * HOUR + 1_000_000);
         assert_eq!(
             clock.wall_us(),
             10 * HOUR + 1_000_000,
@@ -244,9 +244,9 @@ mod tests {
     #[test]
     fn minority_that_agrees_is_enough_after_a_wait() {
         for (other, is_settled) in [(10 * HOUR, true), (11 * HOUR, false)] {
-            let hand = Arc::new(HandClock::default());
-            let clock = ClusterClock::new(Arc::<HandClock>::clone(&hand), 3);
-            hand.set(SETTLE_MAX_US + 1, 10 * HOUR);
+            let manual = Arc::new(ManualClock::default());
+            let clock = ClusterClock::new(Arc::<ManualClock>::clone(&manual), 3);
+            manual.set(SETTLE_MAX_US + 1, 10 * HOUR);
             clock.heard(2, other, SETTLE_MAX_US + 1);
             assert_eq!(clock.is_settled(), is_settled);
         }
@@ -254,9 +254,9 @@ mod tests {
 
     #[test]
     fn half_of_the_round_trip_is_taken_off_and_slow_answers_do_not_count() {
-        let hand = HandClock::default();
-        hand.set(5_400_000, 10 * HOUR + 400_000);
-        let clock = ClusterClock::new(Arc::new(hand), 1);
+        let manual = ManualClock::default();
+        manual.set(5_400_000, 10 * HOUR + 400_000);
+        let clock = ClusterClock::new(Arc::new(manual), 1);
         clock.heard(2, 8 * HOUR + 200_000, 5_000_000);
         assert_eq!(clock.wall_us(), 8 * HOUR + 400_000);
         clock.heard(2, 5 * HOUR, 4_800_000);

@@ -32,7 +32,7 @@ impl LogPosition {
     }
 }
 
-/// Panics on a gap in the log or an entry that cannot be decoded: a stopped replica is better than a wrong one.
+/// Panics on a gap in the log or an undecodable entry: a stopped replica is better than a wrong one.
 pub(crate) fn apply_entries<R: Replica>(replica: &mut R, entries: Vec<CommittedEntry>) {
     for entry in entries {
         let (index, term, leader) = (entry.index, entry.term, entry.leader);
@@ -94,7 +94,7 @@ impl<R: Replica> Driver<R> {
         self.schedule_flush();
     }
 
-    /// Whether the entry just arrived from the leader that this node follows, so that its stamps tell that leader's present time.
+    /// Whether the entry just came from the current leader, so that its stamps show that leader's time now.
     fn is_from_current_leader(&self, position: LogPosition) -> bool {
         let leadership = *self.handle.common().leadership.borrow();
         let is_replayed = self.replay_end.is_some_and(|end| position.index <= end);

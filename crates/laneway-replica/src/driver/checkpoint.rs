@@ -1,5 +1,5 @@
-//! The actor's side of a checkpoint. The maintenance thread writes the files, and asks for the rows in small steps so that
-//! entries are applied in between. All rows are as of the *cut*: the applied position at which the checkpoint began.
+//! The actor's side of a checkpoint. The maintenance thread fetches the rows in small steps, so that entries
+//! are applied in between. All rows are as of the checkpoint's cut; see `docs/internals/snapshots.md`.
 
 use std::sync::atomic::Ordering;
 

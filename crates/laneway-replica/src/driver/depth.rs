@@ -1,7 +1,7 @@
-//! How soon an entry may follow those in flight.
+//! Decides how many entries may be in flight, and how soon one may follow another.
 //!
-//! Overlapping entries hides the time that a commit waits for the network and the disk, but each entry costs CPU time on every
-//! replica. The shortest recent commit measures the first, and the average's excess over it shows how busy the nodes are.
+//! Overlapping entries hides network and disk latency, but each costs CPU on every replica. The shortest
+//! recent commit measures that latency, and the average's excess over it shows how busy the nodes are.
 
 use std::time::Duration;
 
@@ -63,9 +63,9 @@ impl Depth {
         times.average = (times.average * 7 + took) / 8;
     }
 
-    /// The least time between the newest of `in_flight` entries and the next. `None` if the next must wait for a commit.
+    /// The minimum delay after the newest of `in_flight` entries. `None` if the next must wait for a commit.
     ///
-    /// Without a gap, the first requests of a burst would fill the pipeline with tiny entries, and the rest would wait as before.
+    /// Without it, the start of a burst would fill the pipeline with tiny entries, and the rest would wait.
     pub(super) fn gap(&self, in_flight: usize) -> Option<Duration> {
         if in_flight >= self.max {
             return None;
@@ -90,7 +90,7 @@ mod tests {
         Duration::from_micros(micros)
     }
 
-    /// A depth of up to 4, after so many commits of so many µs in a row.
+    /// A depth of up to 4 after these commits, given as (count, µs each).
     fn after(commits: &[(u32, u64)]) -> Depth {
         let (mut depth, mut now) = (Depth::adaptive(4), Instant::now());
         for &(count, micros) in commits {

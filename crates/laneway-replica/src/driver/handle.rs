@@ -24,7 +24,7 @@ use crate::stores::Stores;
 /// How often a request checks whether a new leader serves yet.
 const SERVING_POLL: Duration = Duration::from_millis(10);
 
-/// The fields that both handle types have. Most are public API of those types, so they are borrowed rather than moved here.
+/// The fields that both handle types have. Most are public API there, so they are borrowed and not moved.
 pub(crate) struct Common<'a> {
     pub(crate) id: PartitionId,
     pub(crate) leadership: &'a watch::Sender<Leadership>,
@@ -35,7 +35,7 @@ pub(crate) struct Common<'a> {
 }
 
 impl Common<'_> {
-    /// Forgets an actor that has ended, and returns its group for the caller to shut down. `stopped` says why it stays down.
+    /// Forgets an ended actor, and returns its group to be shut down. `stopped` says why it stays down.
     pub(crate) fn detach(&self, stopped: Option<String>) -> Option<Group> {
         self.serving.store(false, Ordering::Release);
         self.leadership.send_replace(Leadership::default());
@@ -50,15 +50,15 @@ impl Common<'_> {
 pub(crate) struct Link {
     pub(crate) admission: Admission,
     pub(crate) full_replica: FullReplica,
-    /// One that has also used up its reserves.
+    /// A follower that has also used up its memory reserves.
     pub(crate) overfull_replica: FullReplica,
     pub(crate) waits: Waits,
-    /// Locked by whoever changes the replica's files: maintenance, recovery or the installation of a snapshot.
+    /// Locked to change the replica's files: by maintenance, recovery or the installation of a snapshot.
     pub(crate) disk: Arc<ReplicaDisk>,
     current: RwLock<Current>,
 }
 
-/// What a restart replaces.
+/// The parts of a replica that a restart replaces.
 #[derive(Debug, Default)]
 pub(crate) struct Current {
     pub(crate) actor: Option<ActorCell>,
@@ -123,7 +123,7 @@ pub(crate) trait Handle: WhoseOutcome + Send + 'static {
         actor.is_some_and(|actor| actor.send_message(message).is_ok())
     }
 
-    /// Takes a permit for `bytes` of payload and sends the request to the actor. After an error nothing was proposed.
+    /// Takes a permit for `bytes` of payload and sends the request. After an error nothing was proposed.
     fn submit(
         &self,
         request: <Self::Replica as Replica>::Request,
@@ -136,7 +136,7 @@ pub(crate) trait Handle: WhoseOutcome + Send + 'static {
         Ok(waiting)
     }
 
-    /// Raft's read index: has a quorum confirm that this node leads, and waits until all that was committed is applied here.
+    /// Raft's read index: a quorum confirms that this node leads, and all that was committed is applied here.
     async fn confirm_read(&self) -> Result<u64, RequestError> {
         let Common { serving, link, .. } = self.common();
         let deadline = Instant::now() + link.waits.leader;

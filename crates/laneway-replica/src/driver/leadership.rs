@@ -1,4 +1,4 @@
-//! Becoming leader and stepping down.
+//! Handles changes of leadership: when a new leader starts to serve, and what fails when it steps down.
 
 use std::sync::atomic::Ordering;
 
@@ -31,8 +31,8 @@ pub(super) fn changed<R: Replica>(replica: &mut R, leadership: Leadership) {
     }
 }
 
-/// A leader serves once it has applied an entry of its own term, because its machine then holds all that earlier leaders committed.
-/// Raft reports the election and that entry in either order.
+/// A leader serves once it has applied an entry of its own term, because its machine then holds all that
+/// earlier leaders committed. Raft reports the election and that entry in either order.
 pub(super) fn serve_if_caught_up<R: Replica>(replica: &mut R) {
     let driver = replica.driver();
     let Some(term) = driver.leader_term else { return };

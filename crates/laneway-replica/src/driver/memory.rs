@@ -56,12 +56,12 @@ impl FullReplica {
 }
 
 impl<R: Replica> Driver<R> {
-    /// Call this before an entry's callers get their replies, because that frees the room that they hold.
+    /// Call this before an entry's callers get their replies, which frees the memory charged to them.
     pub(crate) fn charge_machine(&mut self, bytes: u64) {
         self.memory.machine.resize(bytes);
     }
 
-    /// Queues a request if there is memory for `growth`, and rejects it otherwise. The caller holds the room until it gets its reply.
+    /// Queues a request and charges `growth` until its reply, or rejects it if memory is full.
     pub(crate) fn enqueue_within_memory(
         &mut self,
         request: R::Request,
@@ -69,8 +69,8 @@ impl<R: Replica> Driver<R> {
         growth: Growth,
     ) {
         match self.admit(growth) {
-            Ok(room) => {
-                caller.hold(room);
+            Ok(charge) => {
+                caller.hold(charge);
                 self.enqueue(request, Some(caller));
             }
             Err(error) => drop(caller.answer(Err(error))),
@@ -83,19 +83,19 @@ impl<R: Replica> Driver<R> {
         account.free_bytes(*kind) < account.total_bytes() / SHORT_DIVISOR || self.full_replica().is_some()
     }
 
-    /// Charges data that a request can do without, unless memory is short with it.
+    /// Charges data that a request can do without. Returns `None` if that would leave memory short.
     pub(crate) fn admit_optional(&self, bytes: u64) -> Option<MemoryCharge> {
         let charge = self.memory.account.charge(self.memory.kind, bytes);
         (!self.is_memory_short()).then_some(charge)
     }
 
     fn admit(&self, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
-        let objecting = match growth {
+        let full_node = match growth {
             Growth::None | Growth::Urgent(_) => None,
             Growth::Draining(_) => self.handle.common().link.overfull_replica.node(),
             Growth::New(_) => self.full_replica(),
         };
-        if let Some(node) = objecting {
+        if let Some(node) = full_node {
             let message = format!(
                 "the memory for stored state is full on node {node}, which holds a replica: delete data, delete finished jobs with laneway ctl job delete or workflow delete, or raise memory_bytes_max there"
             );

@@ -1,4 +1,4 @@
-//! Opens a replica: loads its newest checkpoint, starts its actor, and then starts its Raft group, which replays the log.
+//! Opens a replica: loads its checkpoint, starts its actor, and then its Raft group, which replays the log.
 
 use std::marker::PhantomData;
 use std::path::Path;
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use super::handle::Current;
 use super::{Driver, Event, Handle, Machine, Msg, Replica, ReplicaActor};
 use crate::open_error::OpenError;
-use crate::replica::{Found, ReplicaContext, open_group, settle};
+use crate::replica::{ReplicaContext, ReplicaFiles, finish_switch, open_group};
 
 /// The files that a replica recovers from.
 pub(crate) struct Recovery<'a> {
@@ -32,7 +32,7 @@ pub(crate) struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// Loads the checkpoint, if there is one, into a new machine. Returns the payload locations that were saved with it.
+    /// Loads the checkpoint, if any, into a new machine. Returns the payload locations saved with it.
     pub(crate) fn load(&self, machine: &mut impl Machine) -> Result<Option<PayloadCut>, OpenError> {
         let Some(manifest) = &self.manifest else {
             return Ok(None);
@@ -48,14 +48,14 @@ impl Recovery<'_> {
         Ok(Some(payloads))
     }
 
-    /// Completes the switch to a received snapshot and deletes the files that it replaces, so call it only after all has loaded.
+    /// Completes the switch to a received snapshot. That deletes the old files, so load everything first.
     pub(crate) fn finish(self) -> Result<(), OpenError> {
         let applied = self.manifest.map(|manifest| manifest.applied.0);
-        settle(self.context, self.id, self.generation, applied)
+        finish_switch(self.context, self.id, self.generation, applied)
     }
 }
 
-/// Starts a loaded replica when awaited. Yields its actor's id, and a task that ends when the log is replayed.
+/// Starts a loaded replica when awaited. Yields its actor's id, and a task that ends with the log's replay.
 pub(crate) type Start = BoxFuture<'static, Result<(ActorId, JoinHandle<Result<(), OpenError>>), OpenError>>;
 
 /// Loads a replica on a blocking thread, holding the lock on its files.
@@ -69,23 +69,26 @@ pub(crate) async fn recover<H: Handle>(
     let (handle, context) = (Arc::clone(handle), context.clone());
     let work = move || {
         let _lock = lock;
-        let (replica, found) = load::<H::Replica>(&handle, &context)?;
-        Ok(start(replica, found, context, supervisor).boxed())
+        let (replica, files) = load::<H::Replica>(&handle, &context)?;
+        Ok(start(replica, files, context, supervisor).boxed())
     };
     let loaded = run_blocking(&**vfs, work).await;
     loaded.map_err(|error| OpenError::Start(id, error.to_string()))?
 }
 
-fn load<R: Replica>(handle: &Arc<R::Handle>, context: &ReplicaContext) -> Result<(Box<R>, Found), OpenError> {
+fn load<R: Replica>(
+    handle: &Arc<R::Handle>,
+    context: &ReplicaContext,
+) -> Result<(Box<R>, ReplicaFiles), OpenError> {
     let common = handle.common();
     let id = common.id;
-    let (found, generation) = Found::look(context, id, &common.link.disk)?;
-    let (checkpoints, manifest) = CheckpointStore::open(Arc::clone(&context.vfs), found.dir.clone(), id)?;
+    let (files, generation) = ReplicaFiles::find(context, id, &common.link.disk)?;
+    let (checkpoints, manifest) = CheckpointStore::open(Arc::clone(&context.vfs), files.dir.clone(), id)?;
     let index = manifest.as_ref().map_or(0, |manifest| manifest.applied.0);
     let driver = Driver::new(Arc::clone(handle), context, manifest.as_ref());
     let recovery = Recovery {
         context,
-        dir: &found.dir,
+        dir: &files.dir,
         manifest,
         id,
         checkpoints,
@@ -96,12 +99,12 @@ fn load<R: Replica>(handle: &Arc<R::Handle>, context: &ReplicaContext) -> Result
     replica.driver().replay_end = context.wal.last(id).map(|(index, ..)| index);
     common.applied_index.store(index, Ordering::Release);
     common.checkpoint_index.store(index, Ordering::Release);
-    Ok((replica, found))
+    Ok((replica, files))
 }
 
 async fn start<R: Replica>(
     mut replica: Box<R>,
-    found: Found,
+    files: ReplicaFiles,
     context: ReplicaContext,
     supervisor: ActorCell,
 ) -> <Start as Future>::Output {
@@ -118,7 +121,7 @@ async fn start<R: Replica>(
     let (actor_id, target) = (actor.get_id(), actor.clone());
     let replay = tokio::spawn(async move {
         let forward = move |message| target.cast(Msg::Raft(message)).is_ok();
-        let group = open_group(&context, id, checkpoint, found, forward).await?;
+        let group = open_group(&context, id, checkpoint, files, forward).await?;
         // If the actor has ended, the supervisor restarts it.
         drop(actor.cast(Msg::GroupOpened(group)));
         Ok(())

@@ -1,7 +1,7 @@
 //! Queued requests, and the entries that are proposed but not yet applied.
 //!
-//! A request that fails while it is queued was definitely not applied. Once it is in a proposed entry, its outcome is unknown
-//! unless Raft says that the entry was never appended.
+//! A request that fails while it is queued was definitely not applied. Once it is in a proposed entry, its
+//! outcome is unknown unless Raft says that the entry was never appended.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl<R: Replica> Driver<R> {
         self.schedule_flush();
     }
 
-    /// Takes the oldest request. Before using it, check with `take_up` that its caller has not timed out.
+    /// Takes the oldest request. Before using it, check with `try_accept` that its caller has not timed out.
     pub(crate) fn dequeue(&mut self) -> Option<(R::Request, Option<Caller<R>>)> {
         let (request, caller) = self.queue.pop_front()?;
         self.internal_queued -= usize::from(caller.is_none());
@@ -80,7 +80,7 @@ impl<R: Replica> Driver<R> {
         self.time.next(&*self.clock)
     }
 
-    /// Proposes the entry that `encode` returns, with one caller per command. Without commands it does nothing.
+    /// Proposes the entry that `encode` returns, with one caller per command. Does nothing without commands.
     pub(crate) fn propose(&mut self, callers: Vec<Option<Caller<R>>>, encode: impl FnOnce(Origin) -> Bytes) {
         let (Some(term), Some(group)) = (self.serving_term, &self.group) else {
             return;
@@ -150,7 +150,7 @@ impl<R: Replica> Driver<R> {
         }
     }
 
-    /// How long until an entry may be proposed; `None` if that takes more than time.
+    /// How long until an entry may be proposed. `None` if that depends on an event, such as a commit.
     fn next_entry_in(&self) -> Option<Duration> {
         if !self.can_propose() {
             return None;
@@ -190,7 +190,7 @@ impl<R: Replica> Driver<R> {
     }
 }
 
-/// While no leader is known, a request waits in the queue in case this node is elected. A follower rejects it at once.
+/// While no leader is known, a request is queued in case this node is elected. A follower rejects it at once.
 pub(super) fn receive<R: Replica>(replica: &mut R, request: R::Request, caller: Caller<R>) {
     let driver = replica.driver();
     if driver.handle.common().leadership.borrow().is_elsewhere() {

@@ -1,4 +1,4 @@
-//! Reading, also while it is written: a pass over the files for the summary, another one for the records.
+//! Reads a debug journal, also while it is being written. Only one record at a time is held in memory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,9 @@ use laneway_storage::vfs::{Vfs, VfsFile};
 
 use super::{LINE_HEADER_BYTES, Line, STOPPED_FILE, file, folder, numbers};
 
-/// Read at one time.
 const READ_BYTES: usize = 256 * 1024;
 
-/// The journal of one partition replica, as far as it was written when this was made.
+/// The journal of one partition replica, as far as it was written when it was opened.
 #[derive(Debug)]
 pub struct Journal {
     vfs: Arc<dyn Vfs>,
@@ -26,8 +25,8 @@ pub struct Journal {
     stopped: bool,
 }
 
-/// Opens the journal of `partition` in a node's data directory, whether or not the node runs; one that was never written is
-/// empty. Blocking, as is all reading of it.
+/// Opens the journal of `partition` in a data directory, whether or not the node runs. One that was never
+/// written is empty. This and all reads block.
 pub fn read_journal(vfs: Arc<dyn Vfs>, data_dir: &Path, partition: PartitionId) -> io::Result<Journal> {
     let folder = folder(data_dir, partition);
     let mut files = Vec::new();
@@ -46,7 +45,7 @@ pub fn read_journal(vfs: Arc<dyn Vfs>, data_dir: &Path, partition: PartitionId) 
 }
 
 impl Journal {
-    /// What there is. Memory: that of one record.
+    /// Reads all files, and counts their records, gaps and torn ends.
     pub fn summary(&self) -> io::Result<Summary> {
         let mut summary = Summary {
             partition: self.partition.0,
@@ -67,8 +66,7 @@ impl Journal {
         Ok(summary)
     }
 
-    /// The records with an index of at least `from`, in the order in which they were written. Ends behind the first error.
-    /// Memory: that of one record.
+    /// The records with an index of at least `from`, in the order of writing. Ends after the first error.
     pub fn records(&self, from: u64) -> Records {
         Records {
             lines: Some(self.lines()),
@@ -120,7 +118,7 @@ struct Lines {
 }
 
 impl Lines {
-    /// The next whole line; what is torn ends its file.
+    /// The next complete line. The rest of a file after a torn line is skipped.
     fn next_line(&mut self) -> io::Result<Option<Line>> {
         loop {
             let Some(open) = &mut self.open else {
@@ -133,7 +131,7 @@ impl Lines {
             if let Some(line) = open.next_line()? {
                 return Ok(Some(line));
             }
-            // The last line of the newest file may be on its way.
+            // The newest file's last line may still be being written.
             self.torn += u64::from(open.is_torn() && self.files.len() > 0);
             self.open = None;
         }
@@ -143,7 +141,7 @@ impl Lines {
 #[derive(Debug)]
 struct OpenFile {
     file: Arc<dyn VfsFile>,
-    /// Read up to here.
+    /// The file position of the next read.
     at: u64,
     end: u64,
     /// Not yet decoded: `buffer[used..]`.
@@ -162,17 +160,17 @@ impl OpenFile {
         }
     }
 
-    /// `None` at the end, or where a line is cut or was never written whole.
+    /// `None` at the end of the file, or at a torn line.
     fn next_line(&mut self) -> io::Result<Option<Line>> {
-        if !self.have(LINE_HEADER_BYTES)? {
+        if !self.fill(LINE_HEADER_BYTES)? {
             return Ok(None);
         }
         let header = &self.buffer[self.used..];
         let number =
             |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         let (bytes, checksum) = (number(0) as usize, number(4));
-        // Zeros are what a file holds that was lengthened and never written.
-        if bytes == 0 || !self.have(LINE_HEADER_BYTES + bytes)? {
+        // A crash can leave a file extended with zeros.
+        if bytes == 0 || !self.fill(LINE_HEADER_BYTES + bytes)? {
             return Ok(None);
         }
         let from = self.used + LINE_HEADER_BYTES;
@@ -185,26 +183,26 @@ impl OpenFile {
         Ok(Some(line))
     }
 
-    /// Whether something follows the last whole line.
+    /// Whether bytes follow the last complete line.
     fn is_torn(&self) -> bool {
         self.at < self.end || self.used < self.buffer.len()
     }
 
-    /// Reads until `bytes` are there; false when the file has no so many.
-    fn have(&mut self, bytes: usize) -> io::Result<bool> {
-        let there = self.buffer.len() - self.used;
+    /// Reads until `bytes` are buffered. Returns false if the file is too short.
+    fn fill(&mut self, bytes: usize) -> io::Result<bool> {
+        let buffered = self.buffer.len() - self.used;
         let left = usize::try_from(self.end - self.at).unwrap_or(usize::MAX);
-        if there >= bytes {
+        if buffered >= bytes {
             return Ok(true);
         }
-        if there.saturating_add(left) < bytes {
+        if buffered.saturating_add(left) < bytes {
             return Ok(false);
         }
         self.buffer.drain(..self.used);
         self.used = 0;
-        let read = left.min(READ_BYTES.max(bytes - there));
-        self.buffer.resize(there + read, 0);
-        self.file.read_exact_at(&mut self.buffer[there..], self.at)?;
+        let read = left.min(READ_BYTES.max(bytes - buffered));
+        self.buffer.resize(buffered + read, 0);
+        self.file.read_exact_at(&mut self.buffer[buffered..], self.at)?;
         self.at += u64::try_from(read).expect("a length fits u64");
         Ok(true)
     }

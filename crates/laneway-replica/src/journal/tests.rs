@@ -1,3 +1,5 @@
+//! Tests the debug journal: reading back, gaps, torn writes and the size limit.
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -78,9 +80,9 @@ fn what_was_applied_is_read_back() {
     writer.flush();
     let records: Vec<Record> = journal(dir.path()).records(0).map(Result::unwrap).collect();
     assert!(records[0].commands.is_empty());
-    let told = &records[1].commands[0];
-    assert_eq!((&told.command, &told.reply), (&Command::Tick, &Reply::Ticked));
-    let hashes: Vec<(&str, u64)> = told
+    let logged = &records[1].commands[0];
+    assert_eq!((&logged.command, &logged.reply), (&Command::Tick, &Reply::Ticked));
+    let hashes: Vec<(&str, u64)> = logged
         .stored
         .iter()
         .map(|stored| (&*stored.transaction_id, stored.payload_hash))
@@ -150,7 +152,7 @@ fn torn_ends_are_cut_at_every_byte() {
         std::fs::write(&first, changed).unwrap();
         assert_eq!(indexes(&journal(dir.path()), 0), [0, 1], "changed at {at}");
     }
-    // Lengthened, then the machine died.
+    // The file was extended, and then power was lost.
     let mut zeros = whole[..at].to_vec();
     zeros.resize(whole.len(), 0);
     std::fs::write(&first, zeros).unwrap();
@@ -164,7 +166,7 @@ fn torn_ends_are_cut_at_every_byte() {
 }
 
 #[test]
-fn full_journal_stops_and_says_so_until_it_may_be_larger() {
+fn full_journal_stays_stopped_until_its_limit_is_raised() {
     let dir = tempfile::tempdir().unwrap();
     let bound = 2_000;
     let mut opened = 0;

@@ -1,4 +1,4 @@
-//! Writing: from the actor that applies, one write for each batch of entries.
+//! Writes the debug journal from the partition's actor, with one write for each batch of applied entries.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use laneway_storage::vfs::{Vfs, VfsFile};
 
 use super::{Line, STOPPED_FILE, file, folder, numbers};
 
-/// Lines that a batch has gathered are written at this many bytes, whether or not it ends.
+/// A buffer of this size is written without waiting for the end of the batch.
 const BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Writes the journal of one opening of a replica.
@@ -24,20 +24,20 @@ pub(crate) struct JournalWriter {
     vfs: Arc<dyn Vfs>,
     folder: PathBuf,
     partition: PartitionId,
-    /// `None` once no more is written.
+    /// `None` once the journal is stopped.
     file: Option<Arc<dyn VfsFile>>,
     at: u64,
     bytes_max: u64,
-    /// Of all files together, those of earlier openings included.
+    /// What is left of `bytes_max`, counting the files of earlier openings too.
     bytes_left: u64,
     buffer: Vec<u8>,
-    /// Of the entry being applied.
+    /// The commands of the entry being applied.
     applied: Vec<Applied>,
 }
 
 impl JournalWriter {
-    /// Begins a file; `None` without a bound. Trouble with the disk is logged and leaves a journal that says that it is
-    /// stopped. Blocking.
+    /// Starts a new file, or returns `None` if `bytes_max` is 0. A disk error is logged, and stops the
+    /// journal. Blocking.
     pub(crate) fn open(
         vfs: &Arc<dyn Vfs>,
         data_dir: &Path,
@@ -80,7 +80,7 @@ impl JournalWriter {
             if self.bytes_max <= bound {
                 return Ok(());
             }
-            // It may be larger now, or the disk is mended; what is missing shows as a gap.
+            // The limit was raised, or the disk may work again. The missed entries show as a gap.
             self.vfs.remove(&stopped)?;
         }
         let next = numbers.last().map_or(1, |last| last + 1);
@@ -89,7 +89,7 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// A command of the entry being applied, with what it came to. `blob` is the entry's.
+    /// Records a command of the entry being applied, and its result. `blob` holds the entry's payloads.
     pub(crate) fn applied(&mut self, command: Command, reply: Reply, changes: &[StoreChange], blob: &Bytes) {
         if self.file.is_some() {
             let stored = stored(changes, blob);
@@ -101,7 +101,7 @@ impl JournalWriter {
         }
     }
 
-    /// The entry is applied, at these stamps.
+    /// Finishes the record of the entry that was just applied.
     pub(crate) fn entry(&mut self, position: Position, stamps: Stamps) {
         let record = Record {
             partition: position.partition.0,
@@ -129,7 +129,7 @@ impl JournalWriter {
         self.buffer.extend_from_slice(&body);
     }
 
-    /// Writes what was gathered. It is not synced: an end of the process leaves it, an end of the machine may not.
+    /// Writes the buffer without a sync, so it survives a crash of the process but maybe not a power loss.
     pub(crate) fn flush(&mut self) {
         let Some(file) = &self.file else { return };
         let bytes = u64::try_from(self.buffer.len()).expect("a length fits u64");
@@ -147,20 +147,20 @@ impl JournalWriter {
         }
     }
 
-    /// The next opening tries again.
+    /// Stops the journal until the replica is next opened.
     fn fail(&mut self, error: &io::Error) {
         self.stop(&error.to_string(), 0);
     }
 
-    /// From now on nothing is written, not even by later openings with a bound up to `bound`; readers are told.
+    /// Stops the journal and marks it as stopped. A later opening resumes it only with a limit above `bound`.
     fn stop(&mut self, why: &str, bound: u64) {
         self.file = None;
         self.buffer = Vec::new();
         self.applied = Vec::new();
         tracing::warn!(partition = %self.partition, why, "the journal for finding faults is stopped; the partition goes on");
         let stopped = self.vfs.create(&self.folder.join(STOPPED_FILE));
-        let told = stopped.and_then(|file| file.write_at(bound.to_string().as_bytes(), 0));
-        if let Err(error) = told {
+        let marked = stopped.and_then(|file| file.write_at(bound.to_string().as_bytes(), 0));
+        if let Err(error) = marked {
             tracing::warn!(partition = %self.partition, %error, "the journal cannot say that it is stopped");
         }
     }

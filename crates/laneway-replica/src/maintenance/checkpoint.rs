@@ -1,4 +1,4 @@
-//! Writes checkpoints. A snapshot is a second copy of a full checkpoint's rows, plus links to the partition's files.
+//! Writes checkpoints. A snapshot is a copy of a full checkpoint's rows, plus links to the partition's files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl Writers {
 }
 
 impl Round {
-    /// Writes a checkpoint, holding the lock on the replica's files. With `export`, it also writes a snapshot to that directory.
+    /// Writes a checkpoint under the replica's file lock, and a snapshot if `export` names a directory.
     pub(super) async fn checkpoint(
         &self,
         replica: &AnyReplica,
@@ -93,7 +93,7 @@ impl Round {
         Ok(Written { bytes, exported })
     }
 
-    /// Fetches the rows from the actor and writes them. Unless they are exported too, it then purges the log before them.
+    /// Fetches the rows from the actor and writes them. Without `export`, it then purges the log.
     async fn write(
         &self,
         handle: &impl Handle,
@@ -101,7 +101,7 @@ impl Round {
         export: Option<&Path>,
     ) -> Result<Manifest, RoundError> {
         let id = handle.common().id;
-        let full = export.is_some() || store.wants_full() || self.full_wanted.get(&id) == Some(&true);
+        let full = export.is_some() || store.wants_full() || self.needs_full.get(&id) == Some(&true);
         let send = |message| handle.cast(Msg::Checkpoint(message));
         let (writer, mut parts) = mpsc::unbounded_channel();
         if !send(CheckpointMsg::Begin { full, writer }) {
@@ -113,7 +113,7 @@ impl Round {
             };
             // The snapshot's receiver will need the log from here on.
             if export.is_some() {
-                self.snapshots().making(id, Some(name.index));
+                self.snapshots().set_building(id, Some(name.index));
             }
             let (own, mut copy) = (store.begin(full)?, None);
             if let Some(dir) = export {
@@ -153,7 +153,7 @@ impl Round {
     }
 }
 
-/// Fails if the partition was split after `epoch`: the receiver would replay the split without the child's payloads.
+/// Fails after a split since `epoch`: the receiver would replay it without the child's payloads.
 fn export_payloads(
     partition: &PartitionHandle,
     stores: &Stores,

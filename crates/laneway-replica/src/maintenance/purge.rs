@@ -1,9 +1,9 @@
-//! Purging the log: what a checkpoint covers goes, but for what followers may soon ask for.
+//! Purges the log entries that a checkpoint covers, except those that others may still need.
 //!
-//! openraft itself keeps what a connected follower has not confirmed, until that fails to answer an append in time. For one
-//! that is away for a moment the newest segments stay, a quarter of what the log may have: it is bounded by bytes, and the
-//! same on leader and followers. What a snapshot on its way needs stays until that is given up. Whoever needs more than that
-//! gets a snapshot. What the archive lacks stays too, up to a limit and unless the disk is getting low.
+//! The newest quarter of `wal_segments_max` stays on every replica, for followers that are briefly away. One
+//! that needs more gets a snapshot, and the entries after a held snapshot stay too. So do entries that the
+//! archive lacks, up to a limit and unless the disk is getting low. Besides that, openraft keeps what a
+//! connected follower has not confirmed, until an append to it times out.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,19 +15,19 @@ use laneway_storage::wal::SegmentInfo;
 use super::Round;
 use crate::supervisor::AnyReplica;
 
-/// Longest wait for a group to purge its log; the next round asks again.
+/// The longest wait for a group to purge its log. A later round tries again.
 const PURGE_MAX: Duration = Duration::from_secs(2);
 
-/// Of `wal_segments_max`, so many parts stay for followers: one in four.
+/// This fraction of `wal_segments_max` stays for followers.
 const KEPT_DIVISOR: usize = 4;
 
 /// The free space above the reserve, in segments, below which nothing is held for the archive.
 const HOLD_MARGIN_SEGMENTS: u64 = 4;
 
 impl Round {
-    /// Purges what was kept when the last checkpoint was written and is kept no longer: a group in which nothing happens
-    /// must not hold old segments.
-    pub(super) async fn purge_kept(&self) {
+    /// Purges the entries that the last checkpoint had to keep and that are no longer needed. Otherwise an
+    /// idle group, which writes no checkpoints, would hold old segments for ever.
+    pub(super) async fn purge_deferred(&self) {
         for handle in self.replicas.iter().map(AnyReplica::handle) {
             let (id, index) = (handle.id, handle.checkpoint_index.load(Ordering::Acquire));
             if let Some(group) = handle.link.group()
@@ -38,7 +38,7 @@ impl Round {
         }
     }
 
-    /// The log up to the checkpoint that ends at `index` is no longer needed here.
+    /// Tells Raft of the checkpoint at `index`, and purges as much of the log up to it as possible.
     pub(super) async fn purge(&self, group: Option<Group>, partition: PartitionId, index: u64) {
         let Some(group) = group else { return };
         let upto = self.purgeable(&group, partition, index);
@@ -49,48 +49,48 @@ impl Round {
             }
             Ok::<(), String>(())
         };
-        // A group whose entries wait for room answers when there is some: that may take what this thread frees next.
+        // The group may be waiting for disk space that only this thread can free, hence the timeout.
         let purged = tokio::time::timeout(PURGE_MAX, purged).await;
         if let Err(error) = purged.unwrap_or_else(|_| Err("the group is busy".to_owned())) {
             tracing::debug!(%partition, error, "log not purged yet");
         }
     }
 
-    /// Up to where the log may go, if any of it may.
+    /// The last index that may be purged, given a checkpoint at `index`. `None` if there is nothing to purge.
     fn purgeable(&self, group: &Group, partition: PartitionId, index: u64) -> Option<u64> {
         let members = group.members();
         let alone = members.voters.len() + members.learners.len() <= 1;
         let upto = if alone {
             index
         } else {
-            self.behind_kept(partition, index)?
+            self.limit_for_followers(partition, index)?
         };
         let upto = self
             .snapshots()
-            .hold(partition)
+            .purge_limit(partition)
             .map_or(upto, |held| upto.min(held));
-        let upto = self.behind_hold(partition, upto)?;
+        let upto = self.limit_for_archive(partition, upto)?;
         (upto >= self.work.wal.first_index(partition)).then_some(upto)
     }
 
-    /// The last entry up to `index` that is shipped, or too old to be held.
-    fn behind_hold(&self, partition: PartitionId, index: u64) -> Option<u64> {
+    /// The last entry up to `index` that is in the archive, or too old to be held for it.
+    fn limit_for_archive(&self, partition: PartitionId, index: u64) -> Option<u64> {
         let hold = &self.work.catalog.context().hold;
         let Some(unshipped) = hold.first_unshipped(partition).filter(|_| self.can_hold()) else {
             return Some(index);
         };
-        let too_old = self.before_segment(partition, index, hold.oldest_segment_allowed(&self.work.wal));
+        let too_old = self.last_before_segment(partition, index, hold.oldest_segment_allowed(&self.work.wal));
         Some(unshipped.checked_sub(1).max(too_old)?.min(index))
     }
 
-    /// The hold ends a little before the disk is low, because pushes are rejected from then on.
+    /// Holding entries for the archive stops shortly before the disk is low, which would reject pushes.
     fn can_hold(&self) -> bool {
         let (disk, storage) = (&self.work.disk, &self.work.storage);
         let margin = storage.wal_segment_bytes.saturating_mul(HOLD_MARGIN_SEGMENTS);
         !disk.is_low() && disk.free_bytes() >= disk.free_bytes_min.saturating_add(margin)
     }
 
-    /// Whether the hold keeps the oldest segment of the log.
+    /// Whether the log's oldest segment is held for the archive.
     pub(super) fn holds_oldest_segment(&self) -> bool {
         let (wal, hold) = (&self.work.wal, &self.work.catalog.context().hold);
         let start = hold.start(wal, self.replicas.iter().map(AnyReplica::id));
@@ -100,17 +100,17 @@ impl Round {
         })
     }
 
-    /// The last entry up to `index` that lies in none of the newest segments.
-    fn behind_kept(&self, partition: PartitionId, index: u64) -> Option<u64> {
+    /// The last entry up to `index` that is older than the segments kept for followers.
+    fn limit_for_followers(&self, partition: PartitionId, index: u64) -> Option<u64> {
         let wal = &self.work.wal;
         let segments = wal.segments();
         let kept = kept_segments(self.work.storage.wal_segments_max);
         let oldest_kept = segments.get(segments.len().checked_sub(kept)?)?.id;
-        self.before_segment(partition, index, oldest_kept)
+        self.last_before_segment(partition, index, oldest_kept)
     }
 
     /// The last entry up to `index` that lies in a segment before `oldest_kept`.
-    fn before_segment(&self, partition: PartitionId, index: u64, oldest_kept: u64) -> Option<u64> {
+    fn last_before_segment(&self, partition: PartitionId, index: u64, oldest_kept: u64) -> Option<u64> {
         let wal = &self.work.wal;
         let first = wal.first_index(partition);
         let (mut low, mut high) = (first, index.saturating_add(1));
@@ -125,7 +125,7 @@ impl Round {
     }
 }
 
-/// Newest segments that stay for followers: at least the one that is being written.
+/// How many of the newest segments stay for followers: at least the active one.
 fn kept_segments(segments_max: u32) -> usize {
     (segments_max as usize / KEPT_DIVISOR).max(1)
 }

@@ -1,7 +1,7 @@
-//! After the start, every sealed file in use is read once, in small steps, and damage is told of.
+//! Reads every backlog and dedup file once after a replica opens, in small steps, to find corruption early.
 //!
-//! A damaged file does not stop its partition: requests that need the bytes fail, all others are served, and
-//! [`Node::readiness`](crate::Node::readiness), status and a metric say so until the file is no longer needed.
+//! A damaged file does not stop its partition: only requests that need its bytes fail. The node's readiness,
+//! status and metrics report it until the file is no longer needed.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -19,11 +19,11 @@ const SCRUB_ROUND_BYTES_MAX: u64 = 8 * 1024 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct Scrubs {
     scrubs: HashMap<PartitionId, Scrub>,
-    /// Files that were told of.
-    told: BTreeSet<PathBuf>,
+    /// Damaged files that were already logged.
+    logged: BTreeSet<PathBuf>,
 }
 
-/// The scrub of the stores of one actor; a restarted one has others, which know nothing of what was found.
+/// The progress through one actor's stores. A restarted actor has new stores, which are scrubbed again.
 #[derive(Debug)]
 struct Scrub {
     stores: Arc<Stores>,
@@ -55,7 +55,7 @@ impl Scrubs {
         self.scrubs.retain(|id, _| is_hosted(*id));
     }
 
-    /// One round: reads on, and tells of what was found since the last one, by the scrub or by a request.
+    /// Continues the scrubs, and logs new damage, whether a scrub or a request found it.
     pub(super) fn round<'a>(&mut self, partitions: impl Iterator<Item = &'a Arc<PartitionHandle>>) {
         let mut left = SCRUB_ROUND_BYTES_MAX;
         for partition in partitions {
@@ -69,7 +69,7 @@ impl Scrubs {
             }
             left = left.saturating_sub(scrub.step(left));
             for damaged in stores.damaged() {
-                if self.told.insert(damaged.file.clone()) {
+                if self.logged.insert(damaged.file.clone()) {
                     tracing::error!(
                         partition = %partition.id,
                         file = %damaged.file.display(),

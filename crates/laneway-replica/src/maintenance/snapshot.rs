@@ -1,4 +1,4 @@
-//! Making snapshots of what is applied now.
+//! Writes the files of a requested snapshot. `SnapshotHub` then seals and holds it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use laneway_storage::snapshot::OutgoingSnapshot;
 
 use super::checkpoint::Written;
 use super::{Round, RoundError};
-use crate::snapshot::{MadeSnapshot, MakeSnapshot, SnapshotHub};
+use crate::snapshot::{SnapshotHub, SnapshotRequest, UnsealedSnapshot};
 use crate::supervisor::AnyReplica;
 
 impl Round {
@@ -16,22 +16,22 @@ impl Round {
         &self.work.catalog.context().snapshots
     }
 
-    /// Makes one along with a full checkpoint.
-    pub(super) async fn make_snapshot(&mut self, ask: MakeSnapshot) {
+    /// Writes a snapshot of the applied state, together with a full checkpoint.
+    pub(super) async fn make_snapshot(&mut self, request: SnapshotRequest) {
         let made = if self.work.disk.is_low() {
             Err("the disk is low".to_owned())
         } else {
-            self.export(ask.partition).await
+            self.export(request.partition).await
         };
         if let Err(reason) = &made {
-            tracing::warn!(partition = %ask.partition, reason, "no snapshot was made for a lagging replica or a backup");
-            self.snapshots().making(ask.partition, None);
+            tracing::warn!(partition = %request.partition, reason, "no snapshot was made for a lagging replica or a backup");
+            self.snapshots().set_building(request.partition, None);
         }
-        // Who asked may be gone; a folder without a list of its files is removed at the next start.
-        drop(ask.reply.send(made));
+        // If the requester is gone, the directory stays unsealed and is deleted when the replica next opens.
+        drop(request.reply.send(made));
     }
 
-    async fn export(&mut self, id: PartitionId) -> Result<MadeSnapshot, String> {
+    async fn export(&mut self, id: PartitionId) -> Result<UnsealedSnapshot, String> {
         let replica = self.replica(id).cloned();
         let replica = replica.ok_or_else(|| format!("there is no partition {id} here"))?;
         let stores = replica.handle().link.current().stores.clone();
@@ -41,7 +41,7 @@ impl Round {
         let (vfs, base) = (Arc::clone(&self.work.vfs), &replica.context().dir);
         let (number, dir) = OutgoingSnapshot::create(&*vfs, base).map_err(|error| error.to_string())?;
         match self.export_to(&replica, &dir).await {
-            Ok(()) => Ok(MadeSnapshot {
+            Ok(()) => Ok(UnsealedSnapshot {
                 id: number,
                 dir,
                 stores,
@@ -59,12 +59,12 @@ impl Round {
         let id = replica.id();
         match self.checkpoint(replica, Some(dir)).await {
             Ok(Written { bytes, exported }) => {
-                self.written(id, Ok(bytes));
+                self.record_checkpoint(id, Ok(bytes));
                 exported
             }
             Err(error) => {
                 let reason = error.to_string();
-                self.written(id, Err(error));
+                self.record_checkpoint(id, Err(error));
                 Err(RoundError::NotExported(reason))
             }
         }

@@ -1,4 +1,4 @@
-//! Applying committed entries: first to the machine, then to the stores. Callers get their replies last.
+//! Applies committed entries: first to the machine, then to the stores. Callers get their replies last.
 
 use std::sync::atomic::Ordering;
 
@@ -27,7 +27,7 @@ struct EntryBlob<'a> {
 }
 
 impl Running {
-    /// Applies a batch, publishes its effects and signals `done`. A split in it must have been prepared by `apply_with_splits`.
+    /// Applies a batch, publishes its effects and signals `done`. `apply_with_splits` must prepare splits.
     pub(super) fn apply(&mut self, entries: Vec<CommittedEntry>, done: oneshot::Sender<()>) {
         apply_entries(self, entries);
         if let Some(journal) = &mut self.journal {
@@ -159,7 +159,7 @@ impl Running {
             ) = (push, &change)
             {
                 let place = if is_mixed { ANSWER_IS_KEPT } else { *offset_first };
-                let seconds = self.limits.push_repeats_seconds();
+                let seconds = self.limits.push_row_seconds();
                 self.stores
                     .dedup
                     .insert_for(*queue, key, place, stamps.wall, seconds);

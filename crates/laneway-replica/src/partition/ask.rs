@@ -32,12 +32,12 @@ use crate::position::At;
 
 type Look = Box<dyn FnOnce(&Running) -> Box<dyn Any + Send> + Send>;
 
-/// How long a start waits when it needs the whole log applied, which may take an election.
+/// How long a start waits for the whole log to be applied, which may take an election.
 const APPLY_AT_START_MAX: Duration = Duration::from_secs(30);
 
 const APPLY_POLL: Duration = Duration::from_millis(10);
 
-/// Something to be planned by the leader and proposed.
+/// A request that the leader plans into a command and proposes.
 #[expect(
     clippy::large_enum_variant,
     reason = "moved once; a box would be an allocation per command"
@@ -49,7 +49,7 @@ pub enum Ask {
     Bundle(BundleAsk),
     /// Proposed as it is, with its blob.
     Command(Command, Bytes),
-    /// Catalog changes in version order, all in one entry: none of them can be left out. The answer is that of the last.
+    /// Catalog changes in version order, in one entry so that none is skipped. The reply is the last one's.
     Changes(Vec<Command>),
 }
 
@@ -68,31 +68,31 @@ impl Ask {
     }
 }
 
-/// Messages for one lane. The frames of all items are ready; the leader drops those of duplicates.
+/// Messages for one lane, already encoded as frames. The leader drops the frames of duplicates.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PushAsk {
     /// `None` within a transaction.
     pub request: Option<RequestKey>,
-    /// When its gateway sent it first, if it sends it again.
+    /// On a gateway's retry, the time of its first attempt.
     pub first_sent: Option<WallTime>,
     pub queue: Arc<QueueRow>,
     pub lane: Arc<str>,
     pub items: Vec<PushAskItem>,
-    /// Frames back to back.
+    /// The items' frames, concatenated.
     pub block: Bytes,
 }
 
 impl PushAsk {
-    /// Where the place of its messages is remembered, as it may be sent again.
+    /// The key of its push row.
     pub(super) fn key(&self) -> Option<DedupKey> {
         push_key(self.request.as_ref(), self.queue.id, &self.lane)
     }
 }
 
-/// Stands in place of an offset for a push whose answer the machine keeps.
+/// Replaces the offset in the push row of a mixed push, whose answer the machine keeps.
 pub(super) const ANSWER_IS_KEPT: Offset = Offset(OFFSET_MAX);
 
-/// The key of a push that may be sent again; one within a transaction has none.
+/// The key of the push row by which a retry is recognized. A push within a transaction has none.
 pub(super) fn push_key(request: Option<&RequestKey>, queue: QueueId, lane: &str) -> Option<DedupKey> {
     Some(DedupStore::push_key(queue, lane, request?))
 }
@@ -100,7 +100,7 @@ pub(super) fn push_key(request: Option<&RequestKey>, queue: QueueId, lane: &str)
 /// One message of a push.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct PushAskItem {
-    /// Of its transaction id; `None` when it has none.
+    /// The dedup key of its transaction id, if it has one.
     pub key: Option<DedupKey>,
     /// An earlier item with the same key.
     pub same_as: Option<u32>,
@@ -108,16 +108,16 @@ pub struct PushAskItem {
     pub frame_bytes: u32,
 }
 
-/// A claim.
+/// A request to lease messages for a consumer group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClaimAsk {
-    /// Minted by the gateway, so that it can give the claim back without having heard of it.
+    /// Chosen by the gateway, so that it can release the claim even if the reply is lost.
     pub lease_id: LeaseId,
     pub queue: QueueId,
     pub group: Arc<str>,
     pub lane: Option<Arc<str>>,
     pub lanes_max: u16,
-    /// Fewer lanes when few are ready, so that others find some, too.
+    /// Takes only a share of the ready lanes, so that other consumers find some too.
     pub leaves_others: bool,
     pub messages_max: u32,
     pub lease_ms: Option<u64>,
@@ -140,11 +140,11 @@ pub struct PartitionHandle {
     /// Some message has a corrected payload, so deliveries must look for corrections.
     #[doc(hidden)]
     pub has_corrections: AtomicBool,
-    /// The cluster's feature level allows histories of failures, so the next delivery switches them on.
+    /// The feature level allows failure histories, so the next delivery switches them on.
     #[doc(hidden)]
     pub may_keep_histories: AtomicBool,
     pub applied_index: AtomicU64,
-    /// Transactions over several partitions that are not finished here.
+    /// The number of multi-partition transactions that are unfinished here.
     pub open_bundles: watch::Sender<usize>,
     /// Messages that this replica stored since the start of the process.
     pub stored: watch::Sender<u64>,
@@ -160,9 +160,9 @@ pub struct PartitionHandle {
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: AtomicU64,
     pub(crate) link: Link,
-    /// The pause in force, or 0.
+    /// The id of the current pause (see `pause.rs`), or 0.
     pub(super) pause_id: AtomicU64,
-    /// Held exclusively to move a dead letter to another lane, which takes two steps, and shared to replay or delete dead letters.
+    /// Held exclusively for the two steps that move a dead letter; shared to replay or delete dead letters.
     pub moving: tokio::sync::RwLock<()>,
     /// Held while exhausted messages are copied to a dead-letter queue.
     pub dead_lettering: tokio::sync::Mutex<()>,
@@ -205,9 +205,9 @@ impl PartitionHandle {
         *self.gaps.lock().unwrap_or_else(PoisonError::into_inner) = lanes;
     }
 
-    /// The first retained message whose payload is still missing after the whole log is applied. A backlog file may be deleted
-    /// before the next checkpoint records that its messages are gone, so a gap that the log closes is not corruption.
-    /// The same holds for payloads that were deleted while a snapshot was made.
+    /// The first retained message whose payload is still missing after the whole log is applied. A gap that
+    /// the log closes is not corruption: a backlog file may be deleted before a checkpoint records that its
+    /// messages are gone, and payloads may be deleted while a snapshot is made.
     pub(crate) async fn missing_message(
         &self,
         log_end: u64,
@@ -259,19 +259,19 @@ impl PartitionHandle {
         stores.ok_or_else(|| self.not_taken_up())
     }
 
-    /// Plans and proposes `ask`, and waits for its reply. The reply comes with the position of its entry or, if nothing had to be
-    /// proposed, of the last applied entry.
+    /// Plans and proposes `ask`, and waits for its reply. The reply has the position of its entry or, if
+    /// nothing had to be proposed, of the last applied entry.
     ///
-    /// Errors: `Overloaded` and `Unavailable` mean that nothing was proposed. `OutcomeUnknown` means that it may have
-    /// been, or may yet be, applied. Cancel safety: dropping the future does not withdraw a proposal; a claim
-    /// that nobody waits for is released.
+    /// Errors: `Overloaded` and `Unavailable` mean that nothing was proposed. `OutcomeUnknown` means that it
+    /// may have been, or may yet be, applied. Cancel safety: dropping the future does not withdraw a
+    /// proposal; a claim that nobody waits for is released.
     pub async fn ask(&self, ask: Ask, bytes: usize) -> Result<At<Reply>, RequestError> {
         let waiting = self.submit(ask.into(), bytes)?;
         waiting.outcome(self.link.waits, self).await
     }
 
-    /// Releases a claim without charging a retry, and does not wait. It takes no permit, because overload is when most claims are
-    /// abandoned, and their lanes would stay leased. There is at most one release per claim, which bounds them.
+    /// Releases a claim without costing an attempt, and does not wait. It takes no permit, because most
+    /// claims are abandoned under overload. There is at most one release per claim, which bounds them.
     pub fn release(&self, lease_id: LeaseId, lanes: Vec<LaneId>) {
         let lanes = lanes.into_iter().map(|lane| (lane, None)).collect();
         let release = laneway_core::command::ReleaseClaim { lease_id, lanes };
@@ -313,8 +313,8 @@ impl PartitionHandle {
         Ok(())
     }
 
-    /// Waits until everything committed before now is applied here, as confirmed by a quorum, and returns that index.
-    /// Fails on a follower.
+    /// Waits until everything committed before now is applied here, as confirmed by a quorum, and returns
+    /// that index. Fails on a follower.
     pub async fn read_index(&self) -> Result<u64, RequestError> {
         self.confirm_read().await
     }

@@ -1,4 +1,5 @@
-//! How the leader plans transactions.
+//! Plans *bundles*: one partition's share of a transaction's acks and pushes. A transaction over several
+//! partitions is first prepared in each, and then finished. One of them, the *decider*, decides its outcome.
 
 use std::sync::Arc;
 
@@ -12,13 +13,13 @@ use laneway_core::rows::BundleState;
 use laneway_core::time::LeaseTime;
 
 use super::PushAsk;
-use super::plan::{Plan, dedup_full, rider_window, stored_frames};
+use super::plan::{Plan, dedup_full, dedup_window, stored_frames};
 use super::running::{Draft, Running};
 
-/// A transaction, as far as it concerns one partition.
+/// One partition's share of a transaction.
 #[derive(Debug)]
 pub struct BundleAsk {
-    /// Its id and who decides, when it concerns others too.
+    /// The transaction's id and its decider, if it spans several partitions.
     pub prepare: Option<(BundleId, PartitionId)>,
     pub leases: Vec<LeaseId>,
     pub acks: Vec<(Ack, NackContext)>,
@@ -43,16 +44,12 @@ impl Running {
         if let Some(bound) = self.stores.dedup.full().filter(|_| !ask.pushes.is_empty()) {
             return Plan::Answer(Err(dedup_full(bound)));
         }
-        if ask
-            .pushes
-            .iter()
-            .any(|push| self.is_plain_by_mistake(&push.queue))
-        {
+        if ask.pushes.iter().any(|push| self.lacks_encryption(&push.queue)) {
             return Plan::Answer(Ok(Reply::Refused(Refusal::PlanOutdated)));
         }
         let decides = ask.prepare.is_none_or(|(_, decider)| decider == self.id);
         let mut lanes = ask.pushes.iter().map(|push| (push.queue.id, &*push.lane));
-        if decides && lanes.any(|lane| self.is_awaited(lane, None)) {
+        if decides && lanes.any(|lane| self.waits_for_prepared(lane, None)) {
             return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending)));
         }
         self.plan_admitted_bundle(ask, draft)
@@ -61,7 +58,7 @@ impl Running {
     fn plan_admitted_bundle(&mut self, ask: BundleAsk, draft: &mut Draft) -> Plan {
         let mut planned = Vec::with_capacity(ask.pushes.len());
         for push in ask.pushes {
-            let window = rider_window(self.machine.queue(push.queue.id), &push.queue);
+            let window = dedup_window(self.machine.queue(push.queue.id), &push.queue);
             match self.plan_items(&push.items, window, draft) {
                 Ok(Some(items)) => planned.push((push, items, window > 0)),
                 Ok(None) => return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending))),
@@ -93,7 +90,7 @@ impl Running {
                 request: None,
                 queue: push.queue.id,
                 lane: push.lane.to_string(),
-                rider: self.rider(&push.queue),
+                rider: self.piggybacked_row(&push.queue),
                 items,
                 block,
             });
@@ -121,11 +118,11 @@ impl Running {
         Plan::Propose(Command::PrepareBundleV2(WithNacks { command, contexts }))
     }
 
-    /// Whether a transaction that another partition decides, and was prepared here before `before`, has messages for the lane or FIFO group.
+    /// Whether the lane or FIFO group must wait for a transaction that was prepared here, before `before`.
     ///
-    /// It may be decided, and the lane that it was acked on have gone on elsewhere: what came of the next messages there must not
-    /// be stored before its own. Those that are decided here are not: nothing can have followed them.
-    pub(super) fn is_awaited(&self, lane: (QueueId, &str), before: Option<LeaseTime>) -> bool {
+    /// If another partition decides it, it may have committed there, and consumers may have moved past its
+    /// acks. Their later output must not overtake its messages. One decided here has not committed yet.
+    pub(super) fn waits_for_prepared(&self, lane: (QueueId, &str), before: Option<LeaseTime>) -> bool {
         self.machine.bundles().any(|(id, row)| {
             let BundleState::Prepared(prepared) = &row.state else {
                 return false;
@@ -136,8 +133,8 @@ impl Running {
         })
     }
 
-    /// Parts are carried out in the order in which they were prepared, lane by lane. The part that decides waits for nobody, so that no
-    /// two wait for each other.
+    /// Whether a commit must wait, so that each lane gets messages in the order in which they were prepared.
+    /// The decider never waits, which rules out a deadlock.
     pub(super) fn must_wait(&self, finish: &FinishBundle) -> bool {
         let mut bundles = self
             .machine
@@ -150,10 +147,10 @@ impl Running {
             return false;
         };
         let mut lanes = self.machine.prepared_lanes(finish.id);
-        prepared.decider != self.id && lanes.any(|lane| self.is_awaited(lane, Some(row.since)))
+        prepared.decider != self.id && lanes.any(|lane| self.waits_for_prepared(lane, Some(row.since)))
     }
 
-    /// Messages of a prepared part come into the log again, at their place: what is stored is found by its entry.
+    /// Copies the prepared payloads into the commit's entry, where the payload store will look for them.
     pub(super) fn plan_finish(&mut self, finish: &mut FinishBundle, draft: &mut Draft) {
         let Some(prepared) = self.machine.prepared(finish.id).filter(|_| finish.commit) else {
             return;

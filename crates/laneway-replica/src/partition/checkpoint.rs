@@ -24,7 +24,7 @@ impl Running {
         }
     }
 
-    /// Every queue that may own dedup rows, and for how many seconds they count. Other rows are dropped.
+    /// Every queue that may own dedup rows, with its window in seconds. Rows of other queues are dropped.
     fn dedup_windows(&self) -> impl Iterator<Item = (QueueId, u64)> + '_ {
         let lane_queues = self
             .machine
@@ -42,7 +42,7 @@ impl Running {
             .map(|(_, seconds)| seconds)
             .max()
             .unwrap_or(0);
-        let seconds = seconds.max(self.limits.push_repeats_seconds());
+        let seconds = seconds.max(self.limits.push_row_seconds());
         WallTime(
             self.machine
                 .stamps()

@@ -1,4 +1,4 @@
-//! Wakes the requests that wait for the end of a job or workflow. Followers apply the same effects, so they do it too.
+//! Wakes the requests that wait for a job or workflow to end, on followers as well as on the leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,7 +18,7 @@ pub struct EndWatch<'a> {
 }
 
 impl Ends {
-    /// Call before reading the record. A snapshot or a split signals nothing, so the caller must also read it now and then.
+    /// Call before reading the record. A snapshot or split signals nothing, so also poll the record.
     pub fn watch(&self, id: u128) -> EndWatch<'_> {
         let signal = Some(self.lock().entry(id).or_default().subscribe());
         EndWatch {
@@ -41,7 +41,7 @@ impl Ends {
 impl EndWatch<'_> {
     pub async fn ended(&mut self) {
         if let Some(signal) = &mut self.signal {
-            // The sender stays while it has a receiver.
+            // This cannot fail: the sender is kept while it has a receiver.
             let _ = signal.changed().await;
         }
     }

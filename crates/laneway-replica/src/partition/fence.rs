@@ -1,4 +1,4 @@
-//! A fenced leader proposes nothing for clients or background tasks.
+//! Enforces the cluster's fence (see `crate::fence`): a fenced leader proposes nothing for clients or tasks.
 
 use std::sync::atomic::Ordering;
 

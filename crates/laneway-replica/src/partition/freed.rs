@@ -1,4 +1,4 @@
-//! Predicts whether an ack in the entry being built frees a lane, so that a claim can follow it in the same entry.
+//! Predicts whether an ack in the entry being built frees a lane, so that a claim can follow in that entry.
 //!
 //! A wrong guess costs one empty claim.
 

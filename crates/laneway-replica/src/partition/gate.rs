@@ -1,7 +1,7 @@
-//! How a leader quiets its partition for a split.
+//! Drains a partition's work before its leader proposes a split.
 //!
-//! It first lets transactions and redrive batches finish without starting new ones, then does the same for all writes.
-//! Safety does not depend on this: it only spares clients errors and unknown outcomes.
+//! It first lets transactions and redrive batches finish without starting new ones, then does the same for
+//! all writes. Safety does not depend on this: it only spares clients errors and unknown outcomes.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU16, AtomicUsize};
@@ -49,12 +49,12 @@ impl Drop for Counted<'_> {
 }
 
 impl SplitGate {
-    /// The machine's split epoch. It rises before the moved lanes disappear.
+    /// The split epoch: the partition count after its last split, or 0. It rises before the moved lanes go.
     pub(crate) fn epoch(&self) -> u16 {
         self.epoch.load(SeqCst)
     }
 
-    /// Returns the previous one.
+    /// Returns the previous epoch.
     pub(super) fn set_epoch(&self, epoch: u16) -> u16 {
         self.epoch.swap(epoch, SeqCst)
     }
@@ -65,7 +65,7 @@ impl SplitGate {
 }
 
 impl PartitionHandle {
-    /// Waits for a split in progress, and makes the next one wait for the result to be dropped.
+    /// Waits while a split pauses writes. The next split then waits until the returned guard is dropped.
     pub(crate) async fn begin_write(&self, timeout_ms: u64) -> Result<Counted<'_>, RequestError> {
         let mut since = None;
         loop {
@@ -81,12 +81,12 @@ impl PartitionHandle {
         }
     }
 
-    /// Commits a split at the leader. After `Done`, the child is durable on at least one node. Idempotent and cancel safe.
+    /// Commits a split. After `Done`, the child is durable on at least one node. Idempotent and cancel safe.
     pub async fn split(&self, split: Split) -> Result<SplitReply, RequestError> {
         self.read_index().await?;
         let _draining = Counted::new(&self.gate.draining);
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        // What was planned before the drain began is applied before this.
+        // Once this tick is applied, so is everything that was planned before the drain began.
         self.ask(Ask::Command(Command::Tick, Bytes::new()), 0).await?;
         while let Err(reply) = self
             .look(move |running| running.machine.check_split(split))

@@ -1,7 +1,7 @@
 //! Lets more requests join an entry before it is proposed.
 //!
-//! The actor yields to the other tasks for as long as that brings new requests, so an idle node adds no delay. Long polls that a
-//! queued push will satisfy are woken first: their claims then follow the push in the same entry, which saves a commit.
+//! The actor yields for as long as that brings new requests, so an idle node adds no delay. It first wakes
+//! long polls that a queued push will satisfy: their claims then share its entry, which saves a commit.
 
 use laneway_core::command::Command;
 use laneway_core::internal::jobs::JobOperation;
@@ -12,7 +12,7 @@ use super::{Ask, PushAsk, Running};
 use crate::driver::Msg;
 use crate::ready::ReadyKey;
 
-/// Yields before one entry.
+/// The most yields before one entry.
 const ROUNDS_MAX: u32 = 3;
 
 /// An entry with this many commands gains little from more.
@@ -29,7 +29,7 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    /// Whether a claim is worth proposing although nothing is ready yet. True once for each early wake-up.
+    /// Whether to propose a claim although nothing is ready yet. True once for each early wake-up.
     pub(super) fn take_woken(&mut self, key: &ReadyKey) -> bool {
         let found = self.woken.iter().position(|woken| woken == key);
         found.map(|at| self.woken.swap_remove(at)).is_some()

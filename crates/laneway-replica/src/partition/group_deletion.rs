@@ -1,6 +1,5 @@
-//! Remembers this partition's own stamp of each group deletion, where a waiting pop's group resumes.
-//!
-//! The stamps live in the dedup store, whose rows are checkpointed, copied with snapshots and expire.
+//! Records when this partition applied each deletion of a consumer group. If a waiting pop registers the
+//! group again, it resumes from that time. The stamps are dedup rows, so they are checkpointed and expire.
 
 use laneway_core::catalog::GROUP_DELETION_SECONDS;
 use laneway_core::command::Command;

@@ -1,4 +1,4 @@
-//! What a partition and its requests take of the node's memory account.
+//! Charges a partition to the node's memory account, and estimates what each request would add.
 
 use std::sync::PoisonError;
 
@@ -53,7 +53,8 @@ impl Running {
             || parts.any(|part| self.machine.send_adds_rows(part))
     }
 
-    /// Replies that are kept for retries expire with the next entry, and a partition that rejects every write would have none.
+    /// Proposes a tick when memory is short. Kept replies expire only when an entry is applied, so a
+    /// partition that rejects every write would never free them.
     pub(super) fn expire_replies(&mut self) {
         let driver = &self.driver;
         if driver.is_serving()

@@ -1,4 +1,4 @@
-//! Planning the commands of message queues: dedup lookups, and placing payloads in the entry.
+//! Plans the commands of message queues: looks up duplicates, and puts the payloads into the entry.
 
 use bytes::Bytes;
 use laneway_core::command::{Block, Command};
@@ -78,7 +78,7 @@ impl Running {
             || replay_key.is_some_and(|key| tables.recorded_reply(key, now).is_some())
     }
 
-    /// Marks the items that are already stored. A key is used once per entry, so no lookup depends on uncommitted state.
+    /// Marks the items that are already stored. A key in flight is rejected, since its fate is still unknown.
     fn deduplicate(
         &mut self,
         send: &mut SendBatch,
@@ -148,7 +148,7 @@ impl Running {
         window_seconds: u64,
     ) -> Result<Option<(Offset, WallTime)>, RequestError> {
         key.map_or(Ok(None), |key| {
-            self.row(DedupKey(key), window_start(now, window_seconds))
+            self.read_dedup_row(DedupKey(key), window_start(now, window_seconds))
         })
     }
 }

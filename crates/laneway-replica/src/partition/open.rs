@@ -48,7 +48,7 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
     handle.catalog_version.send_replace(machine.catalog_version().0);
     let epoch = machine.split_epoch();
     let before = handle.gate.set_epoch(epoch);
-    // A replica that ran before may be reopening on a snapshot that includes splits which it never applied.
+    // A replica that ran before may reopen on a snapshot that includes splits which it never applied.
     if handle.applied_index.load(Ordering::Acquire) > 0 {
         context.forks.skipped(id, before, epoch);
     }
@@ -105,8 +105,8 @@ fn open_stores(id: PartitionId, recovery: &Recovery<'_>) -> Result<Stores, OpenE
     })
 }
 
-/// The payloads that the machine refers to and the store cannot locate: messages, dead letters and the state store's values.
-/// This is how a deleted backlog file is noticed. Of the messages from a lane's head on, only the first is named.
+/// The messages, dead letters and state values that the machine refers to and the store cannot locate. This
+/// detects a deleted backlog file. Of a lane's retained range, only the first missing offset is returned.
 pub(super) fn missing_payloads<'a>(
     machine: &'a PartitionMachine,
     payloads: &'a PayloadStore,

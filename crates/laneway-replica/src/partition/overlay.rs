@@ -1,4 +1,5 @@
-//! What the leader has planned in the entry that it forms and in those in flight, as far as later commands depend on that.
+//! The dedup keys, request ids and lane tails of the entries that are planned but not applied yet. Planning
+//! consults them before the machine and the stores. See `docs/internals/push-deduplication.md`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,23 +9,21 @@ use laneway_core::ids::{Offset, QueueId};
 use laneway_core::time::WallTime;
 use laneway_storage::dedup::DedupKey;
 
-/// A lane by name: it may not be born yet.
+/// Identifies a lane by name, because it may not exist yet.
 pub(super) type LaneKey = (QueueId, Arc<str>);
 
-/// Plans of the entries that are not applied yet.
+/// Predicted offsets hold only within an entry that was planned with no other in flight. Otherwise a request
+/// that finds one of its keys here waits (`pipeline.rs`).
 ///
-/// Predicted offsets hold only within an entry that was planned on an empty pipeline. Behind other entries, a request that finds
-/// one of its keys here waits instead of using them (`pipeline.rs`).
-///
-/// A command that may come to nothing when it is applied makes what follows on its lanes *unsure*: it will be stored, or is there,
-/// but nobody can say where before the entry is applied.
+/// A command that may fail when it is applied, such as a transaction, makes later offsets in its lanes
+/// unknown.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    /// The proposal number of the entry being formed. Keys and request ids are stored with that of their entry.
+    /// The proposal number of the entry being built. Each key and request id is stored with its entry's.
     entry: u64,
-    /// Predicted tails; `None` when unsure.
+    /// Predicted tails; `None` if unknown.
     tails: HashMap<LaneKey, Option<u64>>,
-    /// Messages being stored, by dedup key; `None` when unsure.
+    /// The predicted offset and stamp for each dedup key; `None` if unknown.
     keys: HashMap<DedupKey, (u64, Option<(Offset, WallTime)>)>,
     /// Request ids in flight.
     requests: HashMap<(String, u32), u64>,
@@ -36,12 +35,12 @@ impl Overlay {
         self.tails.clear();
     }
 
-    /// The tail that the lane will have; `None` if no plan touches it, `Some(None)` if it is unsure.
+    /// The lane's predicted tail: `None` if no plan touches it, `Some(None)` if it is unknown.
     pub(super) fn tail(&self, lane: &LaneKey) -> Option<Option<u64>> {
         self.tails.get(lane).copied()
     }
 
-    /// Where the message with this key will be; `None` if no plan stores one, `Some(None)` if it is unsure.
+    /// The key's predicted offset and stamp: `None` if no plan stores it, `Some(None)` if they are unknown.
     pub(super) fn stored(&self, key: DedupKey) -> Option<Option<(Offset, WallTime)>> {
         self.keys.get(&key).map(|(_, place)| *place)
     }
@@ -63,13 +62,13 @@ impl Overlay {
             .insert((request.id.clone(), request.part), self.entry);
     }
 
-    /// Call when the entry of `proposal` is applied: the machine and the stores now hold its keys and answers.
+    /// Call when the entry of `proposal` is applied: the machine and stores now hold its keys and answers.
     pub(super) fn forget_through(&mut self, proposal: u64) {
         self.keys.retain(|_, (entry, _)| *entry > proposal);
         self.requests.retain(|_, entry| *entry > proposal);
     }
 
-    /// Keeps the room: the next entry needs as much.
+    /// Keeps the allocations for the next entry.
     pub(super) fn clear(&mut self) {
         self.tails.clear();
         self.keys.clear();

@@ -1,4 +1,4 @@
-//! Briefly holds back a leader's proposals, so that a backup can find one moment in all logs. Requests queue meanwhile.
+//! Briefly holds back a leader's proposals, so that a backup can cut all logs at one moment. Requests queue.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::error::RequestError;
 const DRAIN_POLL: Duration = Duration::from_millis(1);
 
 impl PartitionHandle {
-    /// Proposes nothing until [`Self::resume`] with the same id, or for `limit`. Returns once no entry is in flight.
+    /// Pauses until [`Self::resume`] with the same id, or for `limit`. Returns once no entry is in flight.
     pub async fn pause(self: &Arc<Self>, id: NonZeroU64, limit: Duration) -> Result<(), RequestError> {
         self.pause_id.store(id.get(), Ordering::Release);
         let handle = Arc::clone(self);

@@ -1,7 +1,7 @@
-//! Which requests may be proposed while earlier entries are in flight.
+//! Decides which requests may be proposed while earlier entries are in flight.
 //!
-//! **Invariant.** No plan depends on another entry in flight, because Raft may reject one entry and accept the next. A request
-//! whose plan would depend on one waits at the head of the queue until the pipeline is empty.
+//! **Invariant.** No plan depends on another entry in flight, because Raft may reject one entry and accept
+//! the next. A request that would depend on one waits at the head of the queue until none is in flight.
 
 use laneway_core::command::Command;
 use laneway_core::controls::ControlCommand;
@@ -14,7 +14,7 @@ use super::state::Request;
 use super::{Ask, Running};
 
 impl Running {
-    /// Whether the plan for `ask` is right whatever becomes of the entries in flight.
+    /// Whether the request's plan is correct whether or not the entries in flight are committed.
     pub(super) fn is_independent(&self, Request { ask, state, .. }: &Request) -> bool {
         let is_free = |key| self.overlay.stored(key).is_none();
         match ask {
@@ -23,7 +23,7 @@ impl Running {
                 let kept = push.request.as_ref().filter(|request| request.keeps_answer());
                 keys.all(is_free) && kept.is_none_or(|request| !self.overlay.in_flight(request))
             }
-            // The machine picks the lanes. A claim that finds nothing is ordered before the entries in flight.
+            // The machine picks the lanes. An empty claim is ordered before the entries in flight.
             Ask::Claim(_) => true,
             Ask::Command(
                 Command::Messages(MessageCommand::Queue {
@@ -34,7 +34,7 @@ impl Running {
                 }),
                 _,
             ) => dedup_keys(send).all(is_free),
-            // A retry must not be told that there is nothing while its first attempt is in flight.
+            // A retry must not get an empty reply while its first attempt is in flight.
             Ask::Command(
                 Command::Messages(MessageCommand::Queue {
                     queue,
@@ -53,8 +53,8 @@ impl Running {
     }
 }
 
-/// Whether later entries may be planned before `command` is applied. It must not change settings, slots or transactions, remove
-/// lanes, or store a dedup key that the overlay does not hold.
+/// Whether later entries may be planned before `command` is applied. It must not change settings, slots or
+/// transactions, remove lanes, or store a dedup key that the overlay does not hold.
 pub(super) fn allows_pipelining(command: &Command) -> bool {
     match command {
         Command::Push(push) => push.rider.is_none(),

@@ -1,4 +1,5 @@
-//! How the leader turns a request into a command: it decides what needs disk, clock or randomness.
+//! *Planning*: the leader turns a request into a command, resolving all that needs a disk or a clock so that
+//! `apply` is deterministic. Most of it finds duplicate pushes; see `docs/internals/push-deduplication.md`.
 
 use std::borrow::Cow;
 
@@ -20,10 +21,10 @@ use super::{Ask, ClaimAsk, PushAsk, PushAskItem};
 use crate::caller::outcome_unknown;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 
-/// Of so many ready lanes a claim that leaves others takes one.
+/// A claim with `leaves_others` takes one in this many ready lanes.
 const READY_LANES_PER_CLAIMED: usize = 8;
 
-/// What becomes of a request.
+/// The result of planning: a command for the log, or an immediate reply.
 #[expect(
     clippy::large_enum_variant,
     reason = "moved once; a box would be an allocation per command"
@@ -57,7 +58,7 @@ impl Running {
                 replay.block = draft.put_block(blob);
                 let dead = self.machine.dead_letter(replay.id);
                 if let Some(lane) = dead.and_then(|dead| self.machine.lane(dead.lane)) {
-                    // It takes the tail, unless another command of this entry takes its row away.
+                    // The replay appends to the lane, unless an earlier command removes the dead letter.
                     self.overlay.set_tail((lane.queue, lane.name.into()), None);
                 }
             }
@@ -79,10 +80,10 @@ impl Running {
             return Plan::Answer(Err(dedup_full(bound)));
         }
         let queue = push.queue.id;
-        if self.is_plain_by_mistake(&push.queue) {
+        if self.lacks_encryption(&push.queue) {
             return Plan::Answer(Ok(Reply::Refused(Refusal::PlanOutdated)));
         }
-        let rider = self.rider(&push.queue);
+        let rider = self.piggybacked_row(&push.queue);
         let key = push.key();
         let mut command = Push {
             request: push.request,
@@ -92,41 +93,41 @@ impl Running {
             items: Vec::new(),
             block: Block::default(),
         };
-        let of_client = command
+        let client_key = command
             .request
             .as_ref()
             .filter(|request| !request.is_of_gateway());
-        if self.is_repeat(of_client) {
-            // The kept answer stands in the machine, or will when this entry is applied.
+        if self.has_kept_answer(client_key) {
+            // The machine will reply with the kept answer, so the command needs no items.
             return Plan::Propose(Command::Push(command));
         }
-        let window = rider_window(self.machine.queue(queue), &push.queue);
-        let not_before = if of_client.is_some() {
-            // Clients may use an id again once its answer is forgotten.
-            window_start(draft.stamps.wall, self.limits.push_repeats_seconds())
+        let window = dedup_window(self.machine.queue(queue), &push.queue);
+        let not_before = if client_key.is_some() {
+            // A client may reuse an id once its push row has expired.
+            window_start(draft.stamps.wall, self.limits.push_row_seconds())
         } else {
-            // However old its stamp is: the wall clock may have jumped.
+            // A gateway's key is unique, so a row of any age counts. Wall time may have jumped.
             WallTime(0)
         };
-        let before = key.map_or(Ok(Known::New), |key| self.look_up(key, not_before));
-        let planned = match before {
-            Ok(Known::Stored(ANSWER_IS_KEPT, _)) => {
+        let push_row = key.map_or(Ok(Lookup::New), |key| self.look_up(key, not_before));
+        let planned = match push_row {
+            Ok(Lookup::Stored(ANSWER_IS_KEPT, _)) => {
                 let kept = command.request.clone().map(RequestKey::with_answer_kept);
-                if self.is_repeat(kept.as_ref()) {
+                if self.has_kept_answer(kept.as_ref()) {
                     command.request = kept;
                     return Plan::Propose(Command::Push(command));
                 }
-                self.plan_stored(&push.items, window, draft)
+                self.plan_expired_retry(&push.items, window, draft)
             }
-            Ok(Known::Stored(first, wall)) => Ok(Some(stored_before(&push.items, first, wall))),
-            Ok(Known::Unsure) => Ok(None),
-            Ok(Known::New) if self.may_be_forgotten(push.first_sent, draft) => {
+            Ok(Lookup::Stored(first, wall)) => Ok(Some(stored_before(&push.items, first, wall))),
+            Ok(Lookup::Pending) => Ok(None),
+            Ok(Lookup::New) if self.is_retry_too_late(push.first_sent, draft) => {
                 return Plan::Answer(Err(outcome_unknown(
                     "the retry arrived too late to tell whether the push is already stored",
                     &*self.handle,
                 )));
             }
-            Ok(Known::New) => self.plan_items(&push.items, window, draft),
+            Ok(Lookup::New) => self.plan_items(&push.items, window, draft),
             Err(error) => Err(error),
         };
         match planned {
@@ -140,7 +141,7 @@ impl Running {
         let is_kept = command.request.as_ref().is_some_and(RequestKey::keeps_answer);
         let lane = (queue, push.lane);
         let key = key.map(|key| (key, is_mixed(&command.items)));
-        self.foresee(lane, key, &push.items, &command.items, window, draft);
+        self.record_in_overlay(lane, key, &push.items, &command.items, window, draft);
         command.block = draft.put_block(&stored_frames(&push.block, &push.items, &command.items));
         if let Some(request) = command.request.as_ref().filter(|_| is_kept) {
             self.overlay.add_request(request);
@@ -148,15 +149,15 @@ impl Running {
         Plan::Propose(Command::Push(command))
     }
 
-    /// Whether a push that is sent again may have been stored so long ago that its row is gone, as its gateway stood still meanwhile.
-    /// The gateway's clock may be off by as much as half the time that rows are kept.
-    fn may_be_forgotten(&self, first_sent: Option<WallTime>, draft: &Draft) -> bool {
-        let kept_us = self.limits.push_repeats_seconds().saturating_mul(1_000_000);
+    /// Whether a gateway's retry is so late that the first attempt's push row may have expired. It allows the
+    /// gateway's clock to be off by half of a row's lifetime.
+    fn is_retry_too_late(&self, first_sent: Option<WallTime>, draft: &Draft) -> bool {
+        let kept_us = self.limits.push_row_seconds().saturating_mul(1_000_000);
         first_sent.is_some_and(|sent| draft.stamps.wall.0.saturating_sub(sent.0) > kept_us / 2)
     }
 
-    /// What became of each item of a push that is stored and whose answer is not kept any more, as far as transaction ids tell.
-    fn plan_stored(
+    /// Plans the retry of a mixed push whose kept answer has expired. Fails unless all items are duplicates.
+    fn plan_expired_retry(
         &self,
         asked: &[PushAskItem],
         window_seconds: u64,
@@ -171,25 +172,25 @@ impl Running {
         Ok(planned)
     }
 
-    /// Whether payloads were not encrypted because the gateway does not know yet that they are to be.
-    pub(super) fn is_plain_by_mistake(&self, queue: &QueueRow) -> bool {
+    /// Whether the gateway left payloads unencrypted because its copy of the queue's settings is outdated.
+    pub(super) fn lacks_encryption(&self, queue: &QueueRow) -> bool {
         let known = self.machine.queue(queue.id);
         !queue.settings.encryption_enabled && known.is_some_and(|row| row.settings.encryption_enabled)
     }
 
-    /// The queue's row, if the partition may not have it.
-    pub(super) fn rider(&self, queue: &QueueRow) -> Option<QueueRow> {
+    /// The queue's row to send along in the command, if this partition lacks that version of it.
+    pub(super) fn piggybacked_row(&self, queue: &QueueRow) -> Option<QueueRow> {
         let known = self.machine.queue(queue.id);
         let is_known = known.is_some_and(|row| row.version >= queue.version);
         (!is_known).then(|| queue.clone())
     }
 
-    fn is_repeat(&self, request: Option<&RequestKey>) -> bool {
+    fn has_kept_answer(&self, request: Option<&RequestKey>) -> bool {
         request.is_some_and(|key| self.machine.kept_answer(key).is_some() || self.overlay.in_flight(key))
     }
 
-    /// What becomes of each item; `None` when that hangs on a transaction, or on the entry being formed. Notes nothing: the
-    /// push may yet be refused.
+    /// Decides for each item whether it is a duplicate. `None` if that depends on an unfinished transaction
+    /// or an unknown offset. It leaves the overlay alone, because the push may still be rejected.
     pub(super) fn plan_items(
         &self,
         asked: &[PushAskItem],
@@ -202,9 +203,9 @@ impl Running {
             items.push(match (item.same_as, item.key) {
                 (Some(earlier), _) => PushItem::DuplicateOfItem(earlier),
                 (None, Some(key)) if window_seconds > 0 => match self.look_up(key, not_before)? {
-                    Known::Stored(offset, wall) => PushItem::DuplicateOf { offset, wall },
-                    Known::Unsure => return Ok(None),
-                    Known::New => PushItem::Store,
+                    Lookup::Stored(offset, wall) => PushItem::DuplicateOf { offset, wall },
+                    Lookup::Pending => return Ok(None),
+                    Lookup::New => PushItem::Store,
                 },
                 (None, _) => PushItem::Store,
             });
@@ -212,8 +213,8 @@ impl Running {
         Ok(Some(items))
     }
 
-    /// Notes where a push will store its items, for later commands of the entry. `push`: its key, and whether its answer is kept.
-    fn foresee(
+    /// Records a push's predicted offsets for later commands. `push` is its key and whether it is mixed.
+    fn record_in_overlay(
         &mut self,
         lane: LaneKey,
         push: Option<(DedupKey, bool)>,
@@ -253,19 +254,19 @@ impl Running {
         }
     }
 
-    fn look_up(&self, key: DedupKey, not_before: WallTime) -> Result<Known, RequestError> {
+    fn look_up(&self, key: DedupKey, not_before: WallTime) -> Result<Lookup, RequestError> {
         match self.overlay.stored(key) {
-            Some(Some((offset, wall))) => return Ok(Known::Stored(offset, wall)),
-            Some(None) => return Ok(Known::Unsure),
-            None if self.machine.is_reserved(key.0) => return Ok(Known::Unsure),
+            Some(Some((offset, wall))) => return Ok(Lookup::Stored(offset, wall)),
+            Some(None) => return Ok(Lookup::Pending),
+            None if self.machine.is_reserved(key.0) => return Ok(Lookup::Pending),
             None => {}
         }
-        let stored = self.row(key, not_before)?;
-        Ok(stored.map_or(Known::New, |(offset, wall)| Known::Stored(offset, wall)))
+        let stored = self.read_dedup_row(key, not_before)?;
+        Ok(stored.map_or(Lookup::New, |(offset, wall)| Lookup::Stored(offset, wall)))
     }
 
-    /// What is stored under a key, in entries that are applied.
-    pub(super) fn row(
+    /// Looks a key up in the dedup store, which covers only applied entries.
+    pub(super) fn read_dedup_row(
         &self,
         key: DedupKey,
         not_before: WallTime,
@@ -322,13 +323,13 @@ impl Running {
             lanes_max: u16::try_from(share).map_or(ask.lanes_max, |share| share.clamp(1, ask.lanes_max)),
             messages_max: ask.messages_max,
             lease_ms: ask.lease_ms,
-            // The gateway settles what it has read: settled here, a batch that cannot be read would be lost.
+            // The gateway acks after reading the payloads. An ack here would lose an unreadable batch.
             auto_ack: false,
         }))
     }
 }
 
-/// What became of each item of a push whose first message is at `first`. All were stored, but those that repeat others of them.
+/// Rebuilds the items of an unmixed push whose messages were stored from `first` on.
 fn stored_before(asked: &[PushAskItem], first: Offset, wall: WallTime) -> Vec<PushItem> {
     let mut next = first;
     let items = asked.iter().map(|item| match item.same_as {
@@ -342,21 +343,21 @@ fn stored_before(asked: &[PushAskItem], first: Offset, wall: WallTime) -> Vec<Pu
     items.collect()
 }
 
-/// Whether some are stored while others are duplicates of what was there.
+/// Whether the push stores some items while others duplicate earlier messages.
 pub(super) fn is_mixed(items: &[PushItem]) -> bool {
     let any = |wanted: fn(&PushItem) -> bool| items.iter().any(wanted);
     any(|item| matches!(item, PushItem::DuplicateOf { .. })) && any(|item| matches!(item, PushItem::Store))
 }
 
-/// What is known of a message by its dedup key.
-enum Known {
+/// The result of looking up a dedup key.
+enum Lookup {
     New,
     Stored(Offset, WallTime),
-    /// It may be about to be stored.
-    Unsure,
+    /// A transaction or an unapplied entry may store it, at an unknown offset.
+    Pending,
 }
 
-/// The refusal of a push as long as duplicates cannot be told from new messages.
+/// The error for a push while the dedup store is full.
 pub(super) fn dedup_full(bound: DedupBound) -> RequestError {
     let then = match bound {
         DedupBound::Bytes => "shorten dedupWindowSeconds of busy queues or raise dedup_bytes_max",
@@ -370,13 +371,13 @@ pub(super) fn dedup_full(bound: DedupBound) -> RequestError {
     RequestError::of(ErrorClass::Overloaded, ErrorCode::LimitReached, message)
 }
 
-/// Messages stamped earlier make no duplicates of those stamped `wall`.
+/// The start of the dedup window that ends at `wall`.
 pub(super) fn window_start(wall: WallTime, window_seconds: u64) -> WallTime {
     WallTime(wall.0.saturating_sub(window_seconds.saturating_mul(1_000_000)))
 }
 
-/// The window that will hold when the push is applied.
-pub(super) fn rider_window(known: Option<&QueueRow>, row: &QueueRow) -> u64 {
+/// The dedup window in seconds that will apply to the push: that of the newer queue row.
+pub(super) fn dedup_window(known: Option<&QueueRow>, row: &QueueRow) -> u64 {
     match known {
         Some(known) if known.version >= row.version => known.settings.dedup_window_seconds,
         _ => row.settings.dedup_window_seconds,

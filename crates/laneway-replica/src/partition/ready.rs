@@ -1,4 +1,4 @@
-//! Publishes a partition's readiness, and answers queries about it.
+//! Publishes how much each consumer could claim from this partition (see `crate::ready`), to wake long polls.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use laneway_core::reply::Effect;
 use super::Running;
 use crate::ready::{Consumer, ReadyKey, ReadySink};
 
-/// With more work than this, other nodes know of enough to keep their long polls busy.
-const PLENTY: usize = 64;
+/// Above this count, other nodes already know of enough work to keep their long polls busy.
+const ANNOUNCE_COUNT_MAX: usize = 64;
 
 pub(super) struct Readiness {
     pub(super) sink: Arc<dyn ReadySink>,
     /// Keys whose count the current entry may change.
     touched: BTreeSet<ReadyKey>,
-    /// Those of them that got new work.
+    /// Keys that got new work.
     raised: BTreeSet<ReadyKey>,
     /// Keys last published with a count above zero.
     published: BTreeSet<ReadyKey>,
@@ -52,7 +52,7 @@ pub(super) fn messages_key(queue: QueueId) -> ReadyKey {
 }
 
 impl Running {
-    /// What `consumer` could claim now from one queue, or from any. The cost does not grow with the number of empty queues.
+    /// What `consumer` could claim now from one queue, or from any. Empty queues add no cost.
     pub fn ready_for(&self, consumer: &Consumer, queue: Option<QueueId>) -> Vec<(ReadyKey, usize)> {
         let key = |queue| ReadyKey {
             consumer: consumer.clone(),
@@ -77,7 +77,7 @@ impl Running {
         counted.collect()
     }
 
-    /// A lease or delay has ended, and the entry that will publish this is not applied yet.
+    /// Whether a lease or delay has ended, but the entry that will publish this is not applied yet.
     fn has_due_deadline(&self) -> bool {
         let (machine, now) = (&self.machine, self.now());
         machine.next_lease_deadline().is_some_and(|at| at <= now.lease)
@@ -99,7 +99,7 @@ impl Running {
         }
     }
 
-    /// Has the count of `key` published after the current entry. Required when it may rise; a count that is too high costs one empty claim.
+    /// Marks `key` for publishing. Required if its count may rise; one that is too high costs an empty claim.
     pub(super) fn touch_ready(&mut self, key: ReadyKey) {
         self.ready.touched.insert(key);
     }
@@ -144,16 +144,16 @@ impl Running {
         }
     }
 
-    /// Publishes the touched keys. Returns whether there is new work, or an end, that long polls on other nodes may be waiting for.
+    /// Publishes the touched keys. Returns whether requests on other nodes may be waiting for these changes.
     pub(super) fn publish_ready(&mut self) -> bool {
         let raised = std::mem::take(&mut self.ready.raised);
         self.ready.touched.extend(raised.iter().cloned());
-        let mut is_news = std::mem::take(&mut self.ready.has_unseen_end);
+        let mut should_announce = std::mem::take(&mut self.ready.has_unseen_end);
         while let Some(key) = self.ready.touched.pop_first() {
             let count = self.ready_count(&key);
-            is_news |= count > 0
+            should_announce |= count > 0
                 && raised.contains(&key)
-                && (count <= PLENTY || !self.ready.published.contains(&key))
+                && (count <= ANNOUNCE_COUNT_MAX || !self.ready.published.contains(&key))
                 && !self.ready.sink.has_waiters(&key, count);
             self.ready.sink.publish(self.id, &key, count);
             if count > 0 {
@@ -162,7 +162,7 @@ impl Running {
                 self.ready.published.remove(&key);
             }
         }
-        is_news
+        should_announce
     }
 
     /// Publishes the state that was loaded from a checkpoint.

@@ -1,4 +1,4 @@
-//! Retention: the leader proposes to delete old messages, by its own clock, and to reclaim empty lanes.
+//! Retention: the leader proposes to delete old messages and to reclaim empty lanes.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const PASS_BUDGET: usize = 250_000;
 
 const LANES_PER_COMMAND_MAX: usize = 1_000;
 
-/// An empty lane keeps its id and counters this long after its last push, unless the partition is running out of lanes.
+/// An empty lane keeps its id and counters this long after its last push, unless lanes are running out.
 const LANE_IDLE_SECONDS: u64 = 7 * 24 * 3600;
 
 /// What one pass over some lanes found.
@@ -27,13 +27,13 @@ struct Pass {
 }
 
 impl Running {
-    /// Proposes the trims that are due. Cheap: looks only at locations in memory, at a bounded number of lanes.
+    /// Proposes the trims that are due. It visits a bounded number of lanes, and reads only memory.
     pub(super) fn retain(&mut self) {
         if !self.driver.is_serving() || self.driver.has_internal_queued() {
             return;
         }
         if self.stores.dedup.full() == Some(DedupBound::Bytes) {
-            // Rows expire by the log's time, with a checkpoint: both stand still while pushes are refused.
+            // Dedup rows expire only when new entries advance the time, and refused pushes make none.
             self.propose_internal(Command::Tick);
         }
         let (mut pass, mut scan) = (Pass::default(), self.retention_scan);
@@ -85,7 +85,7 @@ impl Running {
     /// The lane's new head, and whether it applies to completed messages only.
     fn due_trim(&self, lane: LaneId, view: LaneView<'_>) -> Option<(Offset, bool)> {
         let settings = &self.machine.queue(view.queue)?.settings;
-        // The machine spares what a parked lane needs. Proposing more would repeat the same trim in every pass.
+        // The machine keeps what a parked lane needs. Proposing more would repeat the trim in every pass.
         let kept = self.machine.kept_from(lane).unwrap_or(view.tail);
         if kept <= view.head {
             return None;

@@ -1,4 +1,4 @@
-//! The state of a running partition, and how requests become entries.
+//! The state of a partition's actor, and how it batches queued requests into entries.
 
 use std::ops::DerefMut;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl Replica for Running {
         &mut self.machine
     }
 
-    /// Under overload only new messages are rejected. Consumers are still served, because they relieve the partition.
+    /// Under overload only new messages are rejected. Consumers are served, since they relieve the partition.
     fn on_request(&mut self, mut request: Request, mut caller: Caller) {
         if request.ask.adds_messages() && self.is_overloaded() {
             drop(caller.answer(Err(overloaded("writes"))));
@@ -177,7 +177,6 @@ impl Running {
         self.driver.peek_stamps().unwrap_or_else(|| self.machine.stamps())
     }
 
-    /// The store of message payloads.
     pub fn payloads(&self) -> &PayloadStore {
         &self.stores.payloads
     }
@@ -210,7 +209,7 @@ impl Running {
                 self.driver.drain();
                 break;
             }
-            // A split is alone in its entry, so that replicas can write the child just before they apply it.
+            // A split is alone in its entry, so that replicas can write the child just before applying it.
             let is_split = next.ask.is_split();
             if is_split && !draft.commands.is_empty() {
                 break;
@@ -225,7 +224,7 @@ impl Running {
                 continue;
             }
             self.add_to_draft(request, caller, &mut draft);
-            // Reclaiming lanes moves the first offset of new lanes, so the offsets of later pushes cannot be predicted.
+            // Reclaiming lanes changes where new lanes start, so later offsets cannot be predicted.
             if is_split || matches!(draft.commands.last(), Some(Command::ReclaimLanes(_))) {
                 break;
             }
@@ -234,7 +233,7 @@ impl Running {
         draft
     }
 
-    /// Whether the command leases messages, and the partition could record their failures but does not yet.
+    /// Whether the command leases messages while failure histories are allowed but not yet switched on.
     fn is_first_delivery(&self, command: &Command) -> bool {
         let leases = matches!(
             command,
@@ -253,7 +252,7 @@ impl Running {
         caller: Option<Caller>,
         draft: &mut Draft,
     ) {
-        if caller.as_ref().is_some_and(|caller| !caller.take_up()) {
+        if caller.as_ref().is_some_and(|caller| !caller.try_accept()) {
             return;
         }
         let plan = match (ask, state) {

@@ -1,4 +1,4 @@
-//! Reads that walk lanes. Each step is an actor turn of its own, so pushes and Raft messages are handled in between.
+//! Reads that walk over lanes. Each step is one actor message, so other work is handled in between.
 
 use laneway_core::ids::LaneId;
 use laneway_core::partition::{LaneScan, LaneView, Visit};
@@ -20,8 +20,8 @@ pub trait LaneVisitor: Send + 'static {
 }
 
 impl PartitionHandle {
-    /// Runs a scan to its end. The result is not a snapshot: each lane is read as of its own step, and the position is
-    /// that of the last step. Call [`Self::read_index`] first to see all committed writes. Cancel safe.
+    /// Runs a scan to its end. Each lane is read as of its own step, and the position is that of the last
+    /// step. Call [`Self::read_index`] first to see all committed writes. Cancel safe.
     pub async fn scan_lanes<V: LaneVisitor>(
         &self,
         mut scan: LaneScan,

@@ -1,4 +1,5 @@
-//! The actor's part of a split. Every replica makes the child durable before it applies the entry.
+//! The actor's part of a split. Every replica *forks* the new partition, the child, by writing its directory
+//! durably before it applies the split's entry.
 
 use std::time::Duration;
 
@@ -58,7 +59,7 @@ impl Running {
         }
     }
 
-    /// Applies committed entries. If a child cannot be written, the entries from its split on wait for another attempt.
+    /// Applies committed entries. If a child cannot be written, its split and later entries are retried.
     pub(super) fn apply_with_splits(&mut self, mut entries: Vec<CommittedEntry>, done: oneshot::Sender<()>) {
         while let Some((at, split)) = first_split(&entries) {
             self.apply(entries.drain(..at).collect(), oneshot::channel().0);
@@ -78,7 +79,7 @@ impl Running {
         self.apply(entries, done);
     }
 
-    /// Call before applying `command`. A split whose child exists already moves the gate without a fork.
+    /// Call before applying `command`. A split whose child already exists raises the epoch without a fork.
     pub(super) fn prepare_adopted_split(&mut self, command: &Command) {
         if let Command::Recovery(RecoveryCommand::AdoptSplit(split)) = command
             && self.machine.check_split(*split).is_ok()
@@ -106,7 +107,7 @@ impl Running {
             .forks
             .create(&self.context, fork, self.machine.child_rows(split))?;
         self.handle.gate.set_epoch(split.count());
-        // Their gateways route them again.
+        // The gateways of queued requests route them again, by the new slot table.
         self.driver.reject_queued();
         tracing::info!(partition = %self.id, child = %split.child, "partition is split");
         Ok(())

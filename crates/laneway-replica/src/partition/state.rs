@@ -1,4 +1,4 @@
-//! The replica's part in the state store: planning transactions, keeping replaced values readable, and announcing timers.
+//! The replica's part of the state store: plans transactions, delays freeing values, and publishes timers.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,8 @@ use crate::driver::Handle;
 use crate::error::RequestError;
 use crate::position::At;
 
-/// A reply names values by their location, and the leader reads them afterwards, also for a resend after a failover.
+/// How long a replaced value stays readable. A reply holds only a value's location, which the leader reads
+/// afterwards, also for a retry after a failover.
 const REPLACED_VALUES_KEPT_US: u64 = 10_000_000;
 
 /// The state store's share of a transaction in one partition.
@@ -31,7 +32,7 @@ pub(crate) struct StateAsk {
     frames: Bytes,
 }
 
-/// Deletions of values that the payload store has not been told of, each with its monotonic time.
+/// Deletions of values that are not passed on to the payload store yet, each with its monotonic time.
 pub(super) type Releases = VecDeque<(u64, StoreChange)>;
 
 impl PartitionHandle {
@@ -46,7 +47,7 @@ impl PartitionHandle {
         self.submit(request, bytes)?.outcome(self.link.waits, self).await
     }
 
-    /// [`Self::ask_bundle`] for a transaction that uses the state store or message queues, which name ranges of `frames`.
+    /// [`Self::ask_bundle`] with state operations or message queues, whose payloads are ranges of `frames`.
     #[doc(hidden)]
     pub async fn ask_with_state(
         &self,
@@ -70,7 +71,7 @@ impl PartitionHandle {
     }
 }
 
-/// What the actor queues. [`Ask`] is released, so it cannot gain a variant.
+/// What the actor queues. It wraps [`Ask`], which is public API and so cannot gain a variant.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(super) ask: Ask,
@@ -113,7 +114,7 @@ impl Running {
         }: StateAsk,
         draft: &mut Draft,
     ) -> Plan {
-        // The caller will wait and ask again, so the log is spared the rejection.
+        // The caller will wait and retry, so this rejection need not enter the log.
         if let Some(key) = self.machine.held_key(&part, draft.stamps) {
             return Plan::Answer(Ok(Reply::State(StateReply::Rejected(Rejection::Held(key)))));
         }
@@ -155,7 +156,7 @@ impl Running {
         }))
     }
 
-    /// Marks the sends whose dedup id is stored. Returns false if they must wait for another entry or transaction.
+    /// Marks the sends whose dedup id is stored. Returns false if they must wait for an entry or transaction.
     ///
     /// It adds nothing to the overlay, because the rest of the transaction may still be rejected.
     fn plan_sends(
@@ -168,7 +169,7 @@ impl Running {
         let must_wait = |part: &MessagePart| {
             self.machine
                 .fifo_groups(part)
-                .any(|group| self.is_awaited(group, None))
+                .any(|group| self.waits_for_prepared(group, None))
         };
         if decides && parts.iter().any(must_wait) {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! The handles of all partitions. A handle is created on first use and outlives the replicas that come and go behind it.
+//! The handles of all partitions. A handle is created on first use, and outlives the replicas behind it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

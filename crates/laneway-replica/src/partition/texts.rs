@@ -1,6 +1,6 @@
-//! Callers' texts that stay in memory although their commands are never rejected: errors, and the ids of dead letters.
+//! Limits the memory of error texts and dead letters' ids, which come in commands that are never rejected.
 //!
-//! When memory is short, the leader shortens them before it proposes. `apply` cannot, because all replicas must store the same.
+//! When memory is short, the leader shortens them. `apply` cannot, because all replicas must store the same.
 
 use laneway_core::command::{Ack, Command, Nack, NackContext};
 use laneway_core::controls::ControlCommand;
@@ -43,7 +43,7 @@ impl LongText<'_> {
 }
 
 impl Running {
-    /// Holds room for the request's long texts, or shortens them if there is none.
+    /// Charges memory for the request's long texts, or shortens them if memory is short.
     pub(super) fn admit_texts(&self, ask: &mut Ask) -> Option<MemoryCharge> {
         let mut texts = LongTexts::default();
         texts.add_ask(ask);
@@ -51,15 +51,15 @@ impl Running {
             return None;
         }
         let bytes = texts.0.iter().map(LongText::bytes).sum();
-        let room = self.driver.admit_optional(bytes);
-        if room.is_none() {
+        let charge = self.driver.admit_optional(bytes);
+        if charge.is_none() {
             texts.0.into_iter().for_each(LongText::shorten);
         }
-        room
+        charge
     }
 }
 
-/// The transaction id of a dead letter that was made while memory was short. The hash keeps different ids apart.
+/// A transaction id as a dead letter stores it while memory is short. The hash keeps different ids apart.
 #[doc(hidden)]
 pub fn shortened_id(id: &str) -> String {
     if id.len() <= ID_BYTES_MAX {

@@ -1,4 +1,5 @@
-//! When the leader proposes of its own accord. A timer proposes, it never mutates.
+//! Makes the leader propose a tick when a deadline passes, because a machine's time advances only with
+//! entries. The timer itself changes no state. See `docs/internals/time.md`.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::running::Running;
 use crate::clock::Clock;
 use crate::driver::Msg;
 
-/// While a deadline is outstanding the log gets an entry at least this often, so that a successor knows the time.
+/// The longest time without an entry while a lease-time deadline is pending. It keeps followers' skew fresh.
 const TICK_US_MAX: u64 = 500_000;
 
 /// Shortest sleep of the timer, so that a burst of deadlines makes few entries.
@@ -31,17 +32,17 @@ pub(super) struct Timers {
     last_entry: u64,
 }
 
-/// A tick that is to come. There is one at most: each would be followed by another.
+/// The pending timer. Dropping it cancels it, because each extra timer would keep rearming itself.
 #[derive(Debug)]
 struct Armed {
     /// Monotonic time.
     at: u64,
-    sending: JoinHandle<Result<(), MessagingErr<Msg<Running>>>>,
+    timer: JoinHandle<Result<(), MessagingErr<Msg<Running>>>>,
 }
 
 impl Drop for Armed {
     fn drop(&mut self) {
-        self.sending.abort();
+        self.timer.abort();
     }
 }
 
@@ -52,7 +53,7 @@ impl Timers {
 }
 
 impl Running {
-    /// Makes sure that a tick comes when the next deadline does.
+    /// Arms the timer for the next deadline, unless it will already fire by then.
     pub(super) fn arm_timer(&mut self) {
         let Some(wait) = self.next_due_us() else { return };
         let now = self.context.clock.monotonic_us();
@@ -64,14 +65,14 @@ impl Running {
         let wait = Duration::from_micros(due - now);
         self.timers.armed = Some(Armed {
             at: due,
-            sending: self
+            timer: self
                 .driver
                 .myself()
                 .send_after(wait, || Msg::Custom(PartitionMsg::Tick)),
         });
     }
 
-    /// µs until something is due on the leader; `None` when nothing is outstanding.
+    /// The µs until the leader must propose a tick or sweep. `None` if nothing is pending.
     fn next_due_us(&self) -> Option<u64> {
         if !self.driver.is_serving() {
             return None;
@@ -95,10 +96,10 @@ impl Running {
         .flatten()
         .min();
         let lease = deadline.map(|deadline| deadline.0.saturating_sub(now.lease.0));
-        let ripe = self
+        let delay_end = self
             .machine
             .next_ripening()
-            .map(|ripe| ripe.0.saturating_sub(now.wall.0));
+            .map(|delay_end| delay_end.0.saturating_sub(now.wall.0));
         let heartbeat = deadline.map(|_| {
             let since = self
                 .context
@@ -109,12 +110,12 @@ impl Running {
         });
         let expiry = first_deadline(state::Clock::Wall)
             .map(|at| at.saturating_add(EXPIRY_DELAY_US).saturating_sub(now.wall.0));
-        [lease, ripe, heartbeat, expiry].into_iter().flatten().min()
+        [lease, delay_end, heartbeat, expiry].into_iter().flatten().min()
     }
 
     pub(super) fn tick(&mut self) {
         self.timers.armed = None;
-        // Other entries bring the time along, but sweep nothing.
+        // Any other entry advances the time too, but only a sweep drops the rows of deleted queues.
         let sweep = self.machine.sweepable();
         let is_wanted = self.driver.is_idle() || sweep && !self.driver.has_internal_queued();
         if is_wanted && self.next_due_us().is_some_and(|wait| wait < TIMER_US_MIN) {

@@ -1,4 +1,4 @@
-//! Tracks the new partitions that splits create on this node, from writing their directories until they are open.
+//! Tracks each *fork*, a split's new partition on this node, from writing its directory until it is open.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -31,7 +31,7 @@ pub(crate) struct State {
 pub(crate) enum Stage {
     Writing,
     Written,
-    /// The parent got a snapshot from after the split.
+    /// The parent installed a snapshot from after the split, so the child must start empty.
     Skipped,
 }
 
@@ -52,13 +52,13 @@ impl Forks {
             .collect()
     }
 
-    /// A number that changes with every fork, or `None` while a child that is not open may refer to WAL segments.
+    /// A number that changes with every fork. `None` while an unopened child may refer to WAL segments.
     pub(crate) fn settled(&self) -> Option<u64> {
         let state = self.state.borrow();
         state.unopened.is_empty().then_some(state.changes)
     }
 
-    /// Writes the child's directory and has it opened. Blocking.
+    /// Writes the child's directory and queues it for opening. Blocking.
     pub(crate) fn create(
         &self,
         context: &ReplicaContext,
@@ -68,8 +68,8 @@ impl Forks {
         let _creating = self.creating.lock().unwrap_or_else(PoisonError::into_inner);
         let (child, vfs) = (fork.child, &context.vfs);
         let dir = context.for_partition(child).dir;
-        // Replaying the split must not reset a replica that has run, or revive one that was deleted. A deletion writes
-        // its tombstone before it removes the log, hence this order.
+        // Replaying the split must not reset a replica that has run, or revive one that was deleted. A
+        // deletion writes its tombstone before it removes the log, hence this order.
         if context.wal.last(child).is_some() || Tombstone::read(&**vfs, &dir)?.is_some() {
             return Ok(());
         }
@@ -83,7 +83,7 @@ impl Forks {
         Ok(written?)
     }
 
-    /// Has the children opened that `parent` got between two split epochs. They may need this node's vote.
+    /// Queues the children that `parent` got between two epochs for opening. They may need this node's vote.
     pub(crate) fn skipped(&self, parent: PartitionId, from: u16, to: u16) {
         let table = SlotTable::new(self.initial, to);
         for child in (from..to.min(SLOTS))

@@ -1,4 +1,4 @@
-//! Keeps requests from acting on a partition that is not the one their gateway meant.
+//! Rejects requests that were routed by a slot table from before a split, and may be at the wrong partition.
 
 use laneway_core::ids::PartitionId;
 
@@ -8,8 +8,8 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::partition::PartitionHandle;
 
 impl Replicas {
-    /// Runs a request at the leader of `group`. `routed_by` is the partition count of the slot table that chose the
-    /// group, or `u16::MAX` if the request holds whichever slots the group has.
+    /// Runs a request at the leader of `group`. `routed_by` is the partition count of the slot table that
+    /// chose the group, or `u16::MAX` if the request applies to whichever slots the group has.
     pub async fn fenced<T, F: Future<Output = Result<T, RequestError>>>(
         &self,
         group: PartitionId,
@@ -30,7 +30,7 @@ impl Replicas {
         let result = run().await;
         match split() {
             Some(partition) if !writes => Err(wrong_partition(partition)),
-            // The split did not wait for it: it was slow, or leadership changed.
+            // The split did not wait for this write, because it was slow or leadership changed.
             Some(partition) if result.is_ok() => Err(outcome_unknown(
                 "the partition was split during the request",
                 partition,
@@ -39,7 +39,7 @@ impl Replicas {
         }
     }
 
-    /// A child serves once it is in the slot table and has the catalog changes that were acknowledged without it.
+    /// A child serves once it is in the slot table and has the catalog changes acknowledged without it.
     fn is_published(&self, partition: &PartitionHandle) -> bool {
         if partition.gate.epoch() == 0 {
             return true;

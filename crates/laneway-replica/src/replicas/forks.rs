@@ -40,8 +40,8 @@ impl Replicas {
         }
     }
 
-    /// Fails if a replica here is still to create `id`: that copy counts towards the quorum that stored the moved messages.
-    pub(super) fn check_no_fork_is_due(&self, id: PartitionId) -> Result<(), OpenError> {
+    /// Fails if a local split has yet to create `id`. That copy counts towards the moved messages' quorum.
+    pub(super) fn check_no_fork_pending(&self, id: PartitionId) -> Result<(), OpenError> {
         let forks = &self.context.forks;
         if id.0 < forks.initial || self.partition(id).is_some() {
             return Ok(());
@@ -65,7 +65,7 @@ impl Replicas {
     }
 
     /// Prepares for opening `id` empty. A split that is applied later leaves its directory alone.
-    pub(super) async fn forgo_fork(&self, id: PartitionId) -> Result<(), OpenError> {
+    pub(super) async fn skip_fork(&self, id: PartitionId) -> Result<(), OpenError> {
         if id.0 < self.context.forks.initial || self.partition(id).is_some() {
             return Ok(());
         }

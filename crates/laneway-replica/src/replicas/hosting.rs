@@ -1,6 +1,6 @@
 //! Opens and deletes replicas while the node runs.
 //!
-//! Writing the [`Tombstone`] commits a deletion. The log and the directory go afterwards, again after a crash if need be.
+//! Writing the [`Tombstone`] commits a deletion. The log and directory are removed next, or after a crash.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,19 +51,19 @@ impl Replicas {
 
     /// Opens a replica that gets all its data from the partition's leader.
     pub async fn open_empty(&self, id: PartitionId) -> Result<(), OpenError> {
-        self.check_no_fork_is_due(id)?;
+        self.check_no_fork_pending(id)?;
         self.open_without_fork(id).await
     }
 
-    /// Like [`Self::open_empty`], even if a replica here has yet to apply the split that creates the partition.
+    /// Like [`Self::open_empty`], even if a local replica has yet to apply the split that creates it.
     #[doc(hidden)]
     pub async fn open_without_fork(&self, id: PartitionId) -> Result<(), OpenError> {
-        self.forgo_fork(id).await?;
+        self.skip_fork(id).await?;
         self.open_partition(id).await
     }
 
-    /// Closes the replica, and deletes it if `is_removed` then confirms that its group no longer includes it. Otherwise it is
-    /// reopened. Asking after closing rules out that the replica is added again and acknowledges entries in between.
+    /// Closes the replica, and deletes it if `is_removed` then confirms that its group no longer includes it.
+    /// Otherwise it is reopened. Closing first keeps it from being added again and acknowledging entries.
     ///
     /// Returns whether it was deleted. Not cancel safe.
     pub async fn drop_partition(
@@ -99,7 +99,7 @@ impl Replicas {
         Ok(true)
     }
 
-    /// Returns false, and leaves it alone, unless the replica is fully open.
+    /// Stops a replica's group and actor. Does nothing and returns false unless it is fully open.
     pub(super) async fn close(&self, replica: &AnyReplica) -> bool {
         let handle = replica.handle();
         let release = |reply| SupervisorMsg::Release(replica.clone(), reply);
@@ -121,7 +121,7 @@ impl Replicas {
     }
 }
 
-/// The partitions to open at the start: the initial ones and all with a directory or a log, except deleted ones.
+/// The partitions to open at the start: initial ones and all with a directory or log, except deleted ones.
 pub(super) async fn find_hosted(
     context: &ReplicaContext,
     initial: u16,
@@ -132,9 +132,9 @@ pub(super) async fn find_hosted(
     };
     // Tombstones count too. A corrupt one must be found now, or its replica could never return.
     let number = |name: &String| name.trim_end_matches(".dropped").parse().ok();
-    let on_file: Vec<u16> = names.iter().filter_map(number).collect();
+    let on_disk_ids: Vec<u16> = names.iter().filter_map(number).collect();
     let exists =
-        |id: &PartitionId| id.0 < initial || on_file.contains(&id.0) || context.wal.last(*id).is_some();
+        |id: &PartitionId| id.0 < initial || on_disk_ids.contains(&id.0) || context.wal.last(*id).is_some();
     let mut hosted = Vec::new();
     for id in (0..PARTITIONS_MAX).map(PartitionId).filter(exists) {
         let tombstone = on_disk(&context.for_partition(id), id, recover_tombstone).await;

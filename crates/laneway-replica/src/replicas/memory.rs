@@ -1,4 +1,4 @@
-//! The replicas' memory account.
+//! Reports the replicas' use of memory, and takes followers' reports that theirs is full.
 
 use std::sync::PoisonError;
 
@@ -27,8 +27,8 @@ impl Replicas {
         sums
     }
 
-    /// Makes the group reject new data for a short time, because its replica on `node` has no memory for it. If that node
-    /// `is_overfull`, the group also rejects the rows that a transaction with acks would add.
+    /// Makes the group reject new data for a short time, because its replica on `node` has no memory for it.
+    /// If that node `is_overfull`, the group also rejects the rows that a transaction with acks would add.
     pub fn note_full_replica(&self, group: PartitionId, node: u16, is_overfull: bool) {
         let link = if group == PartitionId::CATALOG {
             &self.catalog.common().link

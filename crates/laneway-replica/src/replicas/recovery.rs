@@ -1,4 +1,4 @@
-//! Makes a replica the only voter of a group that lost its quorum, while the node and its other replicas run.
+//! Makes a replica the only voter of a group that lost its quorum, while the node keeps running.
 
 use std::error::Error;
 use std::sync::{Arc, PoisonError};
@@ -31,7 +31,7 @@ const STAGING_EXTENSION: &str = "empty";
 type Rewritten = Result<(), Box<dyn Error + Send + Sync>>;
 
 impl Replicas {
-    /// A number that changes with every split here, or `None` while a split has a child that is not open yet.
+    /// A number that changes with every split here. `None` while a split's child is not open yet.
     #[doc(hidden)]
     pub fn settled_forks(&self) -> Option<u64> {
         self.context.forks.settled()
@@ -57,7 +57,7 @@ impl Replicas {
         .await
     }
 
-    /// Creates a partition of which no replica is left, empty. `split` is the latest one that it took part in.
+    /// Recreates, empty, a partition that has no replica left. `split` is the last one that it took part in.
     ///
     /// Fails without a change if this node has a log of it. Not cancel safe.
     #[doc(hidden)]
@@ -67,7 +67,7 @@ impl Replicas {
         split: Option<Split>,
         term_floor: u64,
     ) -> Result<(), OpenError> {
-        // Opening it first marks the tombstone of an earlier replica, which would otherwise delete the new files.
+        // Opening it first disarms an earlier replica's tombstone, which would delete the new files.
         self.open_partition(id).await?;
         let now = WallTime(self.clock.wall_us());
         self.rewrite(id, move |context| {
@@ -134,7 +134,7 @@ impl Replicas {
     }
 }
 
-/// Replaces the directory of an empty replica. Like the child of a split, it is built aside and published by one rename.
+/// Replaces an empty replica's directory. The new one is staged, and then published by one rename.
 fn write_empty(context: &ReplicaContext, id: PartitionId, split: Option<Split>, now: WallTime) -> Rewritten {
     let (vfs, staging) = (&context.vfs, context.dir.with_extension(STAGING_EXTENSION));
     let name = sole_voter_checkpoint(context.raft_id)?;

@@ -24,7 +24,9 @@ use crate::propagator;
 use crate::ready::ReadySink;
 use crate::replica::{Forks, ReplicaContext};
 use crate::seams::Seams;
-use crate::supervisor::{ACTOR_STOP_WAIT, AnyReplica, NodeSupervisor, SupervisorMsg, let_end, start};
+use crate::supervisor::{
+    ACTOR_STOP_WAIT, AnyReplica, NodeSupervisor, SupervisorMsg, announce_shutdown, start,
+};
 
 /// An opened data directory and the options to run it with.
 #[derive(Debug)]
@@ -55,7 +57,7 @@ pub enum StartError {
         lane: LaneId,
         offset: Offset,
     },
-    /// The named step failed in the operating system.
+    /// The named step failed with an I/O error.
     Io(&'static str, std::io::Error),
 }
 
@@ -204,7 +206,7 @@ async fn check_messages(replicas: &[AnyReplica]) -> Result<(), StartError> {
 
 /// Stops what a failed start left running.
 async fn abandon(supervisor: &ActorRef<SupervisorMsg>, replicas: &[AnyReplica]) {
-    let_end(supervisor).await;
+    announce_shutdown(supervisor).await;
     let groups = replicas.iter().map(|replica| replica.handle().link.group());
     let groups: Vec<_> = groups.flatten().collect();
     for group in groups {

@@ -1,3 +1,5 @@
+//! Tests how long outgoing snapshots are held, and that damaged data is not sent.
+
 use laneway_core::ids::{CatalogVersion, QueueId};
 use laneway_core::settings::{QueueRow, QueueSettings};
 use laneway_core::time::WallTime;
@@ -12,9 +14,9 @@ use crate::seams::Seams;
 use crate::{IDENTITY_FILE, Replicas, Setup};
 
 #[derive(Debug)]
-struct Nobody;
+struct IgnoreReadiness;
 
-impl ReadySink for Nobody {
+impl ReadySink for IgnoreReadiness {
     fn publish(&self, _: PartitionId, _: &ReadyKey, _: usize) {}
     fn reset(&self, _: PartitionId) {}
 }
@@ -45,7 +47,7 @@ pub(crate) fn small_wal_setup(data_dir: std::path::PathBuf) -> Setup {
         data_dir,
         seams,
         peers: None,
-        ready: Arc::new(Nobody),
+        ready: Arc::new(IgnoreReadiness),
         limits: NodeLimits {
             disk_free_bytes_min: 0,
             ..NodeLimits::default()
@@ -96,7 +98,7 @@ fn made(vfs: &Arc<dyn Vfs>, base: &std::path::Path, index: u64) -> OutgoingSnaps
 }
 
 #[test]
-fn held_snapshot_outlives_a_restart_unless_the_log_behind_it_is_gone() {
+fn held_snapshot_outlives_a_restart_unless_later_entries_are_purged() {
     let dir = tempfile::tempdir().unwrap();
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
     let base = dir.path().join("0001");
@@ -107,38 +109,42 @@ fn held_snapshot_outlives_a_restart_unless_the_log_behind_it_is_gone() {
     let (wal, _) = Wal::open(Arc::clone(&vfs), dir.path().join("wal"), options).unwrap();
     made(&vfs, &base, 5);
     let hub = SnapshotHub::default();
-    assert_eq!((hub.hold(P), hub.holds_any()), (None, false));
-    hub.take_up(&vfs, &wal, &base, P).unwrap();
-    assert_eq!((hub.hold(P), hub.holds_any()), (Some(5), true));
-    hub.making(P, Some(3));
-    assert_eq!(hub.hold(P), Some(3), "that of the older one");
-    hub.put(P, Held::new(made(&vfs, &base, 7)));
-    assert_eq!(hub.hold(P), Some(7));
-    hub.give_up(false, |_| true);
-    assert_eq!(hub.hold(P), Some(7), "nobody had time to ask for it");
+    assert_eq!((hub.purge_limit(P), hub.holds_any()), (None, false));
+    hub.recover_outgoing(&vfs, &wal, &base, P).unwrap();
+    assert_eq!((hub.purge_limit(P), hub.holds_any()), (Some(5), true));
+    hub.set_building(P, Some(3));
+    assert_eq!(hub.purge_limit(P), Some(3), "that of the older one");
+    hub.put(P, HeldSnapshot::new(made(&vfs, &base, 7)));
+    assert_eq!(hub.purge_limit(P), Some(7));
+    hub.release_expired(false, |_| true);
+    assert_eq!(hub.purge_limit(P), Some(7), "nobody had time to ask for it");
 
     wal.restart_behind(P, (7, 1, 1)).unwrap();
-    hub.take_up(&vfs, &wal, &base, P).unwrap();
-    assert_eq!(hub.hold(P), Some(7), "the log goes on behind it");
+    hub.recover_outgoing(&vfs, &wal, &base, P).unwrap();
+    assert_eq!(hub.purge_limit(P), Some(7), "the log goes on behind it");
     let ahead = SnapshotHub::default();
-    ahead.put(P, Held::new(made(&vfs, &base, 6)));
-    ahead.take_up(&vfs, &wal, &base, P).unwrap();
-    assert_eq!(ahead.hold(P), None, "a snapshot that was received is newer");
+    ahead.put(P, HeldSnapshot::new(made(&vfs, &base, 6)));
+    ahead.recover_outgoing(&vfs, &wal, &base, P).unwrap();
+    assert_eq!(
+        ahead.purge_limit(P),
+        None,
+        "a snapshot that was received is newer"
+    );
 
     let later = SnapshotHub::default();
-    later.take_up(&vfs, &wal, &base, P).unwrap();
-    assert_eq!(later.hold(P), Some(7));
-    later.give_up(true, |_| true);
-    assert_eq!((later.hold(P), later.holds_any()), (None, false));
+    later.recover_outgoing(&vfs, &wal, &base, P).unwrap();
+    assert_eq!(later.purge_limit(P), Some(7));
+    later.release_expired(true, |_| true);
+    assert_eq!((later.purge_limit(P), later.holds_any()), (None, false));
     made(&vfs, &base, 6);
-    later.take_up(&vfs, &wal, &base, P).unwrap();
-    assert_eq!(later.hold(P), None, "the log begins behind it");
+    later.recover_outgoing(&vfs, &wal, &base, P).unwrap();
+    assert_eq!(later.purge_limit(P), None, "the log begins behind it");
     assert!(vfs.list(&base).unwrap().is_empty());
     wal.close();
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_data_is_sent_only_when_no_whole_data_came_for_long() {
+async fn damaged_data_is_sent_only_after_waiting_for_an_intact_leader() {
     let hub = SnapshotHub::default();
     let damaged = [DamagedFile {
         file: "1.backlog".into(),
@@ -146,21 +152,21 @@ async fn damaged_data_is_sent_only_when_no_whole_data_came_for_long() {
     }];
     let wait = async |time| tokio::time::advance(time).await;
     assert_eq!(hub.check_damage(P, &[]), Ok(()));
-    wait(WHOLE_DATA_WAIT).await;
+    wait(INTACT_LEADER_WAIT).await;
     let refused = hub.check_damage(P, &damaged).unwrap_err();
     assert!(refused.contains("1.backlog is corrupt at byte 7"), "{refused}");
-    wait(WHOLE_DATA_WAIT / 2).await;
-    hub.give_up(false, |_| true);
+    wait(INTACT_LEADER_WAIT / 2).await;
+    hub.release_expired(false, |_| true);
     hub.check_damage(P, &damaged).unwrap_err();
-    wait(WHOLE_DATA_WAIT / 2).await;
+    wait(INTACT_LEADER_WAIT / 2).await;
     assert_eq!(hub.check_damage(P, &damaged), Ok(()));
-    hub.give_up(false, |_| false);
+    hub.release_expired(false, |_| false);
     hub.check_damage(P, &damaged)
         .expect_err("another node led in between");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_that_nobody_has_met_is_found_before_it_is_sent() {
+async fn undetected_damage_is_found_before_it_is_sent() {
     let dir = tempfile::tempdir().unwrap();
     let replicas = start_with_small_wal(dir.path().join("data")).await;
     let partition = replicas.partition(PartitionId(0)).unwrap();
@@ -175,7 +181,7 @@ async fn damage_that_nobody_has_met_is_found_before_it_is_sent() {
         .map(|file| file.path())
         .find(|path| path.extension().is_some_and(|kind| kind == "backlog"));
     let backlog = backlog.unwrap();
-    // The scrub that follows a start is over.
+    // The scrub that follows a start has finished.
     assert!(stores.damaged().is_empty());
     let mut bytes = std::fs::read(&backlog).unwrap();
     bytes[2000] ^= 1;
@@ -183,18 +189,18 @@ async fn damage_that_nobody_has_met_is_found_before_it_is_sent() {
 
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
     let hub = Arc::new(SnapshotHub::default());
-    let (maker, mut wanted) = mpsc::unbounded_channel();
-    hub.connect(maker);
+    let (sender, mut wanted) = mpsc::unbounded_channel();
+    hub.connect(sender);
     let (id, made) = OutgoingSnapshot::create(&*vfs, &dir.path().join("out")).unwrap();
-    let making = tokio::spawn(Arc::clone(&hub).make(vfs, partition.id));
-    let ask: MakeSnapshot = wanted.recv().await.unwrap();
-    let answer = MadeSnapshot {
+    let building = tokio::spawn(Arc::clone(&hub).make(vfs, partition.id));
+    let ask: SnapshotRequest = wanted.recv().await.unwrap();
+    let answer = UnsealedSnapshot {
         id,
         dir: made.clone(),
         stores: Some(stores),
     };
     assert!(ask.reply.send(Ok(answer)).is_ok());
-    let refused = making.await.unwrap().unwrap_err();
+    let refused = building.await.unwrap().unwrap_err();
     assert!(refused.contains("is corrupt at byte"), "{refused}");
     assert!(!made.exists(), "it would keep removed files on the disk");
     replicas.begin_shutdown().await;
@@ -207,9 +213,9 @@ async fn damage_that_nobody_has_met_is_found_before_it_is_sent() {
 fn snapshot_that_a_receiver_has_lingers_for_others() {
     let dir = tempfile::tempdir().unwrap();
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
-    let held = Held::new(made(&vfs, &dir.path().join("0001"), 5));
+    let held = HeldSnapshot::new(made(&vfs, &dir.path().join("0001"), 5));
     held.keep(Duration::ZERO);
-    assert!(held.is_over());
+    assert!(held.is_expired());
     held.keep(LINGER);
-    assert!(!held.is_over());
+    assert!(!held.is_expired());
 }

@@ -1,4 +1,4 @@
-//! Entries that stay in flight until a test has them rejected.
+//! Tests pipelining with entries that stay in flight until the test rejects them.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::snapshot::tests::small_wal_setup;
 
 const QUEUE: QueueId = QueueId(1);
 
-/// Rejects the next entry, if there is a receiver that says when.
+/// Rejects the next entry if it holds a receiver, and reports that once the receiver resolves.
 #[derive(Debug, Default)]
 struct RejectNext(Mutex<Option<oneshot::Receiver<()>>>);
 
@@ -58,7 +58,7 @@ struct Partition {
 }
 
 impl Partition {
-    /// With one message, at offset 0.
+    /// Starts a partition that has one message, at offset 0.
     async fn start(depth: u16) -> Self {
         let (dir, faults) = (tempfile::tempdir().unwrap(), Arc::<RejectNext>::default());
         let mut setup = small_wal_setup(dir.path().join("data"));
@@ -92,7 +92,7 @@ impl Partition {
         Doomed(reject, asked)
     }
 
-    /// Submits `ask`, and checks that it stays queued when the actor has had many turns to propose it.
+    /// Submits `ask`, and checks that it stays queued after the actor has had many turns to propose it.
     async fn ask_and_see_it_wait(&self, ask: Ask) -> Asked {
         let queued = || self.handle.look(|running| running.driver.queued().len());
         let before = queued().await.unwrap();
@@ -162,19 +162,19 @@ async fn entry_behind_a_rejected_one_takes_effect() {
     let partition = Partition::start(4).await;
     let doomed = partition.doom(Ask::Push(push("t"))).await;
     assert_eq!(pushed(partition.ask(Ask::Push(push("u")))).await, (1, false));
-    // The first entry is not in the log, or it would have been applied by now. So its keys count no more.
+    // The first entry is not in the log, or it would have been applied by now. So its keys are dropped.
     assert_eq!(pushed(partition.ask(Ask::Push(push("t")))).await, (2, false));
     doomed.reject().await;
 }
 
 #[tokio::test]
 async fn retry_waits_for_its_first_attempt() {
-    let of_client = RequestKey {
+    let client_key = RequestKey {
         id: "r".to_owned(),
         part: 0,
         content: 1,
     };
-    for request in [of_client, RequestKey::of_gateway((1, 2))] {
+    for request in [client_key, RequestKey::of_gateway((1, 2))] {
         let partition = Partition::start(4).await;
         let attempt = || {
             Ask::Push(PushAsk {
