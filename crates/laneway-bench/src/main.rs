@@ -55,11 +55,7 @@ enum Benchmark {
     /// Time, CPU and context switches of one push at a time, on one node and on three.
     Single,
     /// The load for a profile-guided build. It reports no figures, and tolerates some failures.
-    Train {
-        /// Only small workloads on queues, for a binary that runs under valgrind.
-        #[arg(long)]
-        light: bool,
-    },
+    Train,
     /// The capacity of nine nodes over that of three, over HTTP and through the Rust library. Clients, lanes and partitions grow with the nodes.
     Nodes,
     /// The slowest push while a node is killed, and while it hangs.
@@ -125,7 +121,7 @@ async fn main() -> Result<()> {
             Benchmark::Compare(options) => compare::run(&args, options).await,
             Benchmark::Messages => messages::run(&args).await,
             Benchmark::Single => single::run(&args).await,
-            Benchmark::Train { light } => train::run(&args, *light).await,
+            Benchmark::Train => train::run(&args).await,
             Benchmark::Nodes => nodes::capacity(&args).await,
             Benchmark::Failover => nodes::failover(&args).await,
             Benchmark::Partitions => resources::partitions(&args).await,

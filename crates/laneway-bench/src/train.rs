@@ -1,4 +1,4 @@
-//! The load from which `cargo xtask pgo` and `cargo xtask link-order` learn which code is hot.
+//! The load from which `cargo xtask pgo` learns which code is hot.
 
 use anyhow::{Result, ensure};
 
@@ -6,37 +6,22 @@ use crate::cluster::Cluster;
 use crate::library::Library;
 use crate::messages::MessageQueues;
 use crate::table::WORKLOADS;
-use crate::workload::Workload;
 use crate::{Args, single, state, tls, topics};
 
-const LIGHT_WORKLOADS: [(&str, Workload); 2] = [
-    (
-        "push, pop and ack",
-        Workload::Cycle {
-            queues: 1,
-            rate: None,
-        },
-    ),
-    ("drain a backlog", Workload::Drain { messages: 3_200 }),
-];
-
-pub(crate) async fn run(args: &Args, is_light: bool) -> Result<String> {
+pub(crate) async fn run(args: &Args) -> Result<String> {
     let mut training = Training::default();
     let (cluster, lanes) = Cluster::dev(&args.binary, 3, None).await?;
     let (messages, library) = (MessageQueues(lanes.clone()), Library::new(lanes.clone())?);
-    let workloads: &[_] = if is_light { &LIGHT_WORKLOADS } else { &WORKLOADS };
-    for (name, workload) in workloads {
+    for (name, workload) in WORKLOADS {
         training.record(name, workload.run(&cluster, &lanes, args.window()).await);
         training.record(name, workload.run(&cluster, &messages, args.window()).await);
         training.record(name, workload.run(&cluster, &library, args.window()).await);
     }
     drop(cluster);
     training.record("one push at a time", single::run(args).await);
-    if !is_light {
-        training.record("TLS and authentication", tls::run(args, 10).await);
-        training.record("topics", topics::run(args, 2_000).await);
-        training.record("KV and timers", state::run(args, 10_000).await);
-    }
+    training.record("TLS and authentication", tls::run(args, 10).await);
+    training.record("topics", topics::run(args, 2_000).await);
+    training.record("KV and timers", state::run(args, 10_000).await);
     training.finish()
 }
 

@@ -6,7 +6,6 @@ use std::process::Command;
 use anyhow::Result;
 use clap::Args;
 
-use crate::link_order;
 use crate::repo::{self, release_binary, run};
 
 #[derive(Debug, Args)]
@@ -21,9 +20,7 @@ pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
         option.starts_with("--binary") || ["help", "--help", "-h"].contains(&option.as_str())
     };
     if !options.is_empty() && !options.iter().any(skips_build) {
-        let broker = release_binary()?;
-        link_order::warn_if_outdated(&broker)?;
-        bench.arg("--binary").arg(broker);
+        bench.arg("--binary").arg(release_binary()?);
     }
     run(bench.args(options))
 }

@@ -21,7 +21,6 @@ mod dist;
 mod fuzz;
 mod libraries;
 mod licenses;
-mod link_order;
 mod lint_scripts;
 mod mutants;
 mod queen_suites;
@@ -62,8 +61,6 @@ enum Task {
         /// Where to write it.
         out: PathBuf,
     },
-    /// Records the functions that a node runs, in the order in which release builds link them. Needs `valgrind` and `nm`.
-    LinkOrder,
     /// Lints and renders the Compose file, Helm chart and alert rules, and runs their commands as processes on loopback.
     ///
     /// Needs helm, docker-compose 2 or later, promtool and curl.
@@ -132,7 +129,6 @@ fn main() -> ExitCode {
         Task::Licenses => licenses::check(),
         Task::Dist(args) => dist::run(&args),
         Task::Pgo { out } => dist::pgo::write(&out),
-        Task::LinkOrder => link_order::write(),
         Task::DeployCheck(args) => deploy::check(&args),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
