@@ -26,7 +26,7 @@ pub struct ForcedEntries {
 
 /// Makes `raft_id` the only voter, in a new term, and commits the whole log.
 ///
-/// The caller must have made sure that the former voters can never form a quorum again.
+/// The caller must ensure that the former voters can never form a quorum again.
 pub fn force_membership(
     wal: &Wal,
     group: PartitionId,
@@ -56,7 +56,7 @@ pub fn force_membership(
     wait(wal, |done| wal.append(group, entries, done))?;
     let committed = format::log_id((index, term, raft_id));
     wal.save_committed(group, format::encode_committed(&committed));
-    // A commit position reaches the disk only with another write.
+    // The committed position becomes durable only along with another write.
     wait(wal, |done| wal.save_vote(group, vote, done))
 }
 
@@ -70,7 +70,7 @@ pub fn stored_term(wal: &Wal, group: PartitionId) -> io::Result<u64> {
 
 /// The first checkpoint of a group that starts over with `raft_id` as its only member.
 ///
-/// It lies beyond [`CheckpointName::forked`], so that a replica which a late split creates is replaced by a snapshot.
+/// It is later than [`CheckpointName::forked`], so a replica that a late split creates gets a snapshot.
 pub fn sole_voter_checkpoint(raft_id: u64) -> io::Result<CheckpointName> {
     let (index, term, leader) = (2, 0, 0);
     let at = format::log_id((index, term, leader));

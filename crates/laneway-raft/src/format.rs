@@ -1,4 +1,5 @@
-//! How votes, log ids and memberships are stored: our own rows, so that openraft may change its own.
+//! The stored bytes of votes, log ids, memberships and entries. They are encoded from our own `…Row` structs,
+//! so that a change to openraft's types cannot change them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,13 +18,12 @@ const KIND_NORMAL: u8 = 1;
 /// `WalEntry::kind` of a membership change.
 const KIND_MEMBERSHIP: u8 = 2;
 
-/// Stored bytes that are not what they should be.
+/// Why stored bytes could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormatError {
-    /// Not decodable.
     #[error("stored {what} is corrupt: {source}")]
     Decode { what: &'static str, source: DecodeError },
-    /// A membership without a quorum, or with a voter that is no member.
+    /// A membership with an empty voter set, or with a voter that is not a member.
     #[error("stored membership is contradictory: {reason}")]
     Membership { reason: String },
     /// An entry of a kind that this version does not know.
@@ -85,7 +85,7 @@ impl LogIdRow {
     }
 }
 
-/// More than one set of voters: a joint membership on its way from one to the next.
+/// A joint membership has two sets of voters: the old and the new one.
 #[derive(Serialize, Deserialize)]
 struct MembershipRow {
     voters: Vec<BTreeSet<u64>>,
@@ -287,11 +287,11 @@ mod tests {
             voters: vec![BTreeSet::new()],
             members: BTreeSet::new(),
         };
-        let stranger = MembershipRow {
+        let unknown_voter = MembershipRow {
             voters: vec![BTreeSet::from([1])],
             members: BTreeSet::new(),
         };
-        for row in [empty_quorum, stranger] {
+        for row in [empty_quorum, unknown_voter] {
             assert!(matches!(membership(row), Err(FormatError::Membership { .. })));
         }
         let unknown = WalEntry {

@@ -1,49 +1,45 @@
-//! What passes between a group and the state machine behind it.
+//! The messages that a group sends to its finite state machine (FSM), and the types in them.
 
 use std::fmt;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-/// Messages of a group to its state machine, on one channel: what is sent first is received first.
+/// A message from a group to its state machine. All use one channel, so they arrive in order.
 #[derive(Debug)]
 pub enum FsmMsg {
-    /// Committed entries, contiguous, in index order, following the last ones.
+    /// The next committed entries, contiguous and in index order. The next batch waits for `done`.
     ///
-    /// The next batch comes after `done` was sent. Dropping `done` says that the machine failed: the group stops, and
-    /// proposals in this batch are reported as not definite.
+    /// Dropping `done` means that the state machine failed: the group stops, and this batch's proposals fail
+    /// with an unknown outcome.
     Apply {
         /// At least one entry.
         entries: Vec<CommittedEntry>,
-        /// Send it when all entries are applied.
+        /// Signal this once all entries are applied.
         done: oneshot::Sender<()>,
     },
-    /// A proposal of this node will not be answered by an [`FsmMsg::Apply`] that it can rely on.
+    /// A proposal of this node failed or has an unknown outcome, so do not wait for its [`FsmMsg::Apply`].
     ProposalFailed {
         /// The number given to [`Group::propose`](crate::Group::propose).
         proposal: u64,
         /// True: it is not in the log and never will be. False: it may have been applied, or may still be.
         definite: bool,
     },
-    /// Who leads, as this node sees it. Sent once at start, before anything that is not replay, and at each change.
+    /// The leader as this node sees it. Sent once at start, right after the replay, and at each change.
     ///
-    /// A term in which this node leads is always closed by a message with `is_self: false` before the next one opens, and no
-    /// `Apply` order is implied: the first entry of the term may be applied before or after this message. A leader may plan as
-    /// soon as both were seen: `is_self` for a term, and an applied entry *of that term*.
+    /// Between two terms in which this node leads, there is always a message with `is_self: false`. The
+    /// term's first entry may be applied before or after this message. A leader may plan proposals once it
+    /// has seen both: `is_self` for a term, and an applied entry *of that term*.
     LeadershipChanged(Leadership),
-    /// Asks for the newest complete checkpoint. `None`: there is none yet. A dropped `reply` counts as `None`.
+    /// Asks for the newest complete checkpoint. `None`, or a dropped `reply`, means that there is none.
     Checkpoint {
-        /// Where to send its name.
         reply: oneshot::Sender<Option<CheckpointName>>,
     },
-    /// A snapshot of the leader was put in place: what the machine holds, and its files, are those of the past. It must end, the
-    /// group with it, and be opened anew from disk. Entries may still come before it has.
+    /// A snapshot from the leader has replaced the replica's files. The state machine is now stale: it must
+    /// stop with its group and be reopened from disk. Entries may still arrive until then.
     SnapshotPlaced,
-    /// The group ended by itself and will do nothing more. Not sent after [`Group::shutdown`](crate::Group::shutdown).
-    Stopped {
-        /// For the log: what ended it.
-        reason: String,
-    },
+    /// The group stopped by itself. Not sent after [`Group::shutdown`](crate::Group::shutdown).
+    Stopped { reason: String },
 }
 
 /// One committed entry.
@@ -53,9 +49,8 @@ pub struct CommittedEntry {
     pub index: u64,
     /// Term of the leader that appended it.
     pub term: u64,
-    /// Raft node id of that leader.
+    /// Raft id of that leader.
     pub leader: u64,
-    /// What it holds.
     pub payload: CommittedPayload,
 }
 
@@ -64,10 +59,10 @@ pub struct CommittedEntry {
 pub enum CommittedPayload {
     /// The first entry of a leader's term.
     Blank,
-    /// A proposal's body, the very bytes that are in the WAL's cache.
+    /// A proposal's body, shared with the WAL's cache.
     Normal(Bytes),
-    /// A membership took effect. Keep the bytes as they are: the next checkpoint stores the latest ones, for
-    /// [`AppliedState::membership`] and [`CheckpointName::membership`].
+    /// A new membership. The state machine must store the latest of these bytes, unchanged, in its
+    /// checkpoints, for [`AppliedState::membership`] and [`CheckpointName::membership`].
     Membership(Bytes),
 }
 
@@ -81,12 +76,12 @@ impl fmt::Debug for CommittedPayload {
     }
 }
 
-/// Who leads, as one node sees it.
+/// The current leader, as one node sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The term of the newest vote that this node has stored.
     pub term: u64,
-    /// Raft node id of the leader of that term, if this node knows one.
+    /// Raft id of the leader of that term, if this node knows one.
     pub leader: Option<u64>,
     /// Whether that is this node.
     pub is_self: bool,
@@ -108,14 +103,14 @@ pub struct AppliedState {
     pub membership: Bytes,
 }
 
-/// A complete checkpoint, by the last entry in it.
+/// Identifies a complete checkpoint by its last entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointName {
     /// Index of that entry.
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// Raft node id of its leader.
+    /// Raft id of its leader.
     pub leader: u64,
     /// The bytes of the latest [`CommittedPayload::Membership`] up to it; empty when there was none.
     pub membership: Bytes,

@@ -1,4 +1,4 @@
-//! One replicated log and its tasks.
+//! [`Group`], the handle of one Raft replica. It opens openraft and starts the tasks around it.
 
 mod error;
 mod follow;
@@ -28,14 +28,14 @@ pub use self::error::{
 };
 pub use self::members::Members;
 pub use self::options::{ELECTION_MS_MAX, ELECTION_MS_MIN, GroupOptions, HEARTBEAT_MS};
-use self::propose::{Proposal, Proposed, Proposer};
+use self::propose::{Proposal, Proposer, ProposerMsg};
 use self::read::Reader;
 pub use self::transfer::TRANSFER_LAG_MAX;
 use self::watch::LeadershipWatcher;
 use crate::format;
 use crate::fsm::{AppliedState, CheckpointName, FsmMsg, Leadership};
 use crate::log_store::{self, LogStore, Unsynced};
-use crate::machine::{Machine, Named};
+use crate::machine::{KnownCheckpoint, Machine};
 use crate::network::PeerNetwork;
 use crate::peer::{Peers, Registration};
 use crate::snapshot::{Receiver, SnapshotStore};
@@ -45,18 +45,19 @@ use crate::types::Types;
 /// Longest wait of [`Group::purge`] for the log to be purged on disk.
 pub const PURGE_WAIT_MS_MAX: u64 = 1_000;
 
-/// How long to wait for the machine's answer before asking again; a question that is being answered is not doubled.
-const ASK_AGAIN: Duration = Duration::from_millis(10);
+/// The wait for the state machine's checkpoint before triggering again. openraft runs one query at a time.
+const CHECKPOINT_RETRY: Duration = Duration::from_millis(10);
 
+/// openraft's handle. Its calls go to one task, which the comments in this crate call the *core*.
 pub(crate) type Raft = openraft::Raft<Types, Machine>;
 
-/// Whether the log reaches as far. What others have stored may be committed while this log had no room for it; the position was
-/// then saved along with other partitions' entries. What is missing comes from the leader again.
-fn is_held(committed: u64, recovered: &RecoveredPartition) -> bool {
+/// Whether the log reaches the saved committed position. It may not: other nodes can commit entries while
+/// this disk is full, and the position is saved with other partitions' writes. The leader resends the rest.
+fn is_in_log(committed: u64, recovered: &RecoveredPartition) -> bool {
     recovered.last.is_some_and(|(last, ..)| committed <= last)
 }
 
-/// Handle of one raft group. Cheap to clone; the group ends with [`Group::shutdown`] or when the last handle is dropped.
+/// Handle of one Raft group. Cheap to clone. The group stops on [`Group::shutdown`] or with its last handle.
 #[derive(Clone)]
 pub struct Group {
     inner: Arc<Inner>,
@@ -66,14 +67,14 @@ struct Inner {
     raft: Raft,
     partition: laneway_core::ids::PartitionId,
     fsm: mpsc::UnboundedSender<FsmMsg>,
-    proposals: mpsc::UnboundedSender<Proposed>,
+    proposals: mpsc::UnboundedSender<ProposerMsg>,
     reads: mpsc::UnboundedSender<oneshot::Sender<Result<u64, ReadIndexError>>>,
     leadership: latest::Receiver<Leadership>,
-    views: Views,
+    watches: Watches,
     closing: Arc<AtomicBool>,
-    /// The log behind the one that it holds is not purged.
+    /// The log after a snapshot that is held here is not purged.
     snapshots: Option<Arc<dyn SnapshotStore>>,
-    /// Taken when the group ends: peers that call are told that it is not here.
+    /// Dropped at shutdown, after which peers' calls to this group fail.
     registration: Mutex<Option<Registration>>,
     /// The timer task holds the Raft core, so it must end with the last handle.
     timer_task: tokio::task::AbortHandle,
@@ -86,17 +87,16 @@ impl Drop for Inner {
     }
 }
 
-/// What the log and the machine show of themselves.
-struct Views {
-    /// The newest checkpoint.
-    named: latest::Receiver<Named>,
+/// What the handle can observe of the log and the state machine, which openraft owns.
+struct Watches {
+    known: latest::Receiver<KnownCheckpoint>,
     /// Up to which index the log is purged on disk.
     purged: latest::Receiver<Option<u64>>,
     unsynced: Weak<Unsynced>,
 }
 
-impl Views {
-    /// A vote may wait for room in the log; the group shall not end only when there is some.
+impl Watches {
+    /// Saving a vote may be waiting for disk space, which must not keep the group from stopping.
     fn close_log(&self) {
         if let Some(unsynced) = self.unsynced.upgrade() {
             unsynced.close();
@@ -104,19 +104,19 @@ impl Views {
     }
 }
 
-impl Drop for Views {
+impl Drop for Watches {
     fn drop(&mut self) {
         self.close_log();
     }
 }
 
-/// How peers reach a group.
-struct Reached {
+/// The group's registration with [`Peers`], and the snapshots that it serves to them.
+struct Endpoint {
     registration: Option<Registration>,
     snapshots: Option<Arc<dyn SnapshotStore>>,
 }
 
-impl Reached {
+impl Endpoint {
     fn open(
         raft: &Raft,
         partition: laneway_core::ids::PartitionId,
@@ -138,56 +138,51 @@ impl Reached {
     }
 }
 
-/// What a replica is doing.
+/// A replica's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupState {
-    /// Has no vote (or the group was never initialized).
+    /// Not a voter, or the group was never initialized.
     Learner,
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks for votes.
     Candidate,
-    /// Leads.
     Leader,
-    /// Ended.
     Stopped,
 }
 
-/// Figures of one replica at one moment; each is read without waiting and may lag behind by an event.
+/// A replica's metrics. They are read without waiting, and may be slightly stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupMetrics {
-    /// Current term.
     pub term: u64,
-    /// Raft node id of the leader, if known.
+    /// Raft id of the leader, if known.
     pub leader: Option<u64>,
     /// Index of the last entry in this replica's log.
     pub last_index: Option<u64>,
     /// Index up to which this replica knows entries to be committed.
     pub committed: Option<u64>,
-    /// Index up to which its machine has applied them.
+    /// Index up to which its state machine has applied them.
     pub applied: Option<u64>,
     /// Index up to which its log is purged.
     pub purged: Option<u64>,
-    /// How long ago a quorum last acknowledged this leader; `None` on others, and before the first time.
+    /// Time since a quorum last acknowledged this leader. `None` on other replicas, and before the first.
     pub since_quorum: Option<Duration>,
-    /// Whether its entries wait for room on this node's disk. Nothing is lost; everything proposed waits with them.
+    /// Whether entries are waiting for disk space. Nothing is lost, but all proposals wait with them.
     pub waits_for_room: bool,
-    /// What it is doing.
     pub state: GroupState,
 }
 
 impl Group {
-    /// Opens the group over its part of the WAL, replays the committed entries above `applied` through `fsm` and starts it.
+    /// Opens the group on its part of the WAL, replays the committed entries after `applied`, and starts it.
     ///
-    /// `peers` are the way to the other voters; without them only a group of one voter elects and commits. `snapshots` are what is
-    /// sent to replicas that are too far behind, and received if this one is; without them it stays behind.
+    /// Without `peers`, only a group of one voter can elect and commit. Without `snapshots`, a replica that
+    /// needs purged entries never catches up. `recovered` is what the WAL found for this partition, and
+    /// `applied` is what the state machine behind `fsm` already holds.
     ///
-    /// `recovered` is what the WAL found for this partition; `applied` is what the machine behind `fsm` holds already. Replayed
-    /// entries come as [`FsmMsg::Apply`] *before* this returns: the machine must be running, so call this in a task of its own.
-    /// Entries that were stored but are not known to be committed follow once there is a leader.
+    /// Replayed entries are sent as [`FsmMsg::Apply`] *before* this returns, so call it from another task
+    /// than the state machine's. Entries that are not known to be committed follow once there is a leader.
     ///
-    /// Errors: [`OpenError`]; the group is not running, the log is unchanged.
-    /// Cancel safety: dropping the future ends the replay; open again with what the machine holds then.
+    /// Errors: [`OpenError`]; the group is not running, and the log is unchanged. Cancel safety: dropping the
+    /// future ends the replay; open again with what the state machine holds then.
     pub async fn open(
         options: GroupOptions,
         wal: Wal,
@@ -213,9 +208,9 @@ impl Group {
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
             let config = Arc::new(options.config()?);
-            // A group before this one in the same process may have left entries and a vote on their way to the disk: what this one
-            // finds it confirms to the others.
-            log_store::settled(&wal)
+            // An earlier instance of this group may have left unsynced entries or a vote in the WAL. This one
+            // acknowledges whatever it finds there, so that must be durable first.
+            log_store::sync_wal(&wal)
                 .await
                 .map_err(|error| OpenError::LogFailed {
                     reason: error.to_string(),
@@ -226,7 +221,7 @@ impl Group {
                 .as_deref()
                 .map(format::decode_committed)
                 .transpose()?
-                .filter(|committed| is_held(committed.index, &recovered));
+                .filter(|committed| is_in_log(committed.index, &recovered));
             let membership = format::decode_stored_membership(&applied.membership)?;
             let newest = applied.applied.map(|(index, term, leader)| CheckpointName {
                 index,
@@ -235,17 +230,17 @@ impl Group {
                 membership: applied.membership.clone(),
             });
             let purged = recovered.purged.map(|(index, ..)| index);
-            let held = applied.applied.map(|(index, ..)| index);
-            if purged > held {
+            let applied_index = applied.applied.map(|(index, ..)| index);
+            if purged > applied_index {
                 return Err(OpenError::CheckpointBehindLog {
                     purged,
-                    applied: held,
+                    applied: applied_index,
                 });
             }
 
             let (mut log, purged) = LogStore::new(wal, options.partition, vote, committed);
             let unsynced = Arc::downgrade(&log.unsynced());
-            let (machine, named) = Machine::new(
+            let (machine, known) = Machine::new(
                 fsm.clone(),
                 membership,
                 newest,
@@ -266,13 +261,13 @@ impl Group {
             })?;
 
             let term = vote.map_or(0, |vote| vote.leader_id.term);
-            let views = Views {
-                named,
+            let watches = Watches {
+                known,
                 purged,
                 unsynced,
             };
-            let reached = Reached::open(&raft, options.partition, &fsm, peers, snapshots, &timers);
-            Ok(Self::start(raft, &options, fsm, term, views, reached, timers))
+            let endpoint = Endpoint::open(&raft, options.partition, &fsm, peers, snapshots, &timers);
+            Ok(Self::start(raft, &options, fsm, term, watches, endpoint, timers))
         })
     }
 
@@ -281,23 +276,23 @@ impl Group {
         options: &GroupOptions,
         fsm: mpsc::UnboundedSender<FsmMsg>,
         term: u64,
-        views: Views,
-        reached: Reached,
+        watches: Watches,
+        endpoint: Endpoint,
         timers: Arc<Timers>,
     ) -> Self {
         let closing = Arc::new(AtomicBool::new(false));
         let (watcher, leadership) =
             LeadershipWatcher::new(options.node_id, term, &raft, fsm.clone(), Arc::clone(&closing));
-        let (proposals, proposed) = mpsc::unbounded_channel();
+        let (proposals, inbox) = mpsc::unbounded_channel();
         let proposer = Proposer::new(raft.clone(), options.node_id, fsm.clone(), leadership.clone());
-        let (reads, asked) = mpsc::unbounded_channel();
+        let (reads, read_requests) = mpsc::unbounded_channel();
         let reader = Reader::new(raft.clone(), leadership.clone());
 
         raft.run();
         tokio::spawn(watcher.run());
-        tokio::spawn(proposer.run(proposed, Arc::clone(&timers)));
-        tokio::spawn(reader.run(asked));
-        let timer_task = tokio::spawn(Arc::clone(&timers).run(raft.clone(), Weak::clone(&views.unsynced)));
+        tokio::spawn(proposer.run(inbox, Arc::clone(&timers)));
+        tokio::spawn(reader.run(read_requests));
+        let timer_task = tokio::spawn(Arc::clone(&timers).run(raft.clone(), Weak::clone(&watches.unsynced)));
         let partition = options.partition;
         let inner = Inner {
             raft,
@@ -306,10 +301,10 @@ impl Group {
             proposals,
             reads,
             leadership,
-            views,
+            watches,
             closing,
-            snapshots: reached.snapshots,
-            registration: Mutex::new(reached.registration),
+            snapshots: endpoint.snapshots,
+            registration: Mutex::new(endpoint.registration),
             timer_task: timer_task.abort_handle(),
             timers,
         };
@@ -318,10 +313,10 @@ impl Group {
         }
     }
 
-    /// Gives a new group its first membership. On a group that has one, or any entry or vote, it does nothing.
+    /// Gives a new group its first membership. Does nothing if it has a membership, an entry or a vote.
     ///
-    /// Durability: after `Ok` the membership is in this node's log and survives power loss. This node must be among `voters`, and
-    /// all voters must be given the same set.
+    /// This node must be among `voters`, and all voters must be given the same set. Durability: after `Ok`
+    /// the membership is in this node's log and survives power loss.
     pub async fn initialize(&self, voters: BTreeSet<u64>) -> Result<(), InitializeError> {
         self.initialize_boxed(voters).await
     }
@@ -343,7 +338,7 @@ impl Group {
         })
     }
 
-    /// Whether this replica is a member of its group, as far as its own log tells; true of a group without a membership.
+    /// Whether this replica is a member according to its own log. True if there is no membership yet.
     #[must_use]
     pub fn is_member(&self) -> bool {
         use openraft::async_runtime::watch::WatchReceiver;
@@ -359,16 +354,16 @@ impl Group {
         members.peek().is_none() || members.any(|id| id == *self.inner.raft.node_id())
     }
 
-    /// Offers `body` to the log of `term`, the term of a [`Leadership`] in which this node leads. Returns at once.
+    /// Proposes `body` in `term`, the term of a [`Leadership`] in which this node leads. Returns at once.
     ///
-    /// Proposals of one caller are appended in the order given. Success shows as the [`FsmMsg::Apply`] of an entry with
-    /// this body, so the body must carry `proposal` if its owner is to recognize it; failure comes as
-    /// [`FsmMsg::ProposalFailed`]. How many are on their way at a time is for the caller to bound.
+    /// One caller's proposals are appended in order. Success arrives as an [`FsmMsg::Apply`] with this body,
+    /// so the body must contain `proposal` for its owner to recognize it. Failure arrives as
+    /// [`FsmMsg::ProposalFailed`]. The caller must bound the number of proposals in flight.
     pub fn propose(&self, term: u64, proposal: u64, body: Bytes) {
-        let proposed = Proposed::Proposal(Proposal { term, proposal, body });
-        let sent = self.inner.proposals.send(proposed);
+        let msg = ProposerMsg::Proposal(Proposal { term, proposal, body });
+        let sent = self.inner.proposals.send(msg);
         if sent.is_err() {
-            // The runtime is going down; so may be the receiver of this.
+            // The runtime is shutting down, so the receiver may be gone too.
             let _ = self.inner.fsm.send(FsmMsg::ProposalFailed {
                 proposal,
                 definite: true,
@@ -376,17 +371,17 @@ impl Group {
         }
     }
 
-    /// Confirms with a quorum that this node leads, and waits until everything that was committed when this was called is
-    /// applied here. Returns the applied index: what is read from the machine now is not stale.
+    /// Raft's ReadIndex: confirms leadership with a quorum, and waits until everything committed before the
+    /// call is applied here. Returns the applied index. A read of the state machine is then linearizable.
     ///
-    /// Callers that arrive while a confirmation runs share the next one. Cancel safety: nothing to undo.
+    /// Callers that arrive during a confirmation share the next one. Cancel safe.
     pub async fn read_index(&self) -> Result<u64, ReadIndexError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.inner
             .reads
             .send(reply)
             .map_err(|_| ReadIndexError::Stopped)?;
-        answer.await.unwrap_or(Err(ReadIndexError::Stopped))
+        response.await.unwrap_or(Err(ReadIndexError::Stopped))
     }
 
     /// Tells the followers within 5 ms that `index` is committed. A busy node otherwise takes up to 50 ms.
@@ -394,19 +389,18 @@ impl Group {
         self.inner.timers.pacing.announce(index);
     }
 
-    /// Who leads, as this node sees it now.
+    /// The current leader, as this node sees it.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
         *self.inner.leadership.borrow()
     }
 
-    /// Where this replica's snapshots are made and held.
+    /// This replica's snapshot store.
     #[must_use]
     pub fn snapshots(&self) -> Option<&dyn SnapshotStore> {
         self.inner.snapshots.as_deref()
     }
 
-    /// Figures of this replica.
     #[must_use]
     pub fn metrics(&self) -> GroupMetrics {
         use openraft::Instant;
@@ -426,7 +420,7 @@ impl Group {
                 .map(|at| self.inner.timers.since_quorum(metrics.vote, at.elapsed())),
             waits_for_room: self
                 .inner
-                .views
+                .watches
                 .unsynced
                 .upgrade()
                 .is_some_and(|unsynced| unsynced.waits_for_room()),
@@ -441,13 +435,11 @@ impl Group {
         }
     }
 
-    /// Asks the machine for its newest complete checkpoint ([`FsmMsg::Checkpoint`]) and remembers it: from then on the log
-    /// may be purged up to it. `None`: there is none.
-    ///
-    /// Cancel safety: the question is asked all the same.
+    /// Asks the state machine for its newest complete checkpoint ([`FsmMsg::Checkpoint`]), if any, and tells
+    /// openraft that the log may be purged up to it. Cancel safety: the query may still run.
     pub async fn name_checkpoint(&self) -> Result<Option<CheckpointName>, NameCheckpointError> {
-        let mut named = self.inner.views.named.clone();
-        let before = named.borrow_and_update().answers;
+        let mut known = self.inner.watches.known.clone();
+        let before = known.borrow_and_update().replies;
         let newest = loop {
             self.inner
                 .raft
@@ -455,35 +447,34 @@ impl Group {
                 .snapshot()
                 .await
                 .map_err(|_| NameCheckpointError::Stopped)?;
-            // openraft drops a trigger that it takes while it still finishes the last answer, so ask again.
-            let answer =
-                tokio::time::timeout(ASK_AGAIN, named.wait_for(|named| named.answers > before)).await;
-            if let Ok(named) = answer {
-                break named.map_err(|_| NameCheckpointError::Stopped)?.newest.clone();
+            // openraft ignores a trigger while it is still finishing the previous one, so retry.
+            let response =
+                tokio::time::timeout(CHECKPOINT_RETRY, known.wait_for(|known| known.replies > before)).await;
+            if let Ok(known) = response {
+                break known.map_err(|_| NameCheckpointError::Stopped)?.newest.clone();
             }
         };
         if let Some(name) = &newest {
-            let named = Some(format::log_id((name.index, name.term, name.leader)));
-            let mut known = self.inner.raft.watch_snapshot_progress();
-            known
-                .wait_until_ge(&named)
+            let log_id = Some(format::log_id((name.index, name.term, name.leader)));
+            let mut progress = self.inner.raft.watch_snapshot_progress();
+            progress
+                .wait_until_ge(&log_id)
                 .await
                 .map_err(|_| NameCheckpointError::Stopped)?;
         }
         Ok(newest)
     }
 
-    /// Purges the log up to `index`, inclusive, but not beyond the newest checkpoint, which it asks for first, nor beyond a
-    /// snapshot that is held for sending.
+    /// Purges the log up to `index`, inclusive, but not beyond the newest checkpoint or a held snapshot.
     ///
-    /// Returns up to where the log is purged on disk now. That may be less than asked: followers may still need entries (they
-    /// go when they no longer do), or the disk took longer than [`PURGE_WAIT_MS_MAX`].
+    /// Returns the index up to which the log is now purged on disk. It is lower than requested if followers
+    /// still need entries, which are purged later, or if the disk took longer than [`PURGE_WAIT_MS_MAX`].
     pub async fn purge(&self, index: u64) -> Result<Option<u64>, PurgeError> {
-        let named = self
+        let newest = self
             .name_checkpoint()
             .await
             .map_err(|NameCheckpointError::Stopped| PurgeError::Stopped)?;
-        let Some(name) = named else {
+        let Some(name) = newest else {
             return Err(PurgeError::NoCheckpoint);
         };
         let held = self
@@ -494,7 +485,7 @@ impl Group {
         let upto = held
             .map_or(name.index, |held| held.index.min(name.index))
             .min(index);
-        let mut purged = self.inner.views.purged.clone();
+        let mut purged = self.inner.watches.purged.clone();
         if *purged.borrow_and_update() < Some(upto) {
             self.inner
                 .raft
@@ -508,14 +499,14 @@ impl Group {
                 return Err(PurgeError::Stopped);
             }
         }
-        Ok(*self.inner.views.purged.borrow())
+        Ok(*self.inner.watches.purged.borrow())
     }
 
-    /// Ends the group and waits until it has. Proposals that were on their way are reported as not definite, later ones as
-    /// definite. A second call waits likewise.
+    /// Stops the group and waits until it has stopped; so does a second call. Proposals in flight fail with
+    /// an unknown outcome, and later ones fail definitely.
     pub async fn shutdown(&self) {
         self.inner.closing.store(true, Ordering::Release);
-        self.inner.views.close_log();
+        self.inner.watches.close_log();
         drop(
             self.inner
                 .registration

@@ -1,23 +1,35 @@
-//! Raft groups of a Laneway node.
+//! Raft groups and peer connections of a Laneway node.
 //!
-//! A [`Group`] is one replicated log: a partition of messages, or the catalog. It takes opaque entry bodies, brings them to a
-//! quorum through the node's WAL and hands the committed ones, in order, to the state machine behind a channel ([`FsmMsg`]). The
-//! consensus itself is openraft, none of whose types appears in a public signature.
+//! A [`Group`] is this node's replica of one replicated log: a partition or the catalog. It stores opaque
+//! entries in the node's WAL, replicates them, and sends the committed ones over a channel ([`FsmMsg`]) to
+//! the state machine. openraft does the consensus, and none of its types appears in a public signature.
+//!
+//! # Files
+//!
+//! * `group`: the public handle, with proposals, reads, membership changes and leadership transfer.
+//! * `log_store`, `format`: openraft's log on top of the WAL (`docs/internals/wal.md`), and its stored bytes.
+//! * `machine`, `responder`, `fsm`: openraft's state machine, and the messages that it sends to the real one.
+//! * `network`: openraft's RPCs, pipelined and batched. `timers`: heartbeats and elections.
+//! * `peer`: the connections between nodes, which all groups share.
+//! * `snapshot`: snapshot transfer (`docs/internals/snapshots.md`).
+//! * `offline`, `force`, `rewind`: edits to the log of a stopped group, for restore and recovery.
+//! * `blocking`, `offload`: keep slow work from delaying other tasks.
 //!
 //! # Invariants
 //!
-//! * An entry is forwarded as [`FsmMsg::Apply`] only after it was committed, exactly once per life of the group, in index
-//!   order, blank and membership entries included.
-//! * A proposal names the term it was planned in; it never enters the log of another term.
-//! * [`FsmMsg::ProposalFailed`] with `definite` means that the proposal is not in the log and never will be. Anything less sure is
-//!   reported as not definite, and may still be applied.
-//! * Votes are on disk before anything rests on them; an entry counts as stored here only after its drain is synced.
-//! * The log is purged only up to a checkpoint that the state machine named, and only when asked.
+//! * Only committed entries are sent as [`FsmMsg::Apply`], in index order, and exactly once between opening
+//!   and stopping a group. That includes blank and membership entries.
+//! * A proposal names the term in which it was planned, and is never appended in another term.
+//! * [`FsmMsg::ProposalFailed`] with `definite` means that the proposal is not in the log and never will be.
+//!   Without `definite`, it may still be applied.
+//! * A vote is durable before anything depends on it. An entry counts as stored only once it is synced.
+//! * The log is purged only on request, and only up to a checkpoint that the state machine reported.
 //!
 //! # Absent on purpose
 //!
-//! No snapshot by count or size, no clock-based reads, no retry of a proposal (its owner knows whether a repeat is harmless).
-//! A snapshot is not installed into a running machine: that is opened anew on it ([`FsmMsg::SnapshotPlaced`]).
+//! There are no snapshots by entry count or size, no lease reads, and no retries of a proposal, because only
+//! its owner knows whether that is safe. A snapshot is never installed into a running state machine: the
+//! replica is reopened from it ([`FsmMsg::SnapshotPlaced`]).
 
 mod blocking;
 mod force;

@@ -1,4 +1,4 @@
-//! A group's log in the node's WAL.
+//! Implements openraft's log storage on the group's part of the shared WAL (`docs/internals/wal.md`).
 
 mod unsynced;
 
@@ -27,11 +27,11 @@ pub(crate) struct LogStore {
     reader: LogReader,
     committed: Option<LogId>,
     purged: watch::Sender<Option<u64>>,
-    /// Is sent the index of each append's last entry.
+    /// Publishes the index of each append's last entry, for [`crate::network::Pacing`].
     pub(crate) appended: watch::Sender<Option<u64>>,
 }
 
-/// Reads them back.
+/// Reads entries from the WAL, or from [`Unsynced`] while they wait for disk space.
 #[derive(Clone)]
 pub(crate) struct LogReader {
     wal: Wal,
@@ -41,15 +41,15 @@ pub(crate) struct LogReader {
 }
 
 impl LogStore {
-    /// `vote` and `committed` as recovered. The receiver says up to which index the log is purged on disk. Must be called on a
-    /// tokio runtime.
+    /// Takes the recovered `vote` and `committed`, and also returns a watch of the index up to which the log
+    /// is purged on disk. Must be called on a Tokio runtime.
     pub(crate) fn new(
         wal: Wal,
         partition: PartitionId,
         vote: Option<Vote>,
         committed: Option<LogId>,
     ) -> (Self, watch::Receiver<Option<u64>>) {
-        let (purged, purged_seen) = watch::channel(wal.purged(partition).map(|(index, ..)| index));
+        let (purged, receiver) = watch::channel(wal.purged(partition).map(|(index, ..)| index));
         let reader = LogReader {
             unsynced: Unsynced::new(wal.clone(), partition),
             wal,
@@ -63,7 +63,7 @@ impl LogStore {
                 purged,
                 appended: watch::Sender::default(),
             },
-            purged_seen,
+            receiver,
         )
     }
 
@@ -102,13 +102,13 @@ impl RaftLogStorage<Types> for LogStore {
             .await
             .map_err(|_| io::Error::other(WriterGone))?
             .map_err(io::Error::other)?;
-        self.reader.unsynced.settled().await?;
+        self.reader.unsynced.wait_until_synced().await?;
         failpoint::hit("vote-saved");
         *self.reader.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
         Ok(())
     }
 
-    // Needs no sync: it only shortens what is re-elected and applied again after a restart.
+    // Needs no sync: if it is lost, a restart only waits for a leader before it applies those entries again.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(id) = &committed {
             self.reader
@@ -159,35 +159,32 @@ impl RaftLogStorage<Types> for LogStore {
     }
 }
 
-/// Waits until all that the log shows is on the disk.
-///
-/// Errors: it has failed, and may show what is not.
-pub(crate) async fn settled(wal: &Wal) -> io::Result<()> {
-    let (done, settled) = oneshot::channel();
+/// Waits until everything queued in the WAL is durable. Fails if the WAL has failed.
+pub(crate) async fn sync_wal(wal: &Wal) -> io::Result<()> {
+    let (done, synced) = oneshot::channel();
     wal.barrier(Box::new(move |result| _ = done.send(result)));
-    settled
+    synced
         .await
         .map_err(|_| io::Error::other(WriterGone))?
         .map_err(io::Error::other)
 }
 
-/// The WAL's writer went away without answering.
 #[derive(Debug, thiserror::Error)]
 #[error("the log writer is gone")]
 struct WriterGone;
 
 impl LogReader {
-    /// The indexes of `range` that the log holds: absence is allowed at both ends.
-    fn held(&self, range: &impl RangeBounds<u64>) -> Range<u64> {
+    /// The part of `range` that the log holds. openraft allows entries to be missing at either end.
+    fn available(&self, range: &impl RangeBounds<u64>) -> Range<u64> {
         let first = self.wal.purged(self.partition).map_or(0, |(index, ..)| index + 1);
-        let unsynced = self.unsynced.end().unwrap_or(first); // asked first: what leaves here is in the WAL
+        let unsynced = self.unsynced.end().unwrap_or(first); // read first: entries move from here to the WAL
         let synced = self
             .wal
             .last(self.partition)
             .map_or(first, |(index, ..)| index + 1);
         let end = synced.max(unsynced);
-        let asked = bounds(range);
-        asked.start.max(first)..asked.end.min(end)
+        let wanted = bounds(range);
+        wanted.start.max(first)..wanted.end.min(end)
     }
 
     fn read_wal(&self, range: &Range<u64>) -> Result<Vec<WalEntry>, io::Error> {
@@ -209,7 +206,7 @@ impl LogReader {
             stored = self.unsynced.read(&range, READ_BYTES_MAX);
         }
         if stored.is_empty() {
-            stored = self.read_wal(&range)?; // it went there meanwhile
+            stored = self.read_wal(&range)?; // they moved to the WAL meanwhile
         }
         let contiguous = (range.start..)
             .zip(&stored)
@@ -224,7 +221,7 @@ impl LogReader {
     }
 }
 
-/// Entries that the log should hold did not come back.
+/// The log did not return entries that it should hold.
 #[derive(Debug, thiserror::Error)]
 #[error("the log lacks entries from {} up to {}", .range.start, .range.end.saturating_sub(1))]
 struct MissingEntries {
@@ -254,7 +251,7 @@ impl RaftLogReader<Types> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let mut left = self.held(&range);
+        let mut left = self.available(&range);
         let mut entries = self.read(left.clone())?;
         loop {
             left.start = entries.last().map_or(left.end, |entry| entry.log_id.index + 1);
@@ -273,11 +270,11 @@ impl RaftLogReader<Types> for LogReader {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let reader = self.clone();
-        let asked = bounds(&range);
-        let held = self.held(&range);
-        // These are the entries to apply: one that is missing must stop the group, where openraft would skip it.
-        let missing = (held != asked && asked.end != u64::MAX).then(|| Err(missing_entries(asked)));
-        let left = if missing.is_some() { 0..0 } else { held };
+        let wanted = bounds(&range);
+        let available = self.available(&range);
+        // These are the entries to apply. openraft would skip a missing one, so fail and stop the group.
+        let missing = (available != wanted && wanted.end != u64::MAX).then(|| Err(missing_entries(wanted)));
+        let left = if missing.is_some() { 0..0 } else { available };
         let start = (reader, left, Vec::new().into_iter());
         let entries = stream::unfold(start, |(reader, mut left, mut chunk)| async move {
             if let Some(entry) = chunk.next() {
@@ -294,7 +291,7 @@ impl RaftLogReader<Types> for LogReader {
                     Some((Ok(first), (reader, left, chunk)))
                 }
                 Err(error) => {
-                    left.start = left.end; // ends the stream behind the error
+                    left.start = left.end; // ends the stream after the error
                     Some((Err(error), (reader, left, chunk)))
                 }
             }
@@ -303,7 +300,7 @@ impl RaftLogReader<Types> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(self.held(&(start..end)))
+        self.read(self.available(&(start..end)))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

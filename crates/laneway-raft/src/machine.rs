@@ -1,4 +1,4 @@
-//! openraft's view of the state machine, which lives behind a channel.
+//! Implements openraft's `RaftStateMachine` by forwarding to the real state machine over a channel.
 
 use std::io;
 use std::sync::Arc;
@@ -14,55 +14,53 @@ use crate::log_store::Durable;
 use crate::snapshot::SnapshotStore;
 use crate::types::{Entry, EntryBody, LeaderId, LogId, Payload, StoredMembership, Types};
 
-/// Bytes of bodies that one [`FsmMsg::Apply`] carries, counted before the last entry is added.
+/// An [`FsmMsg::Apply`] takes no more entries once their bodies reach this size.
 const APPLY_BYTES_MAX: usize = 4 << 20;
-/// Entries that one [`FsmMsg::Apply`] carries.
 const APPLY_ENTRIES_MAX: usize = 1024;
 
 type Snapshot = openraft::Snapshot<LeaderId, u64, (), CheckpointName>;
 
-/// What the machine behind the channel has named so far.
+/// The state machine's replies to [`FsmMsg::Checkpoint`] so far.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Named {
-    /// Counts the answers, so that a waiter sees one that names nothing new.
-    pub(crate) answers: u64,
+pub(crate) struct KnownCheckpoint {
+    /// Counts the replies, so that a waiter also notices one that reports no newer checkpoint.
+    pub(crate) replies: u64,
     /// The newest complete checkpoint.
     pub(crate) newest: Option<CheckpointName>,
 }
 
-/// Forwards committed entries and questions for checkpoints.
 pub(crate) struct Machine {
     fsm: mpsc::UnboundedSender<FsmMsg>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    named: watch::Sender<Named>,
+    known: watch::Sender<KnownCheckpoint>,
     durable: Durable,
     snapshots: Option<Arc<dyn SnapshotStore>>,
 }
 
 impl Machine {
-    /// `applied` and `membership` as in the newest checkpoint, which `newest` names.
+    /// `newest` is the checkpoint that the state machine was loaded from, and `membership` is stored in it.
     pub(crate) fn new(
         fsm: mpsc::UnboundedSender<FsmMsg>,
         membership: StoredMembership,
         newest: Option<CheckpointName>,
         durable: Durable,
         snapshots: Option<Arc<dyn SnapshotStore>>,
-    ) -> (Self, watch::Receiver<Named>) {
+    ) -> (Self, watch::Receiver<KnownCheckpoint>) {
         let applied = newest
             .as_ref()
             .map(|name| format::log_id((name.index, name.term, name.leader)));
-        let (named, named_seen) = watch::channel(Named { answers: 0, newest });
+        let (known, receiver) = watch::channel(KnownCheckpoint { replies: 0, newest });
         (
             Self {
                 fsm,
                 applied,
                 membership,
-                named,
+                known,
                 durable,
                 snapshots,
             },
-            named_seen,
+            receiver,
         )
     }
 
@@ -93,19 +91,19 @@ impl Machine {
     }
 }
 
-/// The machine dropped a batch, or is gone altogether.
+/// The state machine dropped a batch, or has stopped.
 #[derive(Debug, thiserror::Error)]
 #[error("the state machine failed")]
 struct MachineGone;
 
-/// Snapshots are put in place beside a running group, see [`crate::snapshot`].
+/// Snapshots bypass openraft's installation; see [`crate::snapshot`].
 #[derive(Debug, thiserror::Error)]
 #[error("a snapshot is not installed through the group")]
 struct NoInstall;
 
 impl RaftStateMachine<Types> for Machine {
     type SnapshotData = CheckpointName;
-    type SnapshotBuilder = CheckpointNamer;
+    type SnapshotBuilder = CheckpointQuery;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.applied, self.membership.clone()))
@@ -133,9 +131,9 @@ impl RaftStateMachine<Types> for Machine {
                 responders.extend(responder);
             }
             if let Some(index) = entries.last().map(|entry| entry.index) {
-                // Others may have committed it while it is on its way to the disk here. What is applied rests on the log: its
-                // payloads are read from there, and a checkpoint of it must not be ahead of it.
-                self.durable.reached(index).await?;
+                // A quorum of other nodes may have committed the entry before it is durable here. Wait,
+                // because payloads are read from the log, and a checkpoint must not be ahead of it.
+                self.durable.wait_for_index(index).await?;
                 self.apply_batch(entries).await?;
                 self.applied = last;
                 responders.into_iter().for_each(|responder| responder.send(()));
@@ -144,10 +142,10 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> CheckpointNamer {
-        CheckpointNamer {
+    async fn get_snapshot_builder(&mut self) -> CheckpointQuery {
+        CheckpointQuery {
             fsm: self.fsm.clone(),
-            named: self.named.clone(),
+            known: self.known.clone(),
         }
     }
 
@@ -159,51 +157,52 @@ impl RaftStateMachine<Types> for Machine {
         Err(io::Error::new(io::ErrorKind::Unsupported, NoInstall))
     }
 
-    // Answered from what was named last: the machine itself may be waiting for this very group to open. The snapshot that is
-    // held for sending comes first, though later checkpoints follow it: what is named is what openraft takes to be sent.
+    // Does not ask the state machine, which may be waiting for this group to open. A snapshot held for
+    // sending wins over newer checkpoints, because openraft assumes that it sends the one returned here.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        // At the start openraft would install one that is ahead of the checkpoint; the log has those entries too.
+        // Ignore a snapshot that is ahead of what is applied. At startup openraft would try to install it,
+        // although the log has those entries too.
         let applied = self.applied.as_ref().map(|id| id.index);
         let held = self
             .snapshots
             .as_ref()
             .and_then(|snapshots| snapshots.held())
             .filter(|held| Some(held.index) <= applied);
-        let newest = held.or_else(|| self.named.borrow().newest.clone());
+        let newest = held.or_else(|| self.known.borrow().newest.clone());
         newest.map(snapshot).transpose()
     }
 }
 
-/// Asks the machine which checkpoint is the newest, beside the apply path.
-pub(crate) struct CheckpointNamer {
+/// openraft's snapshot builder. It builds nothing, and only asks for the newest checkpoint.
+pub(crate) struct CheckpointQuery {
     fsm: mpsc::UnboundedSender<FsmMsg>,
-    named: watch::Sender<Named>,
+    known: watch::Sender<KnownCheckpoint>,
 }
 
-impl RaftSnapshotBuilder<Types> for CheckpointNamer {
+impl RaftSnapshotBuilder<Types> for CheckpointQuery {
     type SnapshotData = CheckpointName;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let (reply, answer) = oneshot::channel();
-        let asked = self.fsm.send(FsmMsg::Checkpoint { reply });
-        let name = if asked.is_ok() {
-            answer.await.ok().flatten()
+        let (reply, response) = oneshot::channel();
+        let sent = self.fsm.send(FsmMsg::Checkpoint { reply });
+        let name = if sent.is_ok() {
+            response.await.ok().flatten()
         } else {
             None
         };
         let built = name.clone().map(snapshot).transpose();
-        self.named.send_modify(|named| {
-            named.answers += 1;
+        self.known.send_modify(|known| {
+            known.replies += 1;
             if built.is_ok()
-                && name.as_ref().map(|name| name.index) > named.newest.as_ref().map(|newest| newest.index)
+                && name.as_ref().map(|name| name.index) > known.newest.as_ref().map(|newest| newest.index)
             {
-                named.newest = name;
+                known.newest = name;
             }
         });
-        // Without a name, openraft gets the name of nothing, which is older than what it knows and changes nothing.
+        // Without a checkpoint, return an empty snapshot, which openraft ignores as older than its own.
         Ok(built?.unwrap_or_else(|| Snapshot {
             meta: SnapshotMeta::default(),
-            snapshot: nothing(),
+            snapshot: empty_checkpoint(),
         }))
     }
 }
@@ -220,7 +219,7 @@ fn snapshot(name: CheckpointName) -> Result<Snapshot, io::Error> {
     })
 }
 
-fn nothing() -> CheckpointName {
+fn empty_checkpoint() -> CheckpointName {
     CheckpointName {
         index: 0,
         term: 0,

@@ -1,7 +1,7 @@
-//! Where a group's calls to its peers leave for the peer transport.
+//! Implements openraft's network traits on top of [`Peers`].
 //!
-//! openraft asks [`PeerNetwork`] for one [`PeerLink`] per peer and use, and makes every call through it. Without peers (a
-//! cluster of one node) a link answers each call with `Unreachable`, which openraft counts neither as a vote nor as a copy.
+//! openraft gets a [`PeerLink`] from [`PeerNetwork`] for each peer and purpose, and sends every RPC through
+//! one. On a node without peers, every RPC fails with `Unreachable`.
 
 mod cadence;
 mod pacing;
@@ -26,7 +26,7 @@ pub(crate) use self::cadence::Cadence;
 pub(crate) use self::pacing::Pacing;
 use self::pipeline::Pipeline;
 use crate::fsm::CheckpointName;
-use crate::peer::{self, PeerCallError, Peers, Verb, decode_append_response, decode_voted};
+use crate::peer::{self, PeerCallError, Peers, Verb, decode_append_response, decode_vote_response};
 use crate::snapshot::SnapshotStore;
 use crate::timers::Timers;
 use crate::types::{LeaderId, Types, Vote};
@@ -37,7 +37,7 @@ type Prefixed<S> = stream::Chain<stream::Iter<std::array::IntoIter<Request, 1>>,
 type Failure = RPCError<Types>;
 type Appended = Result<StreamAppendResult<Types>, Failure>;
 
-/// Makes links to the peers of one group.
+/// Creates the links of one group.
 pub(crate) struct PeerNetwork {
     partition: PartitionId,
     peers: Option<Peers>,
@@ -75,7 +75,7 @@ impl RaftNetworkFactory<Types> for PeerNetwork {
     }
 }
 
-/// One group's way to one peer.
+/// One group's RPC client for one peer.
 #[derive(Clone)]
 pub(crate) struct PeerLink {
     pub(crate) partition: PartitionId,
@@ -85,7 +85,6 @@ pub(crate) struct PeerLink {
     timers: Arc<Timers>,
 }
 
-/// Why a call went nowhere.
 #[derive(Debug, thiserror::Error)]
 #[error("group {partition} cannot reach peer {peer:#018x}: this node has no peers")]
 struct NoPeers {
@@ -93,7 +92,6 @@ struct NoPeers {
     peer: u64,
 }
 
-/// An answer that makes no sense.
 #[derive(Debug, thiserror::Error)]
 #[error("the response of peer {peer:#018x} is malformed: {reason}")]
 struct Malformed {
@@ -109,10 +107,10 @@ fn failure(error: &PeerCallError) -> Failure {
 }
 
 impl PeerLink {
-    /// See [`Peers::log_due`]; about this group and peer.
-    pub(crate) fn log_due(&self, kind: &'static str) -> Option<u64> {
-        let whom = format!("partition {} to {}", self.partition, self.peer);
-        self.peers.as_ref()?.log_due(&whom, kind)
+    /// [`Peers::should_log`] for this group and peer.
+    pub(crate) fn should_log(&self, kind: &'static str) -> Option<u64> {
+        let subject = format!("partition {} to {}", self.partition, self.peer);
+        self.peers.as_ref()?.should_log(&subject, kind)
     }
 
     fn peers(&self) -> Result<&Peers, Failure> {
@@ -137,7 +135,7 @@ impl PeerLink {
             .map_err(|error| failure(&error))
     }
 
-    /// A call about snapshots.
+    /// Makes a snapshot RPC, on the bulk connection.
     pub(crate) async fn call_bulk(
         &self,
         within: Duration,
@@ -161,30 +159,30 @@ impl PeerLink {
         NetworkError::new(&error).into()
     }
 
-    /// An append without entries: a heartbeat, or the first question of a replication stream.
-    async fn append_nothing(
+    /// Sends an append without entries: a heartbeat, or the probe that starts a replication stream.
+    async fn append_empty(
         &self,
         request: AppendEntriesRequest<Types>,
         within: Duration,
     ) -> Result<AppendEntriesResponse<Types>, Failure> {
         let (term, prev) = (request.vote.leader_id.term, request.prev_log_id);
         let body = peer::encode_append(request);
-        // openraft waits for the response before its next heartbeat. Repeating this one keeps the follower's election
-        // timer quiet over a slow link, or while the follower syncs.
+        // openraft waits for the response before its next heartbeat. Repeating this one keeps the follower's
+        // election timer quiet over a slow link, or while the follower syncs.
         let mut calls = FuturesUnordered::new();
-        let answer = loop {
+        let reply = loop {
             calls.push(self.call(within, Verb::Append, body.clone()));
-            if let Ok(Some(answer)) = tokio::time::timeout(self.timers.heartbeat(), calls.next()).await {
-                break answer?;
+            if let Ok(Some(reply)) = tokio::time::timeout(self.timers.heartbeat(), calls.next()).await {
+                break reply?;
             }
         };
-        let response = decode_append_response(&answer).map_err(|error| self.malformed(&error))?;
-        self.note(term, &response.clone().into_stream_result(prev, prev));
+        let response = decode_append_response(&reply).map_err(|error| self.malformed(&error))?;
+        self.record_response(term, &response.clone().into_stream_result(prev, prev));
         Ok(response)
     }
 
-    /// Remembers what the peer holds, and notices when it no longer does.
-    fn note(&self, term: u64, appended: &StreamAppendResult<Types>) {
+    /// Records the peer's match index, and detects a peer that has lost entries which it had acknowledged.
+    fn record_response(&self, term: u64, appended: &StreamAppendResult<Types>) {
         let Some(peers) = &self.peers else { return };
         match appended {
             Ok(Some(last)) => {
@@ -215,9 +213,9 @@ impl PeerLink {
     }
 }
 
-/// What comes next out of [`PeerLink::stream_append`].
+/// The state of the response stream that [`PeerLink::stream_append`] returns.
 enum Appends<S> {
-    /// The answer to a first request without entries; then the rest of the requests.
+    /// The response to a first request without entries, and the remaining requests.
     First(Appended, S),
     Requests(S),
     Pipeline(Box<Pipeline<Prefixed<S>>>),
@@ -231,11 +229,11 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, Failure> {
-        self.append_nothing(request, option.hard_ttl()).await
+        self.append_empty(request, option.hard_ttl()).await
     }
 
-    /// A first request without entries goes by itself over the connection for heartbeats; the others are pipelined over the one
-    /// for entries, in order, because the first was answered before.
+    /// A first request without entries goes alone over the control connection. The rest are pipelined over
+    /// the entries connection, only after its response, so the order is kept.
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
@@ -250,7 +248,7 @@ impl RaftNetworkV2<Types> for PeerLink {
             };
             let start = if first.entries.is_empty() {
                 let prev = first.prev_log_id;
-                let response = self.append_nothing(first, option.hard_ttl()).await?;
+                let response = self.append_empty(first, option.hard_ttl()).await?;
                 Appends::First(Ok(response.into_stream_result(prev, prev)), input)
             } else {
                 Appends::Pipeline(self.pipeline(first, input)?)
@@ -287,26 +285,26 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, Failure> {
-        let answer = self
+        let reply = self
             .call(option.hard_ttl(), Verb::Vote, vec![peer::encode_vote(&request)])
             .await?;
-        decode_voted(&answer).map_err(|error| self.malformed(&error))
+        decode_vote_response(&reply).map_err(|error| self.malformed(&error))
     }
 
-    // Not left to the default, which grants.
+    // openraft's default implementation would grant every pre-vote.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, Failure> {
-        let answer = self
+        let reply = self
             .call(
                 option.hard_ttl(),
                 Verb::PreVote,
                 vec![peer::encode_vote(&request)],
             )
             .await?;
-        decode_voted(&answer).map_err(|error| self.malformed(&error))
+        decode_vote_response(&reply).map_err(|error| self.malformed(&error))
     }
 
     async fn transfer_leader(

@@ -1,12 +1,12 @@
-//! Raft node ids: which node, and which life of its data.
+//! Raft ids, which identify a node and the generation of its data directory.
 
 /// Largest generation of a data directory (48 bits).
 pub const GENERATION_MAX: u64 = (1 << 48) - 1;
 
-/// The raft node id of a node's data: `node (16 bits) ‖ generation (48 bits)`.
+/// The Raft id of a data directory: `node (16 bits) ‖ generation (48 bits)`.
 ///
-/// A data directory that was lost and made anew has another generation, so it never passes for the one that voted before.
-/// `generation` is at most [`GENERATION_MAX`]; higher bits are an error of the caller and panic.
+/// A recreated directory has a new generation, so it is never mistaken for the one that voted before. Panics
+/// if `generation` exceeds [`GENERATION_MAX`].
 #[must_use]
 pub fn node_id(node: u16, generation: u64) -> u64 {
     assert!(
@@ -16,7 +16,7 @@ pub fn node_id(node: u16, generation: u64) -> u64 {
     u64::from(node) << 48 | generation
 }
 
-/// The node number inside a raft node id.
+/// The node number inside a Raft id.
 #[must_use]
 pub fn node_number(id: u64) -> u16 {
     u16::try_from(id >> 48).expect("64 bits less 48 are 16")

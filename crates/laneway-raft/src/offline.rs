@@ -1,4 +1,4 @@
-//! Reading and changing the log of a group that is not running, for restore and quorum recovery. Calls block.
+//! Reads and changes the log of a stopped group, for restore and quorum recovery. Calls block.
 
 use std::io;
 

@@ -1,6 +1,6 @@
 //! Keeps CPU work on large payloads from delaying heartbeats.
 //!
-//! A few tasks that each parse or copy megabytes can occupy every runtime worker for longer than an election timeout.
+//! A few tasks that parse or copy megabytes can occupy every worker for longer than an election timeout.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// Work on fewer bytes is too short to be worth a thread switch.
 const OFFLOAD_BYTES_MIN: usize = 2 << 20;
 
-/// Runs `work`, whose cost grows with `bytes`. If they are many, the worker's other tasks move to another thread first.
+/// Runs `work` on `bytes` of data. If that is large, the worker's other tasks move to another thread first.
 pub fn offload<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     let has_workers = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     if bytes >= OFFLOAD_BYTES_MIN && Handle::try_current().is_ok_and(has_workers) {

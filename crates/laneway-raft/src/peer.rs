@@ -1,27 +1,29 @@
-//! Connections between the nodes of a cluster.
+//! Connections between the nodes of a cluster, shared by all Raft groups and the node's own RPCs.
 //!
-//! Each node keeps three connections to each other one (votes and heartbeats; entries; bulk) and makes them anew when they
-//! end. Over them go the calls of raft groups and, for the node above, calls of its own ([`Peers::call`]). Both sides of a
-//! connection introduce themselves first, and one that does not belong is refused with the reason on both sides.
+//! Each node dials three connections to every peer (control, entries and bulk), and redials when one ends.
+//! Both sides identify themselves in a handshake, and both learn the reason for a rejection.
+//!
+//! Outgoing calls go through `book`, `link` and `client`, and incoming ones through `admission`, `limiter`
+//! and `serve`. `frame`, `handshake` and `message` define the bytes.
 
 mod admission;
 mod book;
 mod check;
+mod client;
 mod connect;
 mod fence;
 mod foreign;
 mod frame;
 mod handshake;
 mod keepalive;
+mod limiter;
 mod link;
 mod matched;
 mod message;
 mod moves;
 mod offer;
-mod room;
 mod serve;
 mod transport;
-mod wire;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -43,86 +45,86 @@ use tokio::time::Instant;
 use admission::Caller;
 pub use check::check_peer_bytes;
 pub use foreign::ForeignCluster;
-pub(crate) use frame::time_for;
+pub(crate) use frame::transfer_time;
 use handshake::Class;
 pub use handshake::NodeIntroduction;
 use link::Link;
 use matched::Matched;
 #[cfg(test)]
 pub(crate) use message::encode_appended;
-pub(crate) use message::{SnapshotAnswer, Verb};
+pub(crate) use message::{SnapshotStatus, Verb};
 pub(crate) use message::{
-    decode_append_response, decode_appended, decode_snapshot_answer, decode_voted, encode_append,
-    encode_snapshot_offer, encode_snapshot_part, encode_snapshot_question, encode_transfer, encode_vote,
+    decode_append_response, decode_appended, decode_snapshot_status, decode_vote_response, encode_append,
+    encode_snapshot_offer, encode_snapshot_part, encode_snapshot_query, encode_transfer, encode_vote,
 };
 
+pub(crate) use client::ClientStream;
+pub use client::PeerCallError;
 pub use offer::FeatureLevel;
 use offer::Offer;
 pub use transport::{PeerListener, PeerStream, PeerTransport, SecuredStream, TcpTransport};
-pub use wire::PeerCallError;
-pub(crate) use wire::WireStream;
 
 use crate::group::Raft;
 use crate::network::Cadence;
 use crate::snapshot::Receiver;
 use crate::timers::Timers;
 
-type Answer = Result<Bytes, PeerCallError>;
+type Response = Result<Bytes, PeerCallError>;
 
-/// Connections whose other end has not introduced itself yet. A port scan may lie in wait, but must not take all memory.
-const NEWCOMERS_MAX: usize = 256;
+/// Bounds the memory that unauthenticated connections, such as those of a port scan, can take.
+const HANDSHAKES_MAX: usize = 256;
 
-/// Between two survivors of a dead leader who stand for election, so that the first is elected before the second stands.
-const STAND_STEP: Duration = Duration::from_millis(40);
+/// The delay between the elections of a dead leader's followers, so that one wins before the next starts.
+const ELECTION_STAGGER: Duration = Duration::from_millis(40);
 
 /// Default of [`PeerOptions::takeover`].
 pub const GENERATION_TAKEOVER: Duration = Duration::from_secs(10);
 
-/// What a node needs to talk to others.
+/// Options of [`Peers::start`].
 #[derive(Clone, Debug)]
 pub struct PeerOptions {
-    /// This node, as it introduces itself.
+    /// The identity that this node sends in handshakes.
     pub introduction: NodeIntroduction,
     /// `host:port` of every other node by its number.
     pub addresses: BTreeMap<u16, String>,
     /// `host:port` to listen on.
     pub listen: String,
-    /// How long nothing may have been heard of a node's data generation before another one of that node is let in.
+    /// How long a node's old data generation must have been disconnected before a new one is accepted.
     pub takeover: Duration,
 }
 
-/// The node's own part of the protocol: calls that are not raft's.
+/// The node's handler for the RPCs that are not Raft's.
 pub trait PeerService: Send + Sync + 'static {
-    /// Carries out a call of `node`. An error's text reaches the caller as [`PeerCallError::Refused`]: nothing was done.
+    /// Handles a call from `node`. An error means nothing was done, and becomes [`PeerCallError::Refused`].
     fn call(&self, node: u16, body: Bytes) -> BoxFuture<'_, Result<Vec<Bytes>, String>>;
 
-    /// The replicas of this raft node id have lost what they had confirmed: their data is of an earlier time, and must not be
-    /// relied on. Must not block; said again as long as it stays so, every some seconds.
+    /// Reports that `raft_id` has lost entries that it had acknowledged: its data was rolled back and cannot
+    /// be trusted. Must not block. Repeated, with a rate limit, for as long as that is observed.
     fn reverted(&self, raft_id: u64, reason: String);
 
-    /// True while a restored node may still give up its data and its cluster id. It rejects all peers meanwhile.
+    /// True while a restored node may still discard its data and cluster id. It rejects all peers meanwhile.
     #[doc(hidden)]
     fn is_undecided(&self) -> bool {
         false
     }
 }
 
-/// What is known of one peer now.
+/// The state of the outgoing control connection to one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerView {
-    /// Who is there, while connected.
+    /// The peer's identity, while connected.
     pub peer: Option<NodeIntroduction>,
-    /// Nothing listens at its address: the process is gone, and not just slow.
+    /// Its address refuses connections, so the process is dead and not just slow.
     pub gone: bool,
-    /// Why it does not let this node in, in its words; its "this node" is not this one.
+    /// Why the peer rejects this node. The text is the peer's, so "this node" in it means the peer.
     pub refusal: Option<String>,
 }
 
-/// A group that peers can reach.
+/// A replica on this node that is registered to receive calls from peers.
 #[derive(Clone)]
-struct Member {
+struct LocalReplica {
     raft: Raft,
-    /// `None`: it takes and sends no snapshots.
+    /// `None` if it neither receives nor sends snapshots.
     receiver: Option<Arc<Receiver>>,
     timers: Arc<Timers>,
 }
@@ -142,9 +144,9 @@ struct Inner {
     moves: moves::Moves,
     fence: fence::Fence,
     callers: Mutex<HashMap<u16, Caller>>,
-    /// The last incoming connection of each node and class; dropping it ends that one.
-    newest: Mutex<HashMap<(u16, Class), oneshot::Sender<()>>>,
-    groups: RwLock<HashMap<PartitionId, Member>>,
+    /// The current incoming connection of each node and class. Dropping the sender closes it.
+    incoming: Mutex<HashMap<(u16, Class), oneshot::Sender<()>>>,
+    groups: RwLock<HashMap<PartitionId, LocalReplica>>,
     service: Arc<dyn PeerService>,
     log_limit: LogLimit,
     matched: Matched,
@@ -153,7 +155,7 @@ struct Inner {
 }
 
 impl Peers {
-    /// Listens, and starts to connect to every peer. Returns at once; see [`Peers::view`] for who is there.
+    /// Listens, and starts to connect to every peer in the background. [`Peers::view`] shows the progress.
     pub async fn start(
         transport: Arc<dyn PeerTransport>,
         options: PeerOptions,
@@ -185,7 +187,7 @@ impl Peers {
             moves: moves::Moves::default(),
             fence: fence::Fence::default(),
             callers: Mutex::default(),
-            newest: Mutex::default(),
+            incoming: Mutex::default(),
             groups: RwLock::default(),
             service,
             log_limit: LogLimit::default(),
@@ -204,33 +206,33 @@ impl Peers {
         self.inner.book.nodes().into_iter()
     }
 
-    /// What is known of `node`, now and later; `None` when it is no peer.
+    /// Watches the state of the connection to `node`. `None` if it is not a peer.
     #[must_use]
     pub fn view(&self, node: u16) -> Option<watch::Receiver<PeerView>> {
         self.inner.book.view(node).map(|view| view.subscribe())
     }
 
-    /// Whether a process with this raft id is kept out, for other data of its node is there, or was less than
-    /// [`PeerOptions::takeover`] ago.
+    /// Whether this Raft id is rejected because another data generation of its node is connected, or was less
+    /// than [`PeerOptions::takeover`] ago.
     #[must_use]
     pub fn keeps_out(&self, raft_id: u64) -> bool {
         self.inner.keeps_out(raft_id)
     }
 
-    /// How this node introduces itself from the next connection on. Connections with other clusters end.
+    /// Sets the identity for future handshakes, and closes connections to nodes of other clusters.
     pub fn introduce_as(&self, introduction: NodeIntroduction) {
         *lock(&self.inner.introduction) = introduction;
         // Wakes `incompatible_with`.
         self.inner.offer.send_modify(|_| ());
     }
 
-    /// Calls the node's service on `node`. Errors say whether anything can have been done there. Cancel safety: a dropped call
-    /// may be carried out all the same.
+    /// Calls the [`PeerService`] of `node`. The error says whether the call may have run there. Cancel
+    /// safety: a dropped call may still run.
     pub async fn call(&self, node: u16, within: Duration, body: Vec<Bytes>) -> Result<Bytes, PeerCallError> {
         self.call_service((node, Class::Bulk), within, body).await
     }
 
-    /// The same for a few bytes that must not wait behind the work that [`Peers::call`] gives the peer.
+    /// Like [`Peers::call`], but over the control connection, so that a small call does not wait behind bulk.
     pub async fn call_small(
         &self,
         node: u16,
@@ -252,18 +254,18 @@ impl Peers {
             .await
     }
 
-    /// A replica has confirmed to this leader of `term` what it holds up to `index`.
+    /// Records that a follower has acknowledged the log up to `index` in `term`.
     pub(crate) fn matched(&self, partition: PartitionId, raft_id: u64, term: u64, index: u64) {
-        self.inner.matched.note(partition, raft_id, term, index);
+        self.inner.matched.record(partition, raft_id, term, index);
     }
 
-    /// A replica says that it does not have this leader's entry at `index`.
+    /// A follower lacks the entry at `index`. Reports a rollback if it had acknowledged that entry in `term`.
     pub(crate) fn conflict(&self, partition: PartitionId, raft_id: u64, term: u64, index: u64) {
-        let Some(confirmed) = self.inner.matched.lost(partition, raft_id, term, index) else {
+        let Some(confirmed) = self.inner.matched.lost_up_to(partition, raft_id, term, index) else {
             return;
         };
         let node = crate::node_number(raft_id);
-        if let Some(left_out) = self.inner.log_due(&node.to_string(), "reverted") {
+        if let Some(left_out) = self.inner.should_log(&node.to_string(), "reverted") {
             tracing::error!(
                 %partition, node, confirmed, lacks = index, left_out,
                 "a node lacks log entries that it had confirmed: its data was rolled back"
@@ -275,17 +277,17 @@ impl Peers {
         }
     }
 
-    /// Whether a line about `whom` for this kind of reason is due, and how many were left out since the last.
-    pub(crate) fn log_due(&self, whom: &str, kind: &'static str) -> Option<u64> {
-        self.inner.log_due(whom, kind)
+    /// Rate-limits log lines by `subject` and `kind`. `Some(n)`: write this one; `n` were suppressed.
+    pub(crate) fn should_log(&self, subject: &str, kind: &'static str) -> Option<u64> {
+        self.inner.should_log(subject, kind)
     }
 
-    /// Closes all connections and listens no more.
+    /// Closes all connections and stops listening.
     pub fn shutdown(&self) {
         self.inner.stopping.stop();
     }
 
-    /// A group's raft call, answered by the replica with this raft node id and no other.
+    /// Makes a Raft RPC over the control connection. Fails unless the peer has exactly this Raft id.
     pub(crate) async fn call_raft(
         &self,
         raft_id: u64,
@@ -298,7 +300,7 @@ impl Peers {
             .await
     }
 
-    /// A call about snapshots, by the connection for bulk, answered by the replica with this raft node id and no other.
+    /// Like [`Peers::call_raft`], but over the bulk connection, for snapshots.
     pub(crate) async fn call_bulk(
         &self,
         raft_id: u64,
@@ -329,12 +331,12 @@ impl Peers {
         Arc::clone(&self.inner.cadence)
     }
 
-    /// An ordered stream of appends to the replica with this raft node id.
+    /// Opens an ordered stream of appends to the replica with this Raft id.
     pub(crate) fn open(
         &self,
         raft_id: u64,
         partition: PartitionId,
-    ) -> Result<(WireStream, mpsc::Receiver<Answer>), PeerCallError> {
+    ) -> Result<(ClientStream, mpsc::Receiver<Response>), PeerCallError> {
         let link = self.inner.link((crate::node_number(raft_id), Class::Entries))?;
         link.open(raft_id, partition)
     }
@@ -351,7 +353,7 @@ impl Peers {
         let receiver = receiver.map(Arc::new);
         groups.insert(
             partition,
-            Member {
+            LocalReplica {
                 raft,
                 receiver,
                 timers,
@@ -381,11 +383,11 @@ pub(crate) struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let groups = &self.peers.inner.groups;
-        let member = groups
+        let replica = groups
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .remove(&self.partition);
-        if let Some(receiver) = member.and_then(|member| member.receiver) {
+        if let Some(receiver) = replica.and_then(|replica| replica.receiver) {
             receiver.close();
         }
     }
@@ -414,7 +416,7 @@ impl Inner {
         partition: PartitionId,
         within: Duration,
         body: Vec<Bytes>,
-    ) -> Answer {
+    ) -> Response {
         let link = self.link(key)?;
         let call = std::pin::pin!(link.call(raft_id, partition, body));
         tokio::time::timeout(within, call).await.unwrap_or_else(|_| {
@@ -425,21 +427,24 @@ impl Inner {
         })
     }
 
-    fn group(&self, partition: PartitionId) -> Option<Member> {
+    fn group(&self, partition: PartitionId) -> Option<LocalReplica> {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
         groups.get(&partition).cloned()
     }
 
-    fn groups(&self) -> Vec<(PartitionId, Member)> {
+    fn groups(&self) -> Vec<(PartitionId, LocalReplica)> {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        groups.iter().map(|(id, member)| (*id, member.clone())).collect()
+        groups
+            .iter()
+            .map(|(id, replica)| (*id, replica.clone()))
+            .collect()
     }
 
-    /// A peer has called: it is there.
-    fn poke(&self, node: u16) {
+    /// Skips the reconnect backoff of the links to `node`, which has just connected to this one.
+    fn retry_now(&self, node: u16) {
         for class in Class::ALL {
             if let Some(link) = self.book.link((node, class)) {
-                link.poke();
+                link.retry_now();
             }
         }
     }
@@ -454,8 +459,8 @@ impl Inner {
         let raft_id = welcome.raft_id;
         let groups = self.groups();
         tokio::spawn(async move {
-            for (_, Member { raft, .. }) in groups {
-                // A group that ended needs none.
+            for (_, LocalReplica { raft, .. }) in groups {
+                // This fails only if the group has stopped.
                 let _ = raft.trigger().reset_backoff([raft_id]).await;
             }
         });
@@ -467,20 +472,20 @@ impl Inner {
         let before = view.send_replace(PeerView { peer, gone, refusal });
         let known = before.peer.as_ref().map(|peer| peer.raft_id);
         if gone && !before.gone {
-            for (partition, member) in self.groups() {
-                tokio::spawn(stand_for_dead_leader(partition, member, node));
+            for (partition, replica) in self.groups() {
+                tokio::spawn(replace_dead_leader(partition, replica, node));
             }
         }
         tracing::debug!(node, gone, ?known, "peer is down");
     }
 
     /// See [`LogLimit::due_at`].
-    fn log_due(&self, whom: &str, kind: &'static str) -> Option<u64> {
-        self.log_limit.due_at(Instant::now().into_std(), whom, kind)
+    fn should_log(&self, subject: &str, kind: &'static str) -> Option<u64> {
+        self.log_limit.due_at(Instant::now().into_std(), subject, kind)
     }
 
-    fn log_stranger(&self, address: &str, kind: &'static str, reason: &str) {
-        if let Some(left_out) = self.log_due(address, kind) {
+    fn log_rejection(&self, address: &str, kind: &'static str, reason: &str) {
+        if let Some(left_out) = self.should_log(address, kind) {
             tracing::warn!(
                 address,
                 reason,
@@ -493,24 +498,24 @@ impl Inner {
 
 async fn accept(inner: Arc<Inner>, listener: Box<dyn PeerListener>) {
     let stopping = inner.stopping.clone();
-    let newcomers = Arc::new(Semaphore::new(NEWCOMERS_MAX));
+    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = stopping.cancelled() => return,
         };
         match accepted {
-            Ok((stream, address)) => match Arc::clone(&newcomers).try_acquire_owned() {
-                Ok(newcomer) => {
-                    tokio::spawn(serve::serve(Arc::clone(&inner), stream, address, newcomer));
+            Ok((stream, address)) => match Arc::clone(&handshakes).try_acquire_owned() {
+                Ok(permit) => {
+                    tokio::spawn(serve::serve(Arc::clone(&inner), stream, address, permit));
                 }
                 Err(_) => {
-                    let reason = format!("{NEWCOMERS_MAX} other handshakes are pending");
-                    inner.log_stranger(&address, "crowd", &reason);
+                    let reason = format!("{HANDSHAKES_MAX} other handshakes are pending");
+                    inner.log_rejection(&address, "crowd", &reason);
                 }
             },
             Err(error) => {
-                if let Some(left_out) = inner.log_due("", "accept") {
+                if let Some(left_out) = inner.should_log("", "accept") {
                     tracing::warn!(%error, left_out, "cannot accept a peer's connection");
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -519,14 +524,14 @@ async fn accept(inner: Arc<Inner>, listener: Box<dyn PeerListener>) {
     }
 }
 
-/// The process of a group's leader is gone for certain, so its lease protects nobody: one survivor after the other stands
-/// for election at once, in an order that spreads the partitions.
-async fn stand_for_dead_leader(partition: PartitionId, member: Member, dead: u16) {
-    let Member { raft, timers, .. } = member;
+/// The process of a group's leader is certainly dead, so there is no need to wait for its lease. The
+/// followers start elections one after another, in an order that varies by partition to spread the leaders.
+async fn replace_dead_leader(partition: PartitionId, replica: LocalReplica, dead: u16) {
+    let LocalReplica { raft, timers, .. } = replica;
     if !timers.may_campaign(&raft).await {
         return;
     }
-    let us = *raft.node_id();
+    let own_id = *raft.node_id();
     let (vote, rank) = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -541,18 +546,18 @@ async fn stand_for_dead_leader(partition: PartitionId, member: Member, dead: u16
             .voter_ids()
             .filter(|voter| crate::node_number(*voter) != dead)
             .collect();
-        let Some(place) = alive.iter().position(|voter| *voter == us) else {
+        let Some(position) = alive.iter().position(|voter| *voter == own_id) else {
             return;
         };
         let first = usize::from(partition.0) % alive.len();
-        (metrics.vote, (place + alive.len() - first) % alive.len())
+        (metrics.vote, (position + alive.len() - first) % alive.len())
     };
-    tokio::time::sleep(STAND_STEP * u32::try_from(rank).unwrap_or(u32::MAX)).await;
+    tokio::time::sleep(ELECTION_STAGGER * u32::try_from(rank).unwrap_or(u32::MAX)).await;
     if raft.metrics().borrow_watched().vote != vote {
         return;
     }
     tracing::info!(%partition, dead, "the leader's process is gone: starting an election");
-    let request = TransferLeaderRequest::new(vote, us, None);
+    let request = TransferLeaderRequest::new(vote, own_id, None);
     match raft.handle_transfer_leader(request).await {
         Ok(Ok(())) => {}
         Ok(Err(refusal)) => tracing::debug!(%partition, %refusal, "no early election"),
@@ -560,7 +565,7 @@ async fn stand_for_dead_leader(partition: PartitionId, member: Member, dead: u16
     }
 }
 
-/// Says once that all tasks shall end.
+/// The shutdown signal for all tasks of [`Peers`].
 #[derive(Clone, Debug)]
 struct Stopping(watch::Sender<bool>);
 

@@ -1,4 +1,4 @@
-//! How the outcome of a write reaches the machine that proposed it.
+//! Tells the state machine when one of its proposals fails.
 
 use std::fmt;
 
@@ -10,25 +10,22 @@ use tokio::sync::mpsc;
 use crate::fsm::FsmMsg;
 use crate::types::Types;
 
-/// What openraft says of a write.
+/// The outcome of a write, as openraft reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteOutcome {
-    /// Applied: the machine has seen the entry.
     Applied,
-    /// Refused before it was appended.
-    Refused,
-    /// Anything else.
+    /// Rejected before it was appended.
+    Rejected,
     Unknown,
 }
 
-/// Turns the outcome of one write into [`FsmMsg::ProposalFailed`]; success is silent, since the machine saw the entry.
-///
-/// One that is dropped unanswered (the core ended with the write inside it) reports an unknown outcome.
+/// Turns a failed write into [`FsmMsg::ProposalFailed`]. Success sends nothing, because the state machine has
+/// seen the entry. If the core stops and drops this responder, the outcome is reported as unknown.
 pub(crate) struct ProposalResponder<T> {
     proposal: u64,
     fsm: mpsc::UnboundedSender<FsmMsg>,
     outcome_of: fn(&T) -> WriteOutcome, // openraft wants one type for all T
-    answered: bool,
+    completed: bool,
 }
 
 impl ProposalResponder<ClientWriteResult<Types>> {
@@ -37,15 +34,15 @@ impl ProposalResponder<ClientWriteResult<Types>> {
             proposal,
             fsm,
             outcome_of: write_outcome,
-            answered: false,
+            completed: false,
         }
     }
 }
 
 impl<T> ProposalResponder<T> {
     fn fail(&mut self, definite: bool) {
-        self.answered = true;
-        // The receiver is gone only when the machine is: nobody is left to be told.
+        self.completed = true;
+        // This fails only if the state machine has stopped.
         let _ = self.fsm.send(FsmMsg::ProposalFailed {
             proposal: self.proposal,
             definite,
@@ -56,8 +53,8 @@ impl<T> ProposalResponder<T> {
 impl<T: Send + 'static> Responder<Types, T> for ProposalResponder<T> {
     fn on_complete(mut self, result: T) {
         match (self.outcome_of)(&result) {
-            WriteOutcome::Applied => self.answered = true,
-            WriteOutcome::Refused => self.fail(true),
+            WriteOutcome::Applied => self.completed = true,
+            WriteOutcome::Rejected => self.fail(true),
             WriteOutcome::Unknown => self.fail(false),
         }
     }
@@ -65,7 +62,7 @@ impl<T: Send + 'static> Responder<Types, T> for ProposalResponder<T> {
 
 impl<T> Drop for ProposalResponder<T> {
     fn drop(&mut self) {
-        if !self.answered {
+        if !self.completed {
             self.fail(false);
         }
     }
@@ -79,12 +76,12 @@ impl<T> fmt::Debug for ProposalResponder<T> {
     }
 }
 
-/// `ForwardToLeader` is given only to a write that was not appended; a write that was appended and then lost its place comes
-/// back as `LogEntryDiscarded` and may be committed by another leader.
+/// Only a write that was never appended gets `ForwardToLeader`. One that was appended and then truncated gets
+/// `LogEntryDiscarded`, and another leader may still commit it.
 fn write_outcome(result: &ClientWriteResult<Types>) -> WriteOutcome {
     match result {
         Ok(_) => WriteOutcome::Applied,
-        Err(ClientWriteError::ForwardToLeader(_)) => WriteOutcome::Refused,
+        Err(ClientWriteError::ForwardToLeader(_)) => WriteOutcome::Rejected,
         Err(_) => WriteOutcome::Unknown,
     }
 }
@@ -95,7 +92,7 @@ mod tests {
 
     use super::*;
 
-    fn answer(result: Option<ClientWriteResult<Types>>) -> Option<bool> {
+    fn complete(result: Option<ClientWriteResult<Types>>) -> Option<bool> {
         let (fsm, mut received) = mpsc::unbounded_channel();
         let responder = ProposalResponder::new(9, fsm);
         match result {
@@ -114,17 +111,17 @@ mod tests {
 
     #[test]
     fn refused_write_is_a_definite_failure() {
-        assert_eq!(answer(Some(Err(ForwardToLeader::empty().into()))), Some(true));
+        assert_eq!(complete(Some(Err(ForwardToLeader::empty().into()))), Some(true));
     }
 
     #[test]
     fn discarded_entry_is_an_unknown_outcome() {
         let discarded = ClientWriteError::LogEntryDiscarded(ForwardToLeader::empty());
-        assert_eq!(answer(Some(Err(discarded))), Some(false));
+        assert_eq!(complete(Some(Err(discarded))), Some(false));
     }
 
     #[test]
     fn dropped_responder_is_an_unknown_outcome() {
-        assert_eq!(answer(None), Some(false));
+        assert_eq!(complete(None), Some(false));
     }
 }

@@ -1,4 +1,4 @@
-//! Returns a log that is fed by [`crate::Group::feed`] to a known position, and checks what it is fed.
+//! Helpers for standbys and restores, whose logs get their entries from [`crate::Group::feed`].
 
 use std::io;
 
@@ -14,8 +14,8 @@ use crate::types::{EntryBody, Payload, Vote};
 pub fn rewind(wal: &Wal, group: PartitionId, index: u64) -> io::Result<()> {
     wait(wal, |done| wal.truncate_after(group, Some(index), done))?;
     let last = wal.last(group).filter(|last| last.0 == index);
-    let lacking = || format!("the log of {group} lacks entry {index}");
-    let last = last.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, lacking()))?;
+    let missing = || format!("the log of {group} lacks entry {index}");
+    let last = last.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, missing()))?;
     wal.save_committed(group, format::encode_committed(&format::log_id(last)));
     let vote = format::encode_vote(&Vote::new_committed(last.1, last.2));
     wait(wal, |done| wal.save_vote(group, vote, done))

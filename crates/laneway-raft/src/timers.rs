@@ -1,8 +1,8 @@
 //! When a replica sends heartbeats, starts an election, or steps down.
 //!
-//! openraft uses its heartbeat interval and election timeout as RPC timeouts too, so quick failure detection would rule
-//! out slow links. It therefore gets long timeouts with its timers off, and this module runs them at the configured pace.
-//! Only availability depends on this: reads are confirmed by a quorum, never by a lease.
+//! openraft also uses its heartbeat interval and election timeout as RPC timeouts, so quick failure detection
+//! would rule out slow links. It therefore gets long timeouts with its timers off, and this module runs them
+//! at the configured pace. Only availability depends on this: a quorum confirms reads, never a lease.
 
 mod floor;
 mod leader;
@@ -113,7 +113,7 @@ impl Timers {
         self.cadence.next_tick(Instant::now(), self.heartbeat())
     }
 
-    /// How long a follower rejects other candidates after it heard its leader.
+    /// The leader's lease: how long a follower rejects other candidates after it heard from the leader.
     fn lease(&self) -> Duration {
         Duration::from_millis(self.options.election_ms_max)
     }
@@ -159,7 +159,7 @@ impl Timers {
         }
     }
 
-    /// The rejection of a vote or pre-vote while this follower hears its leader. `None` leaves the decision to openraft.
+    /// Rejects a vote or pre-vote while this follower hears its leader. `None` lets openraft decide.
     pub(crate) async fn reject_during_lease(
         &self,
         raft: &Raft,

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::responder::ProposalResponder;
 
-/// What a leader is known by: (term, node), ordered by both.
+/// Identifies a leader by (term, node), and is ordered by both.
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
+/// Raft's `currentTerm` and `votedFor`. It is `committed` once a quorum has granted it, so it names a leader.
 pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Membership = openraft::Membership<u64, ()>;
 pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, u64, ()>;
@@ -33,7 +34,7 @@ impl fmt::Display for EntryBody {
     }
 }
 
-/// Names all of the above to openraft.
+/// openraft's type configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 

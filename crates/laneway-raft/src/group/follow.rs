@@ -1,6 +1,6 @@
-//! Feeds a replica without peers the entries that another cluster committed, as that cluster's leader would.
+//! Lets a standby or restore append the entries that another cluster committed, by acting as its leader.
 //!
-//! The replica must not be a member of its group, so that it never campaigns.
+//! The replica has no peers. It must not be a member of its group, so that it never starts an election.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Starting a group from the state of another one.
+//! Starts the group of a partition that a split created, from the state of its parent.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::types::StoredMembership;
 impl CheckpointName {
     /// The first checkpoint of a group that inherits its state and its `membership`.
     ///
-    /// The log has no entry up to it, so an empty replica always gets a snapshot. Term 0 is below every vote.
+    /// The log has no entry up to it, so an empty replica always gets a snapshot. Term 0 precedes all votes.
     pub fn forked(membership: &Bytes) -> Result<Self, OpenError> {
         let (index, term, leader) = (1, 0, 0);
         let members = format::decode_stored_membership(membership)?.membership().clone();
@@ -27,7 +27,7 @@ impl CheckpointName {
 impl Group {
     /// Starts a pre-vote without waiting for the election timeout.
     pub async fn campaign(&self) {
-        // A group that has stopped reports that by itself.
+        // A group that has stopped reports that itself, with `FsmMsg::Stopped`.
         drop(self.inner.raft.trigger().elect(true).await);
     }
 }

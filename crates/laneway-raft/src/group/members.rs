@@ -1,4 +1,4 @@
-//! Who belongs to a group, and how that changes.
+//! Reads and changes a group's membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,15 @@ use crate::types::{LeaderId, Types};
 
 type Failed = RaftError<Types, ClientWriteError<Types>>;
 
-/// The members of a group, by raft node id, as one replica knows them: the newest membership in its log, committed or not.
+/// A group's members by Raft id, from the newest membership in one replica's log, committed or not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Those who vote and count towards the quorum; in a joint membership, those of either set.
+    /// The members that count towards the quorum. In a joint membership, the voters of both sets.
     pub voters: BTreeSet<u64>,
-    /// Those who only receive.
+    /// The members that receive entries but do not vote.
     pub learners: BTreeSet<u64>,
-    /// On its way from one set of voters to another: quorums of both are needed. It stays so when a change was interrupted, until
-    /// [`Group::finish_change`], or the next [`Group::set_voters`].
+    /// Whether a change of voters is under way, so that both the old and the new set need a majority. An
+    /// interrupted change stays joint until [`Group::finish_change`] or the next [`Group::set_voters`].
     pub joint: bool,
 }
 
@@ -34,8 +34,8 @@ impl Members {
 }
 
 impl Group {
-    /// Whether neither the committed membership nor a pending one includes the replica. Only a leader that a quorum
-    /// confirms can tell; all others return false.
+    /// Whether neither the committed membership nor a pending one includes the replica. Only a leader that a
+    /// quorum confirms can tell; all others return false.
     pub async fn has_removed(&self, raft_id: u64) -> bool {
         if self.read_index().await.is_err() {
             return false;
@@ -53,7 +53,7 @@ impl Group {
         removed.await.unwrap_or(false)
     }
 
-    /// The newest membership that this replica knows. Does not wait; empty before the group was initialized, or joined.
+    /// The newest membership that this replica knows. Empty until it is initialized or has joined.
     #[must_use]
     pub fn members(&self) -> Members {
         let metrics = self.inner.raft.metrics();
@@ -78,7 +78,7 @@ impl Group {
             .collect()
     }
 
-    /// The sets of which a quorum needs a majority each: one, or two in a joint membership.
+    /// The voter sets that each need a majority: one, or two in a joint membership.
     #[doc(hidden)]
     #[must_use]
     pub fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
@@ -87,8 +87,8 @@ impl Group {
         metrics.membership_config.membership().get_joint_config().clone()
     }
 
-    /// For each member, the index of the last entry that it is known to hold (`None`: none yet). Only the leader knows: empty
-    /// elsewhere. May lag behind by an event.
+    /// Each member's match index: the last entry that it is known to hold, if any. Empty except on the
+    /// leader. May be slightly stale.
     #[must_use]
     pub fn matched(&self) -> BTreeMap<u64, Option<u64>> {
         let metrics = self.inner.raft.metrics();
@@ -96,11 +96,10 @@ impl Group {
         matched(&metrics)
     }
 
-    /// Adds a member that receives and does not vote. On one that is a member already it changes nothing, at the cost of an entry.
+    /// Adds a learner. For an existing member, it writes an entry that changes nothing.
     ///
-    /// Returns once the change is committed and applied here; the learner need not have caught up, see [`Group::matched`].
-    /// Durability: after `Ok` a quorum has it. Errors: [`ChangeError`] says for each kind whether it is definite. Cancel safety:
-    /// the change may come about all the same.
+    /// Returns once the change is committed and applied here. The learner may not have caught up; see
+    /// [`Group::matched`]. Errors: [`ChangeError`]. Cancel safety: the change may still commit.
     pub async fn add_learner(&self, raft_id: u64) -> Result<(), ChangeError> {
         if !self.members().contains(raft_id)
             && let Ok(registration) = self.inner.registration.lock()
@@ -112,29 +111,27 @@ impl Group {
             .await
     }
 
-    /// Removes a member that does not vote. On one that is no member it changes nothing, at the cost of an entry; a voter is
-    /// refused with [`ChangeError::UnknownMember`]. Otherwise as [`Group::add_learner`].
+    /// Removes a learner. For a non-member, it writes an entry that changes nothing. A voter is rejected with
+    /// [`ChangeError::UnknownMember`]. Otherwise like [`Group::add_learner`].
     pub async fn remove_learner(&self, raft_id: u64) -> Result<(), ChangeError> {
         self.change(ChangeMembers::RemoveNodes(BTreeSet::from([raft_id])))
             .await
     }
 
-    /// Makes `voters` the set of voters, through a joint membership (two entries) unless it is that already.
+    /// Replaces the voters, through a joint membership (two entries) unless they are unchanged.
     ///
-    /// Each of them must be a member. Voters that are not in the new set leave the group altogether. Learners that are not in
-    /// the new set stay learners: openraft removes only what voted before; see [`Group::remove_learner`]. A leader that removes itself
-    /// leads until that is committed and then hands over.
+    /// Each new voter must already be a member. Former voters leave the group, and other learners stay. A
+    /// leader that removes itself leads until that is committed, and then hands over.
     ///
-    /// Returns once the last entry is committed and applied here. Errors: as in [`ChangeError`]; when the lead is lost between the
-    /// two entries, the group stays joint ([`Members::joint`]) and needs another call, to whichever set. Cancel safety: the
-    /// change may come about, also half of it.
+    /// Returns once the last entry is committed and applied here. If leadership is lost between the two
+    /// entries, the group stays [joint](Members::joint) until another call, with either set. Errors:
+    /// [`ChangeError`]. Cancel safety: one or both entries may still commit.
     pub async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
-    /// Finishes a change of the voters that was interrupted half-way ([`Members::joint`]): those it was on its way to become the
-    /// voters. `Ok(false)` when there is none. On a change that is just being made here it does no harm. Otherwise as
-    /// [`Group::set_voters`].
+    /// Completes an interrupted change of voters ([`Members::joint`]), or returns `Ok(false)` if there is
+    /// none. Safe to call while this node is making that change. Otherwise like [`Group::set_voters`].
     pub async fn finish_change(&self) -> Result<bool, ChangeError> {
         let target = {
             let metrics = self.inner.raft.metrics();
@@ -181,8 +178,8 @@ impl Group {
         })
     }
 
-    /// The condition that the leader wrote the last committed entry. Without it, two successive leaders could
-    /// leave the joint membership `[A, B]` for `A` and for `B`, and both commit. openraft's alpha omits it.
+    /// Requires that the leader wrote the last committed entry, which openraft's alpha does not check.
+    /// Otherwise two successive leaders could leave the joint `[A, B]` for `A` and for `B`, and both commit.
     async fn leader_has_committed(&self) -> Result<Precondition<Types>, ChangeError> {
         let committed = self
             .inner
@@ -196,8 +193,8 @@ impl Group {
         })
     }
 
-    /// Who leads, if this replica has no vote. It may still lead itself for a moment, until it hands over: openraft would take
-    /// changes of the members from it then, against an assertion of its own.
+    /// Returns the leader, if known, when this replica is not a voter. A removed leader keeps leading until
+    /// it hands over, and openraft would accept a membership change then and fail its own assertion.
     fn leader_when_removed(&self) -> Option<Option<u64>> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -207,7 +204,7 @@ impl Group {
     }
 }
 
-/// For each member, the last entry that it is known to hold. Empty but on the leader.
+/// See [`Group::matched`].
 pub(super) fn matched(metrics: &RaftMetrics<Types>) -> BTreeMap<u64, Option<u64>> {
     let known = metrics.replication.iter().flatten();
     known

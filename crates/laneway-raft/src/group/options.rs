@@ -1,4 +1,4 @@
-//! Options of a group, and what openraft is told.
+//! A group's options, and the openraft configuration that is derived from them.
 
 use laneway_core::ids::PartitionId;
 use openraft::{Config, SnapshotPolicy};
@@ -12,22 +12,21 @@ pub const ELECTION_MS_MIN: u64 = 200;
 /// Default of [`GroupOptions::election_ms_max`].
 pub const ELECTION_MS_MAX: u64 = 300;
 
-/// Multiples of `election_ms_max` added to RPC timeouts. Round trips up to `election_ms_max` must work, a leader's
-/// newest acknowledgment can be two of them old, and followers sync before they respond.
+/// Multiples of `election_ms_max` added to RPC timeouts. Round trips up to `election_ms_max` must work, a
+/// leader's newest acknowledgment can be two of them old, and followers sync before they respond.
 const LATENCY_ALLOWANCE: u64 = 3;
 
 /// Options of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupOptions {
-    /// Which partition this is the log of.
     pub partition: PartitionId,
-    /// This replica's raft node id, see [`node_id`](crate::node_id()).
+    /// This replica's Raft id; see [`node_id`](crate::node_id()).
     pub node_id: u64,
-    /// A leader shows itself this often, in ms.
+    /// The interval between a leader's heartbeats.
     pub heartbeat_ms: u64,
-    /// A follower that has heard no leader for a random time between this, in ms, and ...
+    /// Lower bound of the random election timeout. Must exceed `heartbeat_ms`.
     pub election_ms_min: u64,
-    /// ... this, in ms, stands for election. More than `election_ms_min`, which is more than `heartbeat_ms`.
+    /// Its upper bound. Must exceed `election_ms_min`.
     pub election_ms_max: u64,
 }
 
@@ -50,23 +49,23 @@ impl GroupOptions {
             heartbeat_interval: self.heartbeat_ms,
             election_timeout_min: self.election_ms_min,
             election_timeout_max: self.election_ms_max,
-            // Checkpoints are cut by bytes and time, and purging is asked for: openraft shall do neither by entry counts.
+            // The replica decides when to checkpoint and purge, so openraft must do neither by entry count.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
-            // A restarted leader leads a new term. In its old one it would append no first entry, and what it proposed
-            // before the restart could not be told from what it proposes now.
+            // A restarted leader must win a new term. In its old one it would append no blank entry, and its
+            // proposals from before the restart could not be told from new ones.
             enable_leader_restore: Some(false),
-            // A follower whose data was put back to an earlier time gets what it lacks while it is told to stop (see
-            // `PeerService::reverted`); otherwise openraft would ask it for the same entry without end, or panic in debug builds.
+            // Lets a follower whose data was rolled back catch up while it is told to stop (see
+            // `PeerService::reverted`). Otherwise openraft retries one entry for ever, or panics in debug.
             allow_log_reversion: Some(true),
             ..Config::default()
         };
         let config = config.validate().map_err(|error| OpenError::InvalidOptions {
             reason: error.to_string(),
         })?;
-        // `Timers` keeps the configured pace. openraft is left to use these values as the timeout of a heartbeat, the
-        // timeout of a vote, and the time for which a leader accepts writes without hearing from a quorum.
+        // `Timers` keeps the configured pace. openraft uses these values only as the timeouts of a heartbeat
+        // and a vote, and as the time for which a leader accepts writes without hearing from a quorum.
         let allowance = self.election_ms_max.saturating_mul(LATENCY_ALLOWANCE);
         Ok(Config {
             enable_tick: false,

@@ -1,4 +1,4 @@
-//! The task that hands proposals to openraft, in order.
+//! The task that passes proposals to openraft, in order. A leadership transfer can pause it.
 
 use std::sync::Arc;
 
@@ -11,47 +11,48 @@ use crate::responder::ProposalResponder;
 use crate::timers::Timers;
 use crate::types::{EntryBody, LeaderId};
 
-/// One body for the log of one term.
+/// An entry body that may be appended only in `term`.
 pub(super) struct Proposal {
     pub(super) term: u64,
     pub(super) proposal: u64,
     pub(super) body: Bytes,
 }
 
-/// What the proposer is told.
-pub(super) enum Proposed {
+/// A message to the proposer task.
+pub(super) enum ProposerMsg {
     Proposal(Proposal),
-    /// No proposals are taken until a [`Proposed::Resume`] for this has come. Answered when all earlier ones are with openraft.
-    Hold(oneshot::Sender<()>),
+    /// Rejects proposals until the matching `Resume`. Replies once openraft has all earlier proposals.
+    Pause(oneshot::Sender<()>),
     Resume,
 }
 
-/// While it lives, proposals to its group are definitely refused.
-pub(super) struct Hold {
-    proposals: mpsc::UnboundedSender<Proposed>,
+/// While this guard exists, the group's proposals fail definitely.
+pub(super) struct Pause {
+    proposals: mpsc::UnboundedSender<ProposerMsg>,
 }
 
-/// The group ended.
 #[derive(Debug)]
-pub(super) struct Ended;
+pub(super) struct GroupStopped;
 
-impl Hold {
-    /// Returns once what was proposed before is with openraft. Cancel safety: proposals are taken again.
-    pub(super) async fn new(proposals: &mpsc::UnboundedSender<Proposed>) -> Result<Self, Ended> {
-        let (reply, holding) = oneshot::channel();
-        proposals.send(Proposed::Hold(reply)).map_err(|_| Ended)?;
-        let hold = Self {
+impl Pause {
+    /// Returns once openraft has all earlier proposals. Cancel safety: the pause ends.
+    pub(super) async fn new(proposals: &mpsc::UnboundedSender<ProposerMsg>) -> Result<Self, GroupStopped> {
+        let (reply, paused) = oneshot::channel();
+        proposals
+            .send(ProposerMsg::Pause(reply))
+            .map_err(|_| GroupStopped)?;
+        let pause = Self {
             proposals: proposals.clone(),
         };
-        holding.await.map_err(|_| Ended)?;
-        Ok(hold)
+        paused.await.map_err(|_| GroupStopped)?;
+        Ok(pause)
     }
 }
 
-impl Drop for Hold {
+impl Drop for Pause {
     fn drop(&mut self) {
         // Without a proposer there is nothing to resume.
-        let _ = self.proposals.send(Proposed::Resume);
+        let _ = self.proposals.send(ProposerMsg::Resume);
     }
 }
 
@@ -78,26 +79,26 @@ impl Proposer {
     }
 
     /// Runs until the last handle of the group is dropped.
-    pub(super) async fn run(self, mut proposed: mpsc::UnboundedReceiver<Proposed>, timers: Arc<Timers>) {
-        let mut holds: usize = 0;
-        while let Some(next) = proposed.recv().await {
+    pub(super) async fn run(self, mut inbox: mpsc::UnboundedReceiver<ProposerMsg>, timers: Arc<Timers>) {
+        let mut pauses: usize = 0;
+        while let Some(next) = inbox.recv().await {
             match next {
-                Proposed::Proposal(proposal) if holds > 0 => self.refuse(proposal.proposal),
-                Proposed::Proposal(proposal) => {
+                ProposerMsg::Proposal(proposal) if pauses > 0 => self.reject(proposal.proposal),
+                ProposerMsg::Proposal(proposal) => {
                     timers.renew_lease(&self.raft).await;
                     self.propose(proposal).await;
                 }
-                Proposed::Hold(reply) => {
-                    holds += 1;
-                    // Who asked may have gone, and resumes.
+                ProposerMsg::Pause(reply) => {
+                    pauses += 1;
+                    // If the caller has gone, dropping its guard has queued a `Resume`.
                     let _ = reply.send(());
                 }
-                Proposed::Resume => holds -= 1,
+                ProposerMsg::Resume => pauses -= 1,
             }
         }
     }
 
-    fn refuse(&self, proposal: u64) {
+    fn reject(&self, proposal: u64) {
         let _ = self.fsm.send(FsmMsg::ProposalFailed {
             proposal,
             definite: true,
@@ -107,10 +108,10 @@ impl Proposer {
     async fn propose(&self, Proposal { term, proposal, body }: Proposal) {
         let leadership = *self.leadership.borrow();
         if !leadership.is_self || leadership.term != term {
-            // Also what comes after the group ended: then nobody leads.
-            return self.refuse(proposal);
+            // This also covers a stopped group, which has no leader.
+            return self.reject(proposal);
         }
-        // The lead may be lost between here and the core; it compares once more.
+        // Leadership may be lost before the core gets the write, so the core checks the leader again.
         let leader = LeaderId {
             term,
             node_id: self.node_id,

@@ -1,4 +1,4 @@
-//! The task that confirms the lead for readers, many at a time.
+//! The task that serves linearizable reads (Raft's ReadIndex). Concurrent reads share one quorum check.
 
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -23,17 +23,17 @@ impl Reader {
     }
 
     /// Runs until the last handle of the group is dropped.
-    pub(super) async fn run(mut self, mut asked: mpsc::UnboundedReceiver<Reply>) {
+    pub(super) async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Reply>) {
         let mut waiting = Vec::new();
-        while let Some(first) = asked.recv().await {
-            // All of these were asked before the confirmation below starts; who comes later is not among them.
+        while let Some(first) = requests.recv().await {
+            // Only requests that arrived before the quorum check starts may share its result.
             waiting.push(first);
-            while let Ok(next) = asked.try_recv() {
+            while let Ok(next) = requests.try_recv() {
                 waiting.push(next);
             }
-            let answer = self.read_index().await;
+            let result = self.read_index().await;
             for reply in waiting.drain(..) {
-                let _ = reply.send(answer); // the caller may have gone
+                let _ = reply.send(result); // the caller may have gone
             }
         }
     }
@@ -56,11 +56,11 @@ impl Reader {
         tokio::select! {
             applied = applied(linearizer, &raft) => applied,
             // A leader that is deposed before its first entry is committed would wait for ever.
-            lost = self.lost(term) => Err(lost),
+            error = self.until_deposed(term) => Err(error),
         }
     }
 
-    async fn lost(&mut self, term: u64) -> ReadIndexError {
+    async fn until_deposed(&mut self, term: u64) -> ReadIndexError {
         // The watch may not have seen the beginning of the term yet.
         let ended =
             |now: &Leadership| now.term > term || (now.term == term && !now.is_self && now.leader.is_some());

@@ -1,4 +1,4 @@
-//! The task that tells the machine who leads, and when the group has ended.
+//! The task that tells the state machine about leadership changes, and that the group has stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,18 +15,18 @@ use crate::types::Types;
 type Runtime = <Types as RaftTypeConfig>::AsyncRuntime;
 type Latest<T> = <<Runtime as AsyncRuntime>::Watch as openraft::async_runtime::watch::Watch>::Receiver<T>;
 
-/// Holds no handle of the group, so that it does not keep it alive.
+/// Holds no handle of the group, so that it does not keep the group alive.
 pub(super) struct LeadershipWatcher {
     node_id: u64,
     server: Latest<RaftServerMetrics<Types>>,
-    all: Latest<RaftMetrics<Types>>,
+    metrics: Latest<RaftMetrics<Types>>,
     fsm: mpsc::UnboundedSender<FsmMsg>,
-    now: watch::Sender<Leadership>,
+    current: watch::Sender<Leadership>,
     closing: Arc<AtomicBool>,
 }
 
 impl LeadershipWatcher {
-    /// Announces the first leadership: nobody yet, in the stored `term`.
+    /// Announces the initial state: no leader, in the stored `term`.
     pub(super) fn new(
         node_id: u64,
         term: u64,
@@ -39,15 +39,15 @@ impl LeadershipWatcher {
             leader: None,
             is_self: false,
         };
-        let (now, seen) = watch::channel(first);
+        let (current, seen) = watch::channel(first);
         let _ = fsm.send(FsmMsg::LeadershipChanged(first));
         (
             Self {
                 node_id,
                 server: raft.server_metrics(),
-                all: raft.metrics(),
+                metrics: raft.metrics(),
                 fsm,
-                now,
+                current,
                 closing,
             },
             seen,
@@ -60,14 +60,14 @@ impl LeadershipWatcher {
             let next = leadership(&self.server.borrow_watched(), self.node_id);
             self.announce(next);
         }
-        let Leadership { term, .. } = *self.now.borrow();
+        let Leadership { term, .. } = *self.current.borrow();
         self.announce(Leadership {
             term,
             leader: None,
             is_self: false,
         });
         if !self.closing.load(Ordering::Acquire) {
-            let reason = match &self.all.borrow_watched().running_state {
+            let reason = match &self.metrics.borrow_watched().running_state {
                 Err(fatal) => fatal.to_string(),
                 Ok(()) => "the raft core panicked".to_owned(),
             };
@@ -76,11 +76,11 @@ impl LeadershipWatcher {
     }
 
     fn announce(&self, next: Leadership) {
-        let last = *self.now.borrow();
+        let last = *self.current.borrow();
         if next == last {
             return;
         }
-        // The watch keeps only the newest value: a term that was lost and another won in between is closed here.
+        // The watch keeps only the newest value, so it can miss the gap between two terms of this leader.
         if last.is_self && next.is_self {
             let _ = self.fsm.send(FsmMsg::LeadershipChanged(Leadership {
                 is_self: false,
@@ -88,13 +88,12 @@ impl LeadershipWatcher {
                 ..last
             }));
         }
-        self.now.send_replace(next);
+        self.current.send_replace(next);
         let _ = self.fsm.send(FsmMsg::LeadershipChanged(next)); // the machine may be gone first
     }
 }
 
-/// The term is that of the last vote on disk. A leader is named once it is the one of that vote: while a newer vote is being
-/// written, nobody leads.
+/// Derives leadership from the last vote on disk. While a newer vote is being written, there is no leader.
 fn leadership(metrics: &RaftServerMetrics<Types>, node_id: u64) -> Leadership {
     let stored = &metrics.vote;
     let leader = metrics

@@ -1,4 +1,4 @@
-//! What the log says is saved is there after a loss of power, at whatever operation of the disk that comes.
+//! Cuts the power at every disk operation, and checks that acknowledged votes and entries survive.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ const PARTITION: PartitionId = PartitionId(0);
 
 const ROUNDS: u64 = 12;
 
-/// What the log has said is saved.
+/// The last vote and entry that the log acknowledged, or that recovery found.
 #[derive(Debug, Default, PartialEq, PartialOrd)]
 struct Saved {
     vote: Option<Vote>,
@@ -23,8 +23,8 @@ struct Saved {
 }
 
 impl Saved {
-    /// Votes, and entries after each, until the disk fails.
-    async fn by(mut log: LogStore) -> Self {
+    /// Saves votes and entries until the disk fails.
+    async fn write_to(mut log: LogStore) -> Self {
         let mut saved = Self::default();
         for term in 1..=ROUNDS {
             let vote = Vote::new(term, 7);
@@ -50,7 +50,7 @@ impl Saved {
         saved
     }
 
-    fn found_on(vfs: &SimVfs) -> Self {
+    fn recover_from(vfs: &SimVfs) -> Self {
         let (_, mut recovery) = open(vfs, || ()).expect("a loss of power is no damage");
         let found = recovery.partitions.remove(&PARTITION).unwrap_or_default();
         Self {
@@ -79,8 +79,8 @@ fn open(
 
 async fn run(vfs: &SimVfs) -> Saved {
     let queued = Arc::new(Notify::new());
-    let teller = Arc::clone(&queued);
-    let Ok((wal, _)) = open(vfs, move || teller.notify_one()) else {
+    let notifier = Arc::clone(&queued);
+    let Ok((wal, _)) = open(vfs, move || notifier.notify_one()) else {
         return Saved::default();
     };
     let (log, _purged) = LogStore::new(wal.clone(), PARTITION, None, None);
@@ -91,13 +91,13 @@ async fn run(vfs: &SimVfs) -> Saved {
         }
     };
     tokio::select! {
-        saved = Saved::by(log) => saved,
+        saved = Saved::write_to(log) => saved,
         () = writing => unreachable!("it has no end"),
     }
 }
 
 #[tokio::test]
-async fn what_is_said_to_be_saved_outlives_a_loss_of_power() {
+async fn saved_votes_and_entries_survive_power_loss() {
     let dry = SimVfs::new();
     let whole = run(&dry).await;
     assert_eq!(whole.vote, Some(Vote::new(ROUNDS, 7)));
@@ -110,7 +110,7 @@ async fn what_is_said_to_be_saved_outlives_a_loss_of_power() {
             vfs.power_off_at(operation);
             let saved = run(&vfs).await;
             vfs.crash(crash);
-            let found = Saved::found_on(&vfs);
+            let found = Saved::recover_from(&vfs);
             let context = format!("operation {operation}, {crash:?}: {saved:?}, then {found:?}");
             assert!(found.vote >= saved.vote, "{context}");
             assert!(found.last >= saved.last, "{context}");

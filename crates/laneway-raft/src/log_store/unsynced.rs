@@ -1,12 +1,12 @@
-//! Entries that the WAL has not confirmed yet, and what happens when it has no room for them.
+//! Tracks the appends that the WAL has not synced yet, and retries them while the disk is full.
 //!
-//! openraft takes a failed append as the end of the group, for it cannot take back entries that it has numbered. A full disk
-//! is no such end: the WAL says for sure that it did not take the entries, and works on. So they are kept here, and offered
-//! again until there is room. To openraft it looks like a slow disk; readers find the entries all the same.
+//! openraft stops the group after a failed append, because it cannot take back the entries' indexes. But a
+//! full WAL has written nothing and keeps working. So the entries wait here, where readers can find them, and
+//! are retried until there is space. To openraft, that looks like a slow disk.
 //!
-//! **Invariant:** no vote counts as saved before all entries that came before it are on the disk ([`Unsynced::settled`]). openraft
-//! takes a later write that has ended as proof that the earlier ones have, and confirms their entries to the leader. The log has room
-//! for votes kept back, so that a vote could overtake entries that wait.
+//! **Invariant:** a vote counts as saved only once all earlier entries are durable. openraft takes a
+//! completed write as proof that earlier ones completed, and acknowledges their entries to the leader. Votes
+//! may use the WAL's reserve, so without [`Unsynced::wait_until_synced`] one could overtake waiting entries.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,28 +22,26 @@ use tokio::sync::{oneshot, watch};
 
 use crate::types::Types;
 
-/// How long after a refusal the entries are offered again.
-const OFFER_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The way from openraft into the WAL, for one group.
+/// One group's queue of appends to the WAL.
 pub(crate) struct Unsynced {
     wal: Wal,
     partition: PartitionId,
     runtime: Handle,
-    /// Held while entries are noted and handed to the WAL, so that both happen in one order. Taken before `state`.
-    handing: Mutex<()>,
+    /// Held while queueing here and in the WAL, so that both see the same order. Lock it before `state`.
+    submit_lock: Mutex<()>,
     /// Also taken by the WAL's callbacks.
     state: Mutex<State>,
-    /// Changes whenever the WAL has answered.
-    answers: watch::Sender<Answers>,
+    /// Changes whenever an append completes or is truncated, and on close.
+    progress: watch::Sender<Progress>,
 }
 
-/// What the WAL has answered so far.
 #[derive(Clone, Copy, Default)]
-struct Answers {
+struct Progress {
     count: u64,
     failed: bool,
-    /// The group ends: nobody shall wait for room any longer.
+    /// The group is stopping, so nothing should wait for disk space any longer.
     closed: bool,
 }
 
@@ -52,22 +50,20 @@ struct Answers {
 pub(crate) struct Durable {
     wal: Wal,
     partition: PartitionId,
-    answers: watch::Receiver<Answers>,
+    progress: watch::Receiver<Progress>,
 }
 
 impl Durable {
-    /// Waits until the entry at `index` is on this node's disk. A quorum without this node may have committed it before.
-    ///
-    /// Errors: the log failed.
-    pub(crate) async fn reached(&mut self, index: u64) -> io::Result<()> {
+    /// Waits until the entry at `index` is durable on this node. Fails if the WAL has failed.
+    pub(crate) async fn wait_for_index(&mut self, index: u64) -> io::Result<()> {
         let Self {
             wal,
             partition,
-            answers,
+            progress,
         } = self;
-        let there = |answers: &Answers| answers.failed || wal.locate(*partition, index).is_some();
-        match answers.wait_for(there).await {
-            Ok(answers) if !answers.failed => Ok(()),
+        let is_durable = |progress: &Progress| progress.failed || wal.locate(*partition, index).is_some();
+        match progress.wait_for(is_durable).await {
+            Ok(progress) if !progress.failed => Ok(()),
             Ok(_) | Err(_) => Err(io::Error::other(
                 "the log failed before the entry was durable here",
             )),
@@ -77,19 +73,19 @@ impl Durable {
 
 #[derive(Default)]
 struct State {
-    /// In order, from the oldest unanswered one on.
+    /// The appends that have not completed, oldest first.
     appends: VecDeque<Append>,
-    /// Number of the next one.
+    /// The number of the next append.
     next: u64,
-    /// Appends that the WAL has taken and not answered.
-    in_wal: usize,
-    /// The WAL had no room: nothing is handed to it but the oldest append, again and again.
-    refused: bool,
+    /// Appends that were submitted to the WAL and have no result yet. Retries do not count.
+    in_flight: usize,
+    /// The WAL was full. New appends only queue here, and the retry task submits them one at a time.
+    wal_full: bool,
 }
 
 struct Append {
     number: u64,
-    /// Less those that were truncated since.
+    /// Without those that were truncated since.
     entries: Vec<WalEntry>,
     callback: IOFlushed<Types>,
 }
@@ -101,9 +97,9 @@ impl Unsynced {
             wal,
             partition,
             runtime: Handle::current(),
-            handing: Mutex::default(),
+            submit_lock: Mutex::default(),
             state: Mutex::default(),
-            answers: watch::Sender::default(),
+            progress: watch::Sender::default(),
         })
     }
 
@@ -111,78 +107,76 @@ impl Unsynced {
         Durable {
             wal: self.wal.clone(),
             partition: self.partition,
-            answers: self.answers.subscribe(),
+            progress: self.progress.subscribe(),
         }
     }
 
-    /// Hands entries to the WAL. `callback` is called once they are durable, or lost for good.
+    /// Queues entries for the WAL. `callback` runs once they are durable, or the WAL has failed.
     pub(crate) fn append(self: &Arc<Self>, entries: Vec<WalEntry>, callback: IOFlushed<Types>) {
-        let _handing = lock(&self.handing);
-        let (number, refused) = {
+        let _submit = lock(&self.submit_lock);
+        let (number, wal_full) = {
             let mut state = self.state();
             let number = state.next;
             state.next += 1;
-            state.in_wal += usize::from(!state.refused);
+            state.in_flight += usize::from(!state.wal_full);
             let entries = entries.clone();
             state.appends.push_back(Append {
                 number,
                 entries,
                 callback,
             });
-            (number, state.refused)
+            (number, state.wal_full)
         };
-        if !refused {
+        if !wal_full {
             let unsynced = Arc::clone(self);
-            let done = move |result| unsynced.answered(number, result);
+            let done = move |result| unsynced.on_result(number, result);
             self.wal.append(self.partition, entries, Box::new(done));
         }
     }
 
-    /// Voids the entries after `index` (`None`: all), here and in the WAL.
+    /// Drops the entries after `index`, or all for `None`, here and in the WAL.
     pub(crate) fn truncate_after(&self, index: Option<u64>) {
-        let _handing = lock(&self.handing);
+        let _submit = lock(&self.submit_lock);
         {
             let mut state = self.state();
             for append in &mut state.appends {
                 append.entries.retain(|entry| Some(entry.index) <= index);
             }
-            if state.refused {
-                // The WAL will never answer these. openraft replaces their entries and waits for the new ones.
+            if state.wal_full {
+                // These never reach the WAL. openraft replaces their entries and waits for the new ones.
                 state.appends.retain(|append| !append.entries.is_empty());
             }
         }
-        self.answers.send_modify(|answers| answers.count += 1);
+        self.progress.send_modify(|progress| progress.count += 1);
         let done = Box::new(|_: Result<(), WalError>| ()); // a failed WAL fails the next append too
         self.wal.truncate_after(self.partition, index, done);
     }
 
-    /// Waits until everything appended so far is durable, or truncated.
-    ///
-    /// Errors: the log failed, or the group ends.
-    pub(crate) async fn settled(&self) -> io::Result<()> {
+    /// Waits until all appends so far are durable or truncated. Fails if the WAL fails or the group stops.
+    pub(crate) async fn wait_until_synced(&self) -> io::Result<()> {
         let next = self.state().next;
-        let mut answers = self.answers.subscribe();
-        let is_settled = |answers: &Answers| {
+        let mut progress = self.progress.subscribe();
+        let is_synced = |progress: &Progress| {
             let appends = &self.state().appends;
-            answers.failed || answers.closed || appends.front().is_none_or(|oldest| oldest.number >= next)
+            progress.failed || progress.closed || appends.front().is_none_or(|oldest| oldest.number >= next)
         };
-        match answers.wait_for(is_settled).await {
-            Ok(answers) if !answers.failed && !answers.closed => Ok(()),
+        match progress.wait_for(is_synced).await {
+            Ok(progress) if !progress.failed && !progress.closed => Ok(()),
             Ok(_) | Err(_) => Err(io::Error::other("the log ended before its entries were durable")),
         }
     }
 
-    /// Ends the waits of [`Self::settled`].
+    /// Makes [`Self::wait_until_synced`] fail from now on.
     pub(crate) fn close(&self) {
-        self.answers.send_modify(|answers| answers.closed = true);
+        self.progress.send_modify(|progress| progress.closed = true);
     }
 
-    /// Whether entries wait here for room on the disk.
+    /// Whether entries are waiting for disk space.
     pub(crate) fn waits_for_room(&self) -> bool {
-        self.state().refused
+        self.state().wal_full
     }
 
-    /// Index behind the last entry that is not confirmed.
+    /// One past the index of the last unsynced entry.
     pub(crate) fn end(&self) -> Option<u64> {
         let state = self.state();
         state
@@ -193,7 +187,7 @@ impl Unsynced {
             .map(|entry| entry.index + 1)
     }
 
-    /// Unconfirmed entries of `range` from its beginning on, until `bytes_max` (at least one). Empty if the first is not here.
+    /// Reads from the start of `range` up to `bytes_max`, but at least one entry. Empty if that is not here.
     pub(crate) fn read(&self, range: &Range<u64>, bytes_max: u64) -> Vec<WalEntry> {
         let state = self.state();
         let mut found: Vec<WalEntry> = Vec::new();
@@ -212,33 +206,33 @@ impl Unsynced {
         lock(&self.state)
     }
 
-    /// The WAL's answer to an append, on its thread, or on the caller's when it is refused at once.
-    fn answered(self: &Arc<Self>, number: u64, result: Result<(), WalError>) {
+    /// The callback of an append. It runs on the WAL's thread, or on the caller's if it is rejected at once.
+    fn on_result(self: &Arc<Self>, number: u64, result: Result<(), WalError>) {
         let mut state = self.state();
-        state.in_wal -= 1;
+        state.in_flight -= 1;
         let oldest = state.appends.front().is_none_or(|append| append.number >= number);
-        let no_room = match &result {
+        let must_retry = match &result {
             Err(WalError::Full) => true,
-            // What follows refused entries does not follow the log; an older append is still unanswered then.
-            Err(WalError::Gap { .. }) => state.refused || !oldest,
+            // An append after one that got `Full` leaves a gap. That older one is then still queued here.
+            Err(WalError::Gap { .. }) => state.wal_full || !oldest,
             Ok(()) | Err(_) => false,
         };
-        if !no_room {
+        if !must_retry {
             drop(state);
-            return self.end_appends(number, &result);
+            return self.complete_appends(number, &result);
         }
-        if !state.refused {
-            state.refused = true;
+        if !state.wal_full {
+            state.wal_full = true;
             drop(state);
             tracing::warn!(partition = %self.partition, "no space in the log, entries wait");
-            self.runtime.spawn(offer_again(Arc::downgrade(self)));
+            self.runtime.spawn(retry_appends(Arc::downgrade(self)));
         }
     }
 
-    /// Ends the appends up to `number`.
-    fn end_appends(&self, number: u64, result: &Result<(), WalError>) {
+    /// Runs the callbacks of the appends up to `number`.
+    fn complete_appends(&self, number: u64, result: &Result<(), WalError>) {
         loop {
-            let ended = {
+            let completed = {
                 let mut state = self.state();
                 let due = state
                     .appends
@@ -246,68 +240,69 @@ impl Unsynced {
                     .is_some_and(|append| append.number <= number);
                 if due { state.appends.pop_front() } else { None }
             };
-            let Some(append) = ended else { break };
+            let Some(append) = completed else { break };
             append
                 .callback
                 .io_completed(result.clone().map_err(io::Error::other));
         }
-        self.answers.send_modify(|answers| {
-            answers.count += 1;
-            answers.failed |= result.is_err();
+        self.progress.send_modify(|progress| {
+            progress.count += 1;
+            progress.failed |= result.is_err();
         });
     }
 
-    /// Hands the oldest append to the WAL once more.
-    fn offer_oldest(&self) -> Offer {
-        let _handing = lock(&self.handing);
+    fn retry_oldest(&self) -> Retry {
+        let _submit = lock(&self.submit_lock);
         let mut state = self.state();
-        if state.in_wal > 0 {
-            return Offer::Later; // refusals of what was on its way are still to come
+        if state.in_flight > 0 {
+            return Retry::Later; // wait until the appends in flight have been rejected too
         }
         let Some(oldest) = state.appends.front() else {
-            state.refused = false;
-            return Offer::NothingLeft;
+            state.wal_full = false;
+            return Retry::NothingLeft;
         };
         let (number, entries) = (oldest.number, oldest.entries.clone());
         drop(state);
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         self.wal.append(
             self.partition,
             entries,
             Box::new(move |result| _ = done.send(result)),
         );
-        Offer::Made { number, answer }
+        Retry::Submitted { number, response }
     }
 }
 
-enum Offer {
-    Made {
+enum Retry {
+    Submitted {
         number: u64,
-        answer: oneshot::Receiver<Result<(), WalError>>,
+        response: oneshot::Receiver<Result<(), WalError>>,
     },
     Later,
     NothingLeft,
 }
 
-/// Runs until the WAL has taken everything that waits, or the group is gone.
-async fn offer_again(unsynced: Weak<Unsynced>) {
-    tokio::time::sleep(OFFER_AGAIN).await;
+/// Runs until the WAL has taken all waiting appends, or the group is dropped.
+async fn retry_appends(unsynced: Weak<Unsynced>) {
+    tokio::time::sleep(RETRY_INTERVAL).await;
     while let Some(this) = unsynced.upgrade() {
-        let offer = this.offer_oldest();
+        let retry = this.retry_oldest();
         let partition = this.partition;
-        drop(this); // not held while waiting: the group may end
-        let (number, result) = match offer {
-            Offer::Made { number, answer } => (number, answer.await.unwrap_or(Err(WalError::Closed))),
-            Offer::Later => (0, Err(WalError::Full)),
-            Offer::NothingLeft => {
+        drop(this); // not held while waiting, so that the group can be dropped
+        let (number, result) = match retry {
+            Retry::Submitted { number, response } => {
+                (number, response.await.unwrap_or(Err(WalError::Closed)))
+            }
+            Retry::Later => (0, Err(WalError::Full)),
+            Retry::NothingLeft => {
                 tracing::info!(%partition, "the log has space again");
                 return;
             }
         };
         if result == Err(WalError::Full) {
-            tokio::time::sleep(OFFER_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         } else if let Some(this) = unsynced.upgrade() {
-            this.end_appends(number, &result);
+            this.complete_appends(number, &result);
         }
     }
 }
@@ -348,9 +343,9 @@ mod tests {
     }
 
     fn append(unsynced: &Arc<Unsynced>, entries: Vec<WalEntry>) -> oneshot::Receiver<Result<(), io::Error>> {
-        let (done, answer) = <<Runtime as AsyncRuntime>::Oneshot as Oneshot>::channel();
+        let (done, response) = <<Runtime as AsyncRuntime>::Oneshot as Oneshot>::channel();
         unsynced.append(entries, IOFlushed::signal(done));
-        answer
+        response
     }
 
     fn terms(unsynced: &Unsynced, range: Range<u64>) -> Vec<u64> {
@@ -372,8 +367,8 @@ mod tests {
         let unsynced = Unsynced::new(wal.clone(), PARTITION);
         let mut next = 0;
         loop {
-            let mut answer = append(&unsynced, entries(next..next + 1, 1));
-            while !unsynced.waits_for_room() && answer.try_recv().is_err() {
+            let mut response = append(&unsynced, entries(next..next + 1, 1));
+            while !unsynced.waits_for_room() && response.try_recv().is_err() {
                 tokio::task::yield_now().await;
             }
             if unsynced.waits_for_room() {
@@ -443,8 +438,8 @@ mod tests {
         disk.set_disk_bytes(None);
         log.save_vote(&vote).await.unwrap();
         assert_eq!(unsynced.end(), None);
-        for answer in waiting {
-            answer.await.unwrap().unwrap();
+        for response in waiting {
+            response.await.unwrap().unwrap();
         }
         disk.set_disk_bytes(Some(0));
         unsynced.close();

@@ -1,14 +1,14 @@
-//! The clock and the message rate that all groups of a node share, so that their delayed messages leave together.
+//! The tick and the append rate that all groups of a node share, so that delayed messages leave together.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A node that sends appends more often than this is busy...
+/// A token bucket allows one append per this interval. A node that has emptied the bucket is *busy*.
 const APPEND_EVERY: Duration = Duration::from_millis(5);
 
-/// ...once it has sent this many beyond that rate.
+/// The bucket's capacity.
 const BURST: u32 = 64;
 
 #[derive(Debug)]

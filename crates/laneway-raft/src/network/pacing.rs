@@ -1,9 +1,9 @@
 //! Batches the appends that no commit waits for.
 //!
-//! An append costs its follower a wake-up, and a sync if it has entries, whatever its size. On a busy node two kinds therefore
-//! wait for the next multiple of [`INTERVAL`], when those of all groups leave together: the ones that carry nothing but the commit
-//! index, and the ones to a *spare* follower, whose last response came after a quorum's. A spare follower that responds first
-//! stops being one.
+//! Whatever its size, an append costs its follower a wake-up, and a sync if it has entries. So a busy node
+//! delays two kinds until the next multiple of [`INTERVAL`], when those of all groups leave together: appends
+//! that carry only the commit index, and appends to a *spare* follower, whose last response came after a
+//! quorum's. A spare follower that responds first stops being one.
 //!
 //! This only delays messages, so safety does not depend on it.
 
@@ -24,14 +24,14 @@ use crate::types::{LogId, Payload};
 /// Longest delay of an append, and so of a commit when a follower of the quorum stalls.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// On a busy node, a follower gets announcements of one group no more often than this.
+/// The shortest time between two appends that [`Pacing::announce`] brings forward, per group and follower.
 const ANNOUNCEMENT_GAP: Duration = Duration::from_millis(5);
 
 /// An append of this size gains nothing from waiting, and its follower may be catching up.
 const FULL_BYTES: usize = 1 << 20;
 const FULL_ENTRIES: usize = 128;
 
-/// What the replication streams of one group know of each other.
+/// The state that the replication streams of one group share.
 #[derive(Debug, Default)]
 pub(crate) struct Pacing(watch::Sender<State>);
 
@@ -80,13 +80,13 @@ impl Pacing {
         });
     }
 
-    /// Any other follower may be needed now.
+    /// Clears the spare followers, because the quorum may now need any of them.
     pub(super) fn stream_ended(&self) {
         self.0.send_modify(|state| state.spare.clear());
     }
 }
 
-/// The appends to one follower.
+/// The stream of appends to one follower, with delays applied.
 pub(super) struct Paced<S> {
     requests: Fuse<S>,
     gate: Gate,
@@ -133,14 +133,15 @@ impl<S: Stream<Item = Request> + Unpin> Paced<S> {
 
     /// The next append to send. Cancel safe.
     ///
-    /// Behind others `in_flight`, one without entries delays their commit, because the pipeline holds their response back for it.
-    /// So openraft is asked for none until there are new entries, and if it builds one all the same, that is sent at once.
+    /// An append without entries delays the commit of those `in_flight`, because the pipeline holds their
+    /// response back for it. So openraft is polled only once there are new entries. If it still builds an
+    /// empty append, that is sent at once.
     pub(super) async fn next(&mut self, in_flight: bool) -> Option<Request> {
         if self.delayed.is_none() {
             if in_flight {
-                let has_news = |last: &Option<u64>| last.is_none() || *last > self.sent;
+                let has_unsent = |last: &Option<u64>| last.is_none() || *last > self.sent;
                 // The sender outlives the stream.
-                drop(self.appended.wait_for(has_news).await);
+                drop(self.appended.wait_for(has_unsent).await);
                 self.gate.wait(true).await;
             }
             self.delayed = Some(self.requests.next().await?);
@@ -153,7 +154,7 @@ impl<S: Stream<Item = Request> + Unpin> Paced<S> {
             if is_full(delayed) || in_flight && !has_entries {
                 break;
             }
-            // openraft builds a request when it is polled, from all entries so far. So a spare follower's is built last.
+            // openraft builds a request from all entries so far when polled, so poll again after the wait.
             tokio::select! {
                 biased;
                 Some(later) = self.requests.next(), if !has_entries => merge(delayed, later),

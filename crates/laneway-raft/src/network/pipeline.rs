@@ -1,8 +1,8 @@
 //! A stream of appends to one follower, several of them in flight.
 //!
-//! **Invariant.** openraft takes a response as proof of leadership at the time it built the *newest* request that ends at the
-//! same entry. An append without entries ends where the one before it does, so the earlier response would confirm a read that
-//! began after the follower sent it. Only the last of such responses is passed on.
+//! **Invariant.** openraft takes a response as proof of leadership at the time it built the *newest* request
+//! that ends at the same entry. An append without entries ends where the previous one does, so the earlier
+//! response would confirm a read that began after it was sent. Only the last such response is passed on.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,14 +18,14 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::pacing::Paced;
 use super::{Appended, PeerLink, failure};
-use crate::peer::{self, PeerCallError, WireStream, decode_appended, time_for};
+use crate::peer::{self, ClientStream, PeerCallError, decode_appended, transfer_time};
 use crate::types::{LogId, Types};
 
-/// Appends of one group to one peer that wait for their response.
+/// The most appends of one group to one peer that may await a response.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// Longest wait for the response to an append, once it has arrived: the peer may have a slow disk, but not a dead one.
-const APPEND_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the response to an append, plus its transfer time. It allows for a slow disk.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Response = Result<Bytes, PeerCallError>;
 
@@ -36,7 +36,7 @@ pub(super) trait AppendSink {
     fn unsent_bytes(&self) -> usize;
 }
 
-impl AppendSink for WireStream {
+impl AppendSink for ClientStream {
     fn send(&self, body: Vec<Bytes>) {
         Self::send(self, body);
     }
@@ -52,7 +52,7 @@ struct InFlight {
     timeout: Duration,
 }
 
-pub(super) struct Pipeline<S, W = WireStream> {
+pub(super) struct Pipeline<S, W = ClientStream> {
     link: PeerLink,
     term: u64,
     /// `None` once openraft has no more.
@@ -116,7 +116,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
         let last = last.or(request.prev_log_id);
         let body = peer::encode_append(request);
         let bytes = self.sink.unsent_bytes() + body.iter().map(Bytes::len).sum::<usize>();
-        let timeout = APPEND_MAX.saturating_add(time_for(bytes));
+        let timeout = APPEND_TIMEOUT.saturating_add(transfer_time(bytes));
         if self.in_flight.is_empty() {
             self.deadline.as_mut().reset(Instant::now() + timeout);
         }
@@ -124,12 +124,12 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
         self.sink.send(body);
     }
 
-    /// Handles the response to the oldest append, or its absence. Returns it unless the invariant holds it back.
+    /// Handles the response to the oldest append, or its timeout. Returns it unless the invariant forbids.
     fn receive(&mut self, response: Option<Response>) -> Option<Appended> {
         let last = self.in_flight.pop_front()?.last;
         let appended = self.decode(response, last);
         if let Ok(appended) = &appended {
-            self.link.note(self.term, appended);
+            self.link.record_response(self.term, appended);
         }
         let PeerLink { timers, peer, .. } = &self.link;
         timers.record_replication(*peer, appended.is_ok());
@@ -150,7 +150,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
         };
         let body = response.ok_or_else(timed_out)?.map_err(|error| failure(&error))?;
         match decode_appended(&body).map_err(|error| self.link.malformed(&error))? {
-            // Responses have no numbers, so after one too many the last entry would never count as confirmed.
+            // Responses are matched by order, so after a surplus one the last entry would never be confirmed.
             Ok(matching) if matching != last => {
                 let reason = format!("it confirms {matching:?}, and {last:?} was sent");
                 Err(self.link.malformed(&reason))
@@ -195,7 +195,7 @@ mod tests {
         LogId::new(LeaderId { term: 1, node_id: 1 }, index)
     }
 
-    /// A pipeline that has sent the entries after `prev` up to `last` for each pair, and how to confirm an index.
+    /// A pipeline that has sent one append per `(prev, last)` pair, and a function that confirms an index.
     fn pipeline(appends: &[(u64, u64)]) -> (Pipeline<Requests, Cell<usize>>, impl Fn(u64) + use<>) {
         let entry = |index| Entry {
             log_id: id(index),

@@ -1,7 +1,7 @@
-//! Who is let in: nodes of the same cluster, one process per node.
+//! Decides which peers may connect: nodes of the same cluster, and one process per node number.
 //!
-//! If two processes claim a node, the one that responds at the node's address counts. Open connections prove nothing, because a
-//! hung process keeps them. While nothing responds there, the process that connected first counts.
+//! If two processes claim a number, the one that responds at the node's address wins. Open connections prove
+//! nothing, because a hung process keeps them. While nothing responds there, the first to connect wins.
 
 use std::sync::Arc;
 
@@ -9,15 +9,16 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::handshake::{Class, NodeIntroduction, Refused};
-use super::room::Room;
+use super::limiter::Limiter;
 use super::{Inner, PeerView, Peers, lock};
 
-/// Who has connected to this node.
+/// The process that last connected to this node under a given node number.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
     raft_id: u64,
     process: u64,
     connections: usize,
+    /// When it first connected, or when one of its connections last closed.
     seen: Instant,
 }
 
@@ -40,8 +41,8 @@ impl Peers {
 }
 
 impl Inner {
-    /// Whether two nodes belong together. A node without a cluster id belongs to any cluster of its name.
-    pub(super) fn check(&self, theirs: &NodeIntroduction) -> Result<(), Refused> {
+    /// Checks that the peer is in this cluster and not fenced. Cluster id 0, meaning none yet, matches any.
+    pub(super) fn check_cluster(&self, theirs: &NodeIntroduction) -> Result<(), Refused> {
         let (ours, raft_id) = (self.introduction(), theirs.raft_id);
         if ours.cluster != theirs.cluster {
             let (ours, theirs) = (ours.cluster, theirs.cluster.clone());
@@ -58,7 +59,7 @@ impl Inner {
         self.check_fence(raft_id)
     }
 
-    /// Of the node that this one has called.
+    /// Checks the node that responded to an outgoing connection.
     pub(super) fn check_peer(&self, node: u16, theirs: &NodeIntroduction) -> Result<(), Refused> {
         if theirs.node() != node {
             return Err(Refused::NotMe {
@@ -66,16 +67,16 @@ impl Inner {
                 wanted: node,
             });
         }
-        self.check(theirs)
+        self.check_cluster(theirs)
     }
 
-    /// Of a node that calls. What it may keep busy here.
+    /// Checks an incoming connection, and returns the limiter for its requests.
     pub(super) fn check_caller(
         &self,
         to: u16,
         theirs: &NodeIntroduction,
         class: Class,
-    ) -> Result<Arc<Room>, Refused> {
+    ) -> Result<Arc<Limiter>, Refused> {
         let ours = self.introduction().raft_id;
         if to != crate::node_number(ours) {
             return Err(Refused::NotMe {
@@ -87,13 +88,13 @@ impl Inner {
             let cluster_id = self.introduction().cluster_id;
             return Err(Refused::Undecided { cluster_id });
         }
-        self.check(theirs)?;
+        self.check_cluster(theirs)?;
         let node = theirs.node();
         if node == to {
             let theirs = theirs.raft_id;
             return Err(Refused::Twin { node, ours, theirs });
         }
-        let Some(room) = self.book.room((node, class)) else {
+        let Some(limiter) = self.book.limiter((node, class)) else {
             return Err(Refused::NotAPeer { node });
         };
         let view = self.book.view(node);
@@ -103,16 +104,16 @@ impl Inner {
         }
         let callers = lock(&self.callers);
         let Some(known) = callers.get(&node) else {
-            return Ok(room);
+            return Ok(limiter);
         };
-        // One whose connections are about to be seen to end is let in at its next attempt.
-        let is_there = known.process != theirs.process && known.connections > 0;
+        // If the old process has died and its connections only look open, a later attempt succeeds.
+        let other_is_connected = known.process != theirs.process && known.connections > 0;
         let ours = known.raft_id;
-        if is_there {
+        if other_is_connected {
             let theirs = theirs.raft_id;
             return Err(Refused::Twin { node, ours, theirs });
         }
-        if self.is_too_early(known, theirs.raft_id) {
+        if self.in_takeover_delay(known, theirs.raft_id) {
             let takeover_ms = u64::try_from(self.takeover.as_millis()).unwrap_or(u64::MAX);
             return Err(Refused::EarlierData {
                 node,
@@ -120,10 +121,10 @@ impl Inner {
                 takeover_ms,
             });
         }
-        Ok(room)
+        Ok(limiter)
     }
 
-    /// Resolves once another process than `caller` responds at its node's address.
+    /// Resolves once a process other than `caller` responds at its node's address.
     pub(super) async fn superseded(&self, caller: &NodeIntroduction) {
         if let Some(view) = self.book.view(caller.node()) {
             let is_other = |view: &PeerView| view.other_than(caller.process).is_some();
@@ -132,37 +133,37 @@ impl Inner {
         }
     }
 
-    /// Whether other data of the node was heard of so recently that this one is not let in.
-    fn is_too_early(&self, known: &Caller, raft_id: u64) -> bool {
+    /// Whether another data generation of the node was seen less than the takeover time ago.
+    fn in_takeover_delay(&self, known: &Caller, raft_id: u64) -> bool {
         known.raft_id != raft_id && known.seen.elapsed() < self.takeover
     }
 
-    /// Whether a process with this raft id would be refused, for other data of its node is there or was a moment ago.
+    /// See [`Peers::keeps_out`].
     pub(super) fn keeps_out(&self, raft_id: u64) -> bool {
         let callers = lock(&self.callers);
         let known = callers.get(&crate::node_number(raft_id));
         known.is_some_and(|known| {
-            let other_is_there = known.raft_id != raft_id && known.connections > 0;
-            other_is_there || self.is_too_early(known, raft_id)
+            let other_is_connected = known.raft_id != raft_id && known.connections > 0;
+            other_is_connected || self.in_takeover_delay(known, raft_id)
         })
     }
 
-    /// Counts an incoming connection for as long as the guard lives. A node has one of each class: the one before is told to end.
+    /// Counts an incoming connection until the guard drops, and closes the node's previous one of this class.
     pub(super) fn connected(self: &Arc<Self>, from: &NodeIntroduction, class: Class) -> Connected {
         let mut callers = lock(&self.callers);
-        let newcomer = Caller {
+        let fresh = Caller {
             raft_id: from.raft_id,
             process: from.process,
             connections: 0,
             seen: Instant::now(),
         };
-        let caller = callers.entry(from.node()).or_insert(newcomer);
+        let caller = callers.entry(from.node()).or_insert(fresh);
         if caller.process != from.process {
-            *caller = newcomer;
+            *caller = fresh;
         }
         caller.connections += 1;
-        let (newest, replaced) = oneshot::channel();
-        lock(&self.newest).insert((from.node(), class), newest);
+        let (sender, replaced) = oneshot::channel();
+        lock(&self.incoming).insert((from.node(), class), sender);
         Connected {
             inner: Arc::clone(self),
             node: from.node(),
@@ -172,7 +173,7 @@ impl Inner {
     }
 }
 
-/// Counts one incoming connection.
+/// The guard of one incoming connection.
 pub(super) struct Connected {
     inner: Arc<Inner>,
     node: u16,

@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::handshake::Class;
+use super::limiter::{Limiter, Limits};
 use super::link::Link;
-use super::room::{Room, RoomLimits};
 use super::{Inner, PeerView, Peers, lock};
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct Peer {
     address: String,
     view: watch::Sender<PeerView>,
     links: BTreeMap<Class, (Arc<Link>, AbortHandle)>,
-    rooms: BTreeMap<Class, Arc<Room>>,
+    limiters: BTreeMap<Class, Arc<Limiter>>,
 }
 
 impl Book {
@@ -35,8 +35,8 @@ impl Book {
         Some(Arc::clone(&self.0.borrow().get(&node)?.links.get(&class)?.0))
     }
 
-    pub(super) fn room(&self, (node, class): (u16, Class)) -> Option<Arc<Room>> {
-        self.0.borrow().get(&node)?.rooms.get(&class).cloned()
+    pub(super) fn limiter(&self, (node, class): (u16, Class)) -> Option<Arc<Limiter>> {
+        self.0.borrow().get(&node)?.limiters.get(&class).cloned()
     }
 }
 
@@ -48,9 +48,9 @@ impl Peer {
             let link = Arc::new(Link::new(node, class, address.to_owned()));
             let task = tokio::spawn(Arc::clone(&link).run(Arc::clone(inner)));
             self.links.insert(class, (link, task.abort_handle()));
-            self.rooms
+            self.limiters
                 .entry(class)
-                .or_insert_with(|| Room::new(RoomLimits::of(class)));
+                .or_insert_with(|| Limiter::new(Limits::of(class)));
         }
     }
 
@@ -80,7 +80,7 @@ impl Inner {
                 }
             }
         });
-        lock(&self.newest).retain(|(node, _), _| addresses.contains_key(node));
+        lock(&self.incoming).retain(|(node, _), _| addresses.contains_key(node));
     }
 }
 
@@ -101,7 +101,7 @@ impl Peers {
         });
     }
 
-    /// Runs `task` for every present and future peer, and aborts it when that peer is removed. Never returns.
+    /// Runs `task` for every present and future peer, and aborts it when the peer is removed. Never returns.
     pub async fn for_each_node<F>(&self, task: impl Fn(u16) -> F)
     where
         F: Future<Output = ()> + Send + 'static,

@@ -1,23 +1,23 @@
-//! Everything that reads a peer's bytes, in one function for the fuzzer.
+//! The fuzzer's entry point: runs every decoder of a peer's bytes.
 
 use futures_util::FutureExt;
 
-use super::frame::{BODY_BYTES_MAX, Kind, Received, read_frame_of};
+use super::frame::{BODY_BYTES_MAX, Kind, Received, read_frame_from_slice};
 use super::handshake;
 use super::message::{self, Verb};
 
-/// Reads `bytes` as one side of a connection and describes how far that came: what each frame is, and why the last is none.
+/// Decodes `bytes` as one direction of a connection. Describes each frame, and then the error that ended it.
 #[must_use]
 pub fn check_peer_bytes(bytes: &[u8]) -> Vec<String> {
     let mut input = bytes;
-    let mut story = Vec::new();
+    let mut lines = Vec::new();
     loop {
-        let read = read_frame_of(&mut input, BODY_BYTES_MAX).now_or_never();
+        let read = read_frame_from_slice(&mut input, BODY_BYTES_MAX).now_or_never();
         match read.expect("bytes in memory are there at once") {
-            Ok(frame) => story.push(describe(frame)),
+            Ok(frame) => lines.push(describe(frame)),
             Err(error) => {
-                story.push(error.to_string());
-                return story;
+                lines.push(error.to_string());
+                return lines;
             }
         }
     }
@@ -30,12 +30,12 @@ fn describe(Received { kind, mut body, .. }: Received) -> String {
             "{:?}",
             message::decode_append(body).map(|request| request.entries.len())
         ),
-        Kind::ItemAnswer => format!("{:?}", message::decode_appended(&body)),
-        Kind::Answer => format!(
+        Kind::ItemResponse => format!("{:?}", message::decode_appended(&body)),
+        Kind::Response => format!(
             "{:?} {:?} {:?}",
-            message::decode_voted(&body),
+            message::decode_vote_response(&body),
             message::decode_append_response(&body),
-            message::decode_snapshot_answer(&body)
+            message::decode_snapshot_status(&body)
         ),
         Kind::Failure | Kind::End => format!("{kind:?}"),
         Kind::Call => match Verb::take(&mut body) {
@@ -49,7 +49,7 @@ fn describe(Received { kind, mut body, .. }: Received) -> String {
                 "{:?}",
                 message::decode_snapshot_offer(body).map(|(_, offer)| offer.files.len())
             ),
-            Ok(Verb::SnapshotState) => format!("{:?}", message::decode_snapshot_question(&body)),
+            Ok(Verb::SnapshotState) => format!("{:?}", message::decode_snapshot_query(&body)),
             Ok(Verb::SnapshotChunk) => format!("{:?}", message::decode_snapshot_part(&body)),
             Ok(Verb::Keepalive) => super::keepalive::decode(&body).count().to_string(),
             Ok(Verb::Node) => "node".to_owned(),
@@ -68,14 +68,14 @@ mod tests {
 
     // No runtime: the fuzzer has none.
     #[test]
-    fn frames_are_described_up_to_the_first_that_is_none() {
+    fn frames_are_described_up_to_the_first_error() {
         let frame = |kind, body| {
             let frame = Frame::new(kind, PartitionId(1), 7, Bytes::from_static(body));
-            frame.pieces(BODY_BYTES_MAX).unwrap().concat()
+            frame.encode(BODY_BYTES_MAX).unwrap().concat()
         };
         let bytes = [frame(Kind::End, b""), frame(Kind::Call, b"\xff"), vec![1, 2, 3]].concat();
-        let story = check_peer_bytes(&bytes);
-        assert_eq!(story.len(), 3, "{story:?}");
-        assert_eq!(story[0], "End");
+        let lines = check_peer_bytes(&bytes);
+        assert_eq!(lines.len(), 3, "{lines:?}");
+        assert_eq!(lines[0], "End");
     }
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::Inner;
 use super::handshake::{
-    Class, HandshakeError, Hello, NodeIntroduction, Refused, hear, introduce, refuse, welcome,
+    Class, HandshakeError, Hello, NodeIntroduction, Refused, introduce, read_hello, refuse, welcome,
 };
+use super::limiter::Limiter;
 use super::link::Reason;
 use super::offer::Offer;
-use super::room::Room;
 use super::transport::{PeerStream, SecuredStream};
 
 pub(super) struct Dialed {
@@ -18,7 +18,7 @@ pub(super) struct Dialed {
 }
 
 impl Inner {
-    /// Connects to `address` and authenticates the node that responds. The caller checks that it is the right one.
+    /// Connects to `address` and authenticates the peer. The caller checks that it is the expected node.
     pub(super) async fn dial(&self, address: &str, class: Class, to: u16) -> Result<Dialed, Reason> {
         let stream = self.transport.connect(address).await.map_err(Reason::Connect)?;
         let secured = self.transport.secure_outgoing(stream).await;
@@ -33,7 +33,7 @@ impl Inner {
             offer: self.offer(),
         };
         let introduced = introduce(&mut stream, &hello).await;
-        if let Err(HandshakeError::RefusedThere(Refused::Lost { by, .. })) = &introduced
+        if let Err(HandshakeError::RefusedByPeer(Refused::Lost { by, .. })) = &introduced
             && authenticate(crate::node_number(*by)).is_ok()
         {
             self.rejected_as_lost(*by);
@@ -48,27 +48,27 @@ impl Inner {
     pub(super) async fn admit(
         &self,
         stream: PeerStream,
-    ) -> Result<(PeerStream, Hello, Arc<Room>), HandshakeError> {
+    ) -> Result<(PeerStream, Hello, Arc<Limiter>), HandshakeError> {
         let secured = self.transport.secure_incoming(stream).await;
         let SecuredStream {
             mut stream,
             authenticate,
         } = secured.map_err(HandshakeError::Security)?;
-        let admitted = hear(&mut stream).await?.and_then(|hello| {
-            // First, because the other rejections describe the cluster.
+        let admitted = read_hello(&mut stream).await?.and_then(|hello| {
+            // First, because the other rejections reveal details of the cluster.
             authenticate(hello.from.node()).map_err(Refused::Unauthenticated)?;
             self.offer().check(hello.offer)?;
-            let room = self.check_caller(hello.to, &hello.from, hello.class)?;
-            Ok((hello, room))
+            let limiter = self.check_caller(hello.to, &hello.from, hello.class)?;
+            Ok((hello, limiter))
         });
         match admitted {
-            Ok((hello, room)) => {
+            Ok((hello, limiter)) => {
                 welcome(&mut stream, self.introduction(), self.offer()).await?;
-                Ok((stream, hello, room))
+                Ok((stream, hello, limiter))
             }
             Err(refused) => {
                 refuse(&mut stream, refused.clone()).await?;
-                Err(HandshakeError::RefusedHere(refused))
+                Err(HandshakeError::RefusedLocally(refused))
             }
         }
     }

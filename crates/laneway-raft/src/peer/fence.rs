@@ -1,4 +1,4 @@
-//! Keeps out the data directories that a recovery declared lost, and notices when this node's own is one of them.
+//! Rejects the Raft ids that a quorum recovery declared lost, and notices when this node's own is one.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl Peers {
         self.inner.fence.raft_ids.borrow().clone()
     }
 
-    /// Names the peer that has fenced this node, once there is one. All connections are closed by then.
+    /// The peer that has fenced this node, if any. All connections are closed by then.
     #[doc(hidden)]
     #[must_use]
     pub fn fenced_by(&self) -> Option<u16> {
@@ -63,7 +63,7 @@ impl Inner {
 
     /// Leaves the cluster at once, so that this node cannot form its old quorum with another lost one.
     pub(super) fn rejected_as_lost(&self, by: u64) {
-        // Both sides of a network failure were recovered. They stay apart, and neither gives up its data.
+        // Both sides of a network partition were recovered. They stay apart, and neither discards its data.
         if self.check_fence(by).is_err() {
             return;
         }

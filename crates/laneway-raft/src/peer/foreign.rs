@@ -4,7 +4,7 @@ use tokio::time::timeout;
 
 use super::Peers;
 use super::handshake::{Class, HandshakeError, Refused};
-use super::link::{CONNECT_MAX, Reason};
+use super::link::{CONNECT_TIMEOUT, Reason};
 
 /// A cluster with the same name and configuration as this node's, and another id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,13 +15,13 @@ pub struct ForeignCluster {
 }
 
 impl Peers {
-    /// Dials `node` anew, so the result is no older than the call. `None` if the node does not respond, or rejects this one
-    /// for another reason, or accepts it.
+    /// Dials `node` afresh, so the result is current. `None` if the node does not respond, accepts this one,
+    /// or rejects it for another reason.
     #[doc(hidden)]
     pub async fn foreign_cluster(&self, node: u16) -> Option<ForeignCluster> {
         let link = self.inner.link((node, Class::Bulk)).ok()?;
-        let dialed = timeout(CONNECT_MAX, self.inner.dial(&link.address, Class::Bulk, node)).await;
-        let Ok(Err(Reason::Handshake(HandshakeError::RefusedThere(refused)))) = dialed else {
+        let dialed = timeout(CONNECT_TIMEOUT, self.inner.dial(&link.address, Class::Bulk, node)).await;
+        let Ok(Err(Reason::Handshake(HandshakeError::RefusedByPeer(refused)))) = dialed else {
             return None;
         };
         let (id, is_undecided) = match refused {

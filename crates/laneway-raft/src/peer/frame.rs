@@ -1,12 +1,12 @@
-//! What goes over a connection between two nodes: frames.
+//! Reads and writes the frames of a peer connection. Integers are little-endian.
 //!
 //! ```text
-//! u32 LE body bytes ‖ u32 LE CRC-32 of the body ‖ u8 kind ‖ u8 0 ‖ u16 LE partition ‖ u64 LE number ‖ u32 LE CRC-32 of these ‖ body
+//! body length u32 ‖ body CRC-32 ‖ kind u8 ‖ 0 u8 ‖ partition u16 ‖ number u64 ‖ header CRC-32 ‖ body
 //! ```
 //!
-//! The header has a checksum of its own: a length that was changed on the way would swallow the frames behind it.
-//! The header never changes its shape; what bodies mean is a matter of the protocol version, which the handshake settles.
-//! Frames are decoded as hostile: no panic, and no memory beyond what has arrived.
+//! The header has its own checksum, because a corrupt length would swallow the frames after it. Its layout
+//! never changes; the handshake settles the protocol version of the bodies. Input is untrusted: decoding
+//! never panics, and memory grows only as bytes arrive.
 
 use std::io::{self, IoSlice};
 use std::time::Duration;
@@ -22,50 +22,49 @@ use crate::offload::offload;
 /// Bytes before a frame's body.
 pub(crate) const HEADER_BYTES: usize = 24;
 
-/// Of these, what the header's checksum is of.
-const HEADER_FIELDS: usize = HEADER_BYTES - 4;
+/// The part of the header that its checksum covers.
+const HEADER_FIELD_BYTES: usize = HEADER_BYTES - 4;
 
-/// Longest time for a frame that has begun, beside that for its bytes. One that stands still is no use to anybody, and hides that the
-/// connection is broken.
-const FRAME_MAX: Duration = Duration::from_secs(30);
+/// Longest wait for the rest of a started frame, plus its transfer time. A stall means a broken connection.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes that a slow network carries in a second. What is given up too soon is sent again, for ever.
-const SLOWEST_BYTES: usize = 512 * 1024;
+/// The slowest network that timeouts allow for. A transfer that times out too early is retried for ever.
+const BYTES_PER_SECOND_MIN: usize = 512 * 1024;
 
-/// Largest body on a connection for entries or bulk: one request of a client may be one entry.
+/// Largest body on the entries and bulk connections. One client request may become a single entry.
 pub(crate) const BODY_BYTES_MAX: usize = 256 << 20;
 
-/// Largest body on a connection for votes and heartbeats, and of a handshake.
+/// Largest body on the control connection, and of a handshake.
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 
-/// Memory taken for a body at a time, before more of it has arrived.
+/// The most memory that is allocated for a body before its bytes arrive. The buffer then doubles as needed.
 const READ_STEP_BYTES: usize = 1 << 20;
 
-/// Slices given to one write.
+/// The most slices in one vectored write.
 const SLICES_MAX: usize = 1024;
 
-/// How long so many bytes may be on their way.
-pub(crate) fn time_for(bytes: usize) -> Duration {
-    Duration::from_secs(u64::try_from(bytes / SLOWEST_BYTES).unwrap_or(u64::MAX))
+/// The time that `bytes` take on the slowest supported network.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_secs(u64::try_from(bytes / BYTES_PER_SECOND_MIN).unwrap_or(u64::MAX))
 }
 
-/// What a frame is. Numbers are part of the protocol and never reused.
+/// The type of a frame. The numbers are part of the protocol and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
     /// First frame of either side.
     Hello = 1,
-    /// Asks for one answer.
+    /// A request with one response.
     Call = 2,
-    /// The answer to the call with this number.
-    Answer = 3,
-    /// There is no answer to the call, or no further one in the stream; the body says why.
+    /// The response to the call with this number.
+    Response = 3,
+    /// Fails the call or stream with this number. The body is the error message.
     Failure = 4,
-    /// One more request of an ordered stream.
+    /// The next request of an ordered stream.
     Item = 5,
-    /// The answer to the oldest unanswered request of the stream.
-    ItemAnswer = 6,
-    /// The sender has no further use for the stream.
+    /// The response to the stream's oldest pending request.
+    ItemResponse = 6,
+    /// The sender has closed the stream.
     End = 7,
 }
 
@@ -74,27 +73,26 @@ impl Kind {
         Some(match byte {
             1 => Self::Hello,
             2 => Self::Call,
-            3 => Self::Answer,
+            3 => Self::Response,
             4 => Self::Failure,
             5 => Self::Item,
-            6 => Self::ItemAnswer,
+            6 => Self::ItemResponse,
             7 => Self::End,
             _ => return None,
         })
     }
 }
 
-/// One frame. The body may be in several pieces, so that payloads are not copied to be sent.
+/// A frame to send. The body may be several buffers, so that payloads are not copied.
 #[derive(Clone, Debug)]
 pub(crate) struct Frame {
     pub(crate) kind: Kind,
     pub(crate) partition: PartitionId,
-    /// Of the call or stream; counted by the side that opens it, for each connection.
+    /// Identifies the call or stream within the connection. The calling side assigns it.
     pub(crate) number: u64,
     pub(crate) body: Vec<Bytes>,
 }
 
-/// A received frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Received {
     pub(crate) kind: Kind,
@@ -103,31 +101,25 @@ pub(crate) struct Received {
     pub(crate) body: Bytes,
 }
 
-/// Why a connection's bytes make no frame. The connection is of no further use.
+/// Why a frame could not be read or written. The connection must be closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// The other side is gone.
     #[error("the connection ended")]
     Ended,
-    /// Reading failed.
     #[error("reading failed: {0}")]
     Io(#[from] io::Error),
-    /// More than allowed on this connection.
     #[error("a frame of {bytes} bytes came, {max} are allowed here")]
     TooLarge { bytes: usize, max: usize },
-    /// Changed on the way, or no frame at all.
     #[error("a frame's checksum is wrong")]
     Checksum,
-    /// It began and did not come to its end.
     #[error("a frame did not arrive whole within {} s", .0.as_secs())]
     Stalled(Duration),
-    /// Of a kind that this version does not know.
     #[error("a frame is of the unknown kind {0}")]
     Kind(u8),
 }
 
 impl Frame {
-    /// A frame with at most one piece of body.
+    /// A frame whose body is a single buffer.
     pub(crate) fn new(kind: Kind, partition: PartitionId, number: u64, body: Bytes) -> Self {
         Self {
             kind,
@@ -141,8 +133,8 @@ impl Frame {
         self.body.iter().map(Bytes::len).sum()
     }
 
-    /// Header and body, ready to be written. A body beyond `max` is refused here, not by the receiver.
-    pub(crate) fn pieces(self, max: usize) -> Result<Vec<Bytes>, FrameError> {
+    /// The header and the body, ready to write. A body longer than `max` fails here, before it is sent.
+    pub(crate) fn encode(self, max: usize) -> Result<Vec<Bytes>, FrameError> {
         let bytes = self.body_bytes();
         let length = u32::try_from(bytes)
             .ok()
@@ -151,47 +143,47 @@ impl Frame {
         let mut header = BytesMut::with_capacity(HEADER_BYTES);
         header.put_u32_le(length);
         header.put_u32_le(offload(bytes, || {
-            checksum(self.body.iter().map(|piece| &piece[..]))
+            checksum(self.body.iter().map(|buffer| &buffer[..]))
         }));
         header.put_u8(self.kind as u8);
         header.put_u8(0);
         header.put_u16_le(self.partition.0);
         header.put_u64_le(self.number);
-        let of_header = checksum([&header[..]]);
-        header.put_u32_le(of_header);
-        let mut pieces = Vec::with_capacity(1 + self.body.len());
-        pieces.push(header.freeze());
-        pieces.extend(self.body.into_iter().filter(|piece| !piece.is_empty()));
-        Ok(pieces)
+        let header_crc = checksum([&header[..]]);
+        header.put_u32_le(header_crc);
+        let mut buffers = Vec::with_capacity(1 + self.body.len());
+        buffers.push(header.freeze());
+        buffers.extend(self.body.into_iter().filter(|buffer| !buffer.is_empty()));
+        Ok(buffers)
     }
 }
 
-/// Writes all pieces, in order.
-pub(crate) async fn write_pieces<W: AsyncWrite + Unpin>(
+/// Writes all buffers in order, and flushes.
+pub(crate) async fn write_buffers<W: AsyncWrite + Unpin>(
     out: &mut W,
-    mut pieces: &mut [Bytes],
+    mut buffers: &mut [Bytes],
 ) -> io::Result<()> {
-    while !pieces.is_empty() {
-        let slices: Vec<IoSlice<'_>> = pieces
+    while !buffers.is_empty() {
+        let slices: Vec<IoSlice<'_>> = buffers
             .iter()
             .take(SLICES_MAX)
-            .map(|piece| IoSlice::new(piece))
+            .map(|buffer| IoSlice::new(buffer))
             .collect();
         let mut written = out.write_vectored(&slices).await?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        let whole = pieces.iter().take_while(|piece| {
-            let fits = piece.len() <= written;
+        let whole = buffers.iter().take_while(|buffer| {
+            let fits = buffer.len() <= written;
             if fits {
-                written -= piece.len();
+                written -= buffer.len();
             }
             fits
         });
         let whole = whole.count();
-        pieces = &mut pieces[whole..];
+        buffers = &mut buffers[whole..];
         if written > 0 {
-            pieces[0].advance(written);
+            buffers[0].advance(written);
         }
     }
     // TLS buffers what the socket did not take.
@@ -203,35 +195,34 @@ pub(crate) async fn read_frame<R: AsyncRead + Unpin>(
     input: &mut R,
     max: usize,
 ) -> Result<Received, FrameError> {
-    let (bytes, first) = read_start(input).await?;
-    let header = timeout(FRAME_MAX, read_header(input, bytes, first, max)).await;
-    let header = header.map_err(|_| FrameError::Stalled(FRAME_MAX))??;
-    let longest = FRAME_MAX.saturating_add(time_for(header.body_bytes));
-    let body = timeout(longest, read_body(input, header.body_bytes)).await;
-    header.with_body(body.map_err(|_| FrameError::Stalled(longest))??)
+    let (bytes, filled) = read_start(input).await?;
+    let header = timeout(FRAME_TIMEOUT, read_header(input, bytes, filled, max)).await;
+    let header = header.map_err(|_| FrameError::Stalled(FRAME_TIMEOUT))??;
+    let limit = FRAME_TIMEOUT.saturating_add(transfer_time(header.body_bytes));
+    let body = timeout(limit, read_body(input, header.body_bytes)).await;
+    header.with_body(body.map_err(|_| FrameError::Stalled(limit))??)
 }
 
-/// The same from bytes that are all there, and without a timer.
-pub(super) async fn read_frame_of(input: &mut &[u8], max: usize) -> Result<Received, FrameError> {
-    let (bytes, first) = read_start(input).await?;
-    let header = read_header(input, bytes, first, max).await?;
+/// Like [`read_frame`], but from memory and without timeouts, so that it needs no runtime.
+pub(super) async fn read_frame_from_slice(input: &mut &[u8], max: usize) -> Result<Received, FrameError> {
+    let (bytes, filled) = read_start(input).await?;
+    let header = read_header(input, bytes, filled, max).await?;
     let body = read_body(input, header.body_bytes).await?;
     header.with_body(body)
 }
 
-/// Waits for a frame to begin; how much of its header came along.
+/// Waits, without a timeout, for a frame's first bytes. Returns the header buffer and how much is filled.
 async fn read_start<R: AsyncRead + Unpin>(input: &mut R) -> Result<([u8; HEADER_BYTES], usize), FrameError> {
     let mut header = [0; HEADER_BYTES];
     match input.read(&mut header).await? {
         0 => Err(FrameError::Ended),
-        first => Ok((header, first)),
+        filled => Ok((header, filled)),
     }
 }
 
-/// What a frame says of itself before its body.
 struct Header {
     body_bytes: usize,
-    of_body: u32,
+    body_crc: u32,
     kind: u8,
     partition: PartitionId,
     number: u64,
@@ -239,7 +230,7 @@ struct Header {
 
 impl Header {
     fn with_body(self, body: Bytes) -> Result<Received, FrameError> {
-        if offload(body.len(), || checksum([&body[..]])) != self.of_body {
+        if offload(body.len(), || checksum([&body[..]])) != self.body_crc {
             return Err(FrameError::Checksum);
         }
         Ok(Received {
@@ -254,30 +245,30 @@ impl Header {
 async fn read_header<R: AsyncRead + Unpin>(
     input: &mut R,
     mut bytes: [u8; HEADER_BYTES],
-    first: usize,
+    filled: usize,
     max: usize,
 ) -> Result<Header, FrameError> {
-    input.read_exact(&mut bytes[first..]).await?;
-    let of_header = checksum([&bytes[..HEADER_FIELDS]]);
+    input.read_exact(&mut bytes[filled..]).await?;
+    let header_crc = checksum([&bytes[..HEADER_FIELD_BYTES]]);
     let mut fields = &bytes[..];
     let body_bytes = fields.get_u32_le() as usize;
-    let of_body = fields.get_u32_le();
+    let body_crc = fields.get_u32_le();
     let (kind, _zero) = (fields.get_u8(), fields.get_u8());
     let partition = PartitionId(fields.get_u16_le());
     let number = fields.get_u64_le();
-    // Who speaks another protocol shall hear how much too long that is.
+    // Checked before the checksum, so that bytes of another protocol are reported with their length.
     if body_bytes > max {
         return Err(FrameError::TooLarge {
             bytes: body_bytes,
             max,
         });
     }
-    if fields.get_u32_le() != of_header {
+    if fields.get_u32_le() != header_crc {
         return Err(FrameError::Checksum);
     }
     Ok(Header {
         body_bytes,
-        of_body,
+        body_crc,
         kind,
         partition,
         number,
@@ -307,12 +298,12 @@ mod tests {
             kind: Kind::Item,
             partition: PartitionId(3),
             number: 0x0102_0304_0506_0708,
-            body: body.iter().map(|piece| Bytes::from_static(piece)).collect(),
+            body: body.iter().map(|buffer| Bytes::from_static(buffer)).collect(),
         }
     }
 
     fn bytes_of(frame: Frame) -> Vec<u8> {
-        frame.pieces(BODY_BYTES_MAX).unwrap().concat()
+        frame.encode(BODY_BYTES_MAX).unwrap().concat()
     }
 
     async fn read(mut bytes: &[u8], max: usize) -> Result<Received, FrameError> {
@@ -352,21 +343,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pieces_are_written_whole_however_little_a_write_takes() {
-        let pieces: Vec<Bytes> = (0..200u8)
+    async fn buffers_survive_partial_writes() {
+        let buffers: Vec<Bytes> = (0..200u8)
             .map(|n| Bytes::from(vec![n; usize::from(n % 7) + 1]))
             .collect();
         for step in [1, 2, 5, 64, 10_000] {
             let (near, mut far) = tokio::io::duplex(step);
-            let mut sent = pieces.clone();
+            let mut sent = buffers.clone();
             let sending = tokio::spawn(async move {
                 let mut near = near;
-                write_pieces(&mut near, &mut sent).await
+                write_buffers(&mut near, &mut sent).await
             });
             let mut all = Vec::new();
             far.read_to_end(&mut all).await.unwrap();
             sending.await.unwrap().unwrap();
-            assert_eq!(all, pieces.concat());
+            assert_eq!(all, buffers.concat());
         }
     }
 
@@ -391,7 +382,7 @@ mod tests {
             Err(FrameError::TooLarge { bytes: 4, max: 3 })
         ));
         assert!(matches!(
-            frame(&[b"four"]).pieces(3),
+            frame(&[b"four"]).encode(3),
             Err(FrameError::TooLarge { .. })
         ));
         // The length alone takes no memory: the bytes must come.
@@ -414,7 +405,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn frame_that_stands_still_is_given_up() {
+    async fn stalled_frame_times_out() {
         let whole = bytes_of(frame(&[b"abc"]));
         for end in [1, HEADER_BYTES, whole.len() - 1] {
             let (mut near, mut far) = tokio::io::duplex(1024);

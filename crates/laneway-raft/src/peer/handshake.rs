@@ -1,4 +1,4 @@
-//! The first frame of either side: who it is, and whether they belong together.
+//! The first frame in each direction: the dialling node sends a [`Hello`], and the other accepts or rejects.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use laneway_core::ids::PartitionId;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
-use super::frame::{Frame, FrameError, Kind, Received, SMALL_BODY_BYTES_MAX, read_frame, write_pieces};
+use super::frame::{Frame, FrameError, Kind, Received, SMALL_BODY_BYTES_MAX, read_frame, write_buffers};
 use super::offer::{Offer, Range};
 use super::transport::PeerStream;
 use crate::node_id::node_number;
@@ -15,17 +15,17 @@ use crate::node_id::node_number;
 /// The handshake's own format. It stays fixed, so that different releases can compare their [`Offer`]s.
 const HANDSHAKE_VERSION: u16 = 8;
 
-/// First bytes of a handshake's body, so that a stray client of another protocol is told from a node.
+/// Starts a handshake's body, to tell a node from a stray client of another protocol.
 const MAGIC: [u8; 8] = *b"laneway\0";
 
-/// What a connection is for. Each pair of nodes has one of each in each direction, so that bulk does not delay a vote.
+/// A connection's traffic class. Each has its own connection, so that bulk data never delays a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Class {
     /// Votes, heartbeats, transfers of leadership: small and urgent.
     Control,
-    /// Entries.
+    /// Streams of log entries.
     Entries,
-    /// Requests that hop to a leader, files.
+    /// Requests forwarded to a leader, and snapshot files.
     Bulk,
 }
 
@@ -39,8 +39,8 @@ impl Class {
         }
     }
 
-    /// Largest body that comes back.
-    pub(crate) fn answer_bytes_max(self) -> usize {
+    /// The largest response body.
+    pub(crate) fn response_bytes_max(self) -> usize {
         match self {
             Self::Control | Self::Entries => SMALL_BODY_BYTES_MAX,
             Self::Bulk => super::frame::BODY_BYTES_MAX,
@@ -48,22 +48,22 @@ impl Class {
     }
 }
 
-/// Who a node is, as it says itself.
+/// The identity that a node sends in its handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeIntroduction {
     /// Name of its cluster, as configured.
     pub cluster: String,
     /// Id of its cluster; 0 while it belongs to none yet.
     pub cluster_id: u64,
-    /// Hash of what must be configured alike on all nodes.
+    /// Hash of the settings that must be equal on all nodes.
     pub fingerprint: u64,
-    /// Its raft node id: number and data generation.
+    /// Its node number and data generation.
     pub raft_id: u64,
-    /// Drawn anew at each start: tells two processes on copies of one data directory apart.
+    /// Random at each start, to tell apart two processes that run on copies of one data directory.
     pub process: u64,
     /// Whether its data directory holds the state of any group.
     pub founded: bool,
-    /// It began empty beside damaged data of its own, which was moved aside.
+    /// Whether it started empty after moving its own corrupt data aside.
     pub has_data_aside: bool,
 }
 
@@ -89,7 +89,7 @@ enum WelcomeRow {
     Refused(Refused),
 }
 
-/// Why a node does not talk to another. Shown on both sides.
+/// Why a handshake was rejected. Both sides show it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Refused {
     Version {
@@ -115,12 +115,13 @@ pub(crate) enum Refused {
     NotAPeer {
         node: u16,
     },
+    /// Another process already runs under this node number.
     Twin {
         node: u16,
         ours: u64,
         theirs: u64,
     },
-    /// Its number ran with other data a moment ago, and may again.
+    /// Another data generation of this node was connected less than `takeover_ms` ago, and may return.
     EarlierData {
         node: u16,
         ours: u64,
@@ -141,14 +142,14 @@ pub(crate) enum Refused {
         raft_id: u64,
         by: u64,
     },
-    /// Older releases cannot read this one, and simply try again.
+    /// A restored node is not accepting peers yet. Older releases cannot decode this, and simply retry.
     Undecided {
         cluster_id: u64,
     },
 }
 
 impl Refused {
-    /// For the log: reasons of one kind share lines.
+    /// The key by which log lines are rate-limited.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Self::Version { .. } => "version",
@@ -232,7 +233,6 @@ impl fmt::Display for Refused {
     }
 }
 
-/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     #[error(transparent)]
@@ -242,29 +242,27 @@ pub(crate) enum HandshakeError {
     #[error(transparent)]
     Security(std::io::Error),
     #[error("not a Laneway handshake")]
-    Stranger,
-    /// The other side refused; its words.
+    NotAHandshake,
     #[error("rejected by the peer: {0}")]
-    RefusedThere(Refused),
-    /// This side refused.
+    RefusedByPeer(Refused),
     #[error("{0}")]
-    RefusedHere(Refused),
+    RefusedLocally(Refused),
 }
 
-/// Introduces this node and hears who answers. The caller checks that.
+/// Sends `hello`, and returns the peer's identity and offer, which the caller must check.
 pub(crate) async fn introduce(
     stream: &mut PeerStream,
     hello: &Hello,
 ) -> Result<(NodeIntroduction, Offer), HandshakeError> {
     send(stream, &codec::encode(hello)).await?;
-    match codec::decode(&receive(stream).await?.1).map_err(|_| HandshakeError::Stranger)? {
+    match codec::decode(&receive(stream).await?.1).map_err(|_| HandshakeError::NotAHandshake)? {
         WelcomeRow::Taken(welcome, offer) => Ok((welcome, offer)),
-        WelcomeRow::Refused(refused) => Err(HandshakeError::RefusedThere(refused)),
+        WelcomeRow::Refused(refused) => Err(HandshakeError::RefusedByPeer(refused)),
     }
 }
 
-/// Hears who connects and what for. The inner error is to be sent back.
-pub(crate) async fn hear(stream: &mut PeerStream) -> Result<Result<Hello, Refused>, HandshakeError> {
+/// Reads the [`Hello`] of an incoming connection. The caller sends the inner error back to the peer.
+pub(crate) async fn read_hello(stream: &mut PeerStream) -> Result<Result<Hello, Refused>, HandshakeError> {
     let (version, body) = receive(stream).await?;
     if version != HANDSHAKE_VERSION {
         return Ok(Err(Refused::Version {
@@ -272,10 +270,12 @@ pub(crate) async fn hear(stream: &mut PeerStream) -> Result<Result<Hello, Refuse
             theirs: version,
         }));
     }
-    codec::decode(&body).map(Ok).map_err(|_| HandshakeError::Stranger)
+    codec::decode(&body)
+        .map(Ok)
+        .map_err(|_| HandshakeError::NotAHandshake)
 }
 
-/// Takes the connection.
+/// Accepts the connection.
 pub(crate) async fn welcome(
     stream: &mut PeerStream,
     us: NodeIntroduction,
@@ -284,7 +284,6 @@ pub(crate) async fn welcome(
     send(stream, &codec::encode(&WelcomeRow::Taken(us, offer))).await
 }
 
-/// Says why not.
 pub(crate) async fn refuse(stream: &mut PeerStream, why: Refused) -> Result<(), HandshakeError> {
     send(stream, &codec::encode(&WelcomeRow::Refused(why))).await
 }
@@ -292,8 +291,8 @@ pub(crate) async fn refuse(stream: &mut PeerStream, why: Refused) -> Result<(), 
 async fn send(stream: &mut PeerStream, row: &[u8]) -> Result<(), HandshakeError> {
     let body = [&MAGIC[..], &HANDSHAKE_VERSION.to_le_bytes(), row].concat();
     let frame = Frame::new(Kind::Hello, PartitionId::CATALOG, 0, body.into());
-    let mut pieces = frame.pieces(SMALL_BODY_BYTES_MAX)?;
-    write_pieces(&mut stream.output, &mut pieces)
+    let mut buffers = frame.encode(SMALL_BODY_BYTES_MAX)?;
+    write_buffers(&mut stream.output, &mut buffers)
         .await
         .map_err(HandshakeError::Write)
 }
@@ -301,13 +300,13 @@ async fn send(stream: &mut PeerStream, row: &[u8]) -> Result<(), HandshakeError>
 async fn receive(stream: &mut PeerStream) -> Result<(u16, Bytes), HandshakeError> {
     let Received { kind, body, .. } = read_frame(&mut stream.input, SMALL_BODY_BYTES_MAX).await?;
     if kind != Kind::Hello {
-        return Err(HandshakeError::Stranger);
+        return Err(HandshakeError::NotAHandshake);
     }
-    open(body).ok_or(HandshakeError::Stranger)
+    split_version(body).ok_or(HandshakeError::NotAHandshake)
 }
 
-/// Version and row of a handshake's body.
-fn open(mut body: Bytes) -> Option<(u16, Bytes)> {
+/// Checks the magic bytes, and splits the body into the version and the rest.
+fn split_version(mut body: Bytes) -> Option<(u16, Bytes)> {
     if body.len() < MAGIC.len() + 2 || body[..MAGIC.len()] != MAGIC {
         return None;
     }
@@ -318,7 +317,7 @@ fn open(mut body: Bytes) -> Option<(u16, Bytes)> {
 
 /// For the fuzzer.
 pub(super) fn describe(body: Bytes) -> String {
-    let Some((version, row)) = open(body) else {
+    let Some((version, row)) = split_version(body) else {
         return "no handshake".to_owned();
     };
     let hello = codec::decode::<Hello>(&row);

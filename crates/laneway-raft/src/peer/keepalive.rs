@@ -1,6 +1,7 @@
-//! One call per peer and heartbeat interval, on behalf of all quiet groups that this node leads.
+//! Replaces the heartbeats of all quiet groups (see `timers/quiet.rs`) with one call per peer and interval.
 //!
-//! The request has `partition u16 ‖ term u64 ‖ commit index u64` for each group, and the response one byte: 1 if accepted.
+//! For each group, the request has `partition u16 ‖ term u64 ‖ commit index u64`, and the response has one
+//! byte, which is 1 if the follower accepts it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -14,11 +15,11 @@ use super::{Inner, Peers, Verb};
 use crate::group::HEARTBEAT_MS;
 use crate::timers::Timers;
 
-/// The first write to a quiet group takes an extra round trip, which is worth it only with more groups than this on a node.
+/// Groups go quiet only on a node with more than this, because the next write takes an extra round trip.
 const ACTIVE_GROUPS_MAX: usize = 32;
 
 const ITEM_BYTES: usize = 18;
-const RESPONSE_MAX: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Keepalive {
@@ -38,13 +39,13 @@ pub(super) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// Returns the heartbeat interval.
+/// Sends the keepalives that are due, and returns the heartbeat interval.
 fn poll_groups(inner: &Arc<Inner>) -> Duration {
     let groups = inner.groups.read().unwrap_or_else(PoisonError::into_inner);
     let (allowed, now) = (groups.len() > ACTIVE_GROUPS_MAX, Instant::now());
     let mut due = BTreeMap::<u64, Keepalive>::new();
-    for (partition, member) in &*groups {
-        let Some((last, followers)) = member.timers.poll_quiet(&member.raft, allowed, now) else {
+    for (partition, replica) in &*groups {
+        let Some((last, followers)) = replica.timers.poll_quiet(&replica.raft, allowed, now) else {
             continue;
         };
         for follower in followers {
@@ -52,7 +53,7 @@ fn poll_groups(inner: &Arc<Inner>) -> Duration {
             body.put_u16_le(partition.0);
             body.put_u64_le(last.leader_id.term);
             body.put_u64_le(last.index);
-            groups.push(Arc::clone(&member.timers));
+            groups.push(Arc::clone(&replica.timers));
         }
     }
     for (follower, keepalive) in due {
@@ -67,8 +68,8 @@ fn poll_groups(inner: &Arc<Inner>) -> Duration {
     groups
         .values()
         .next()
-        .map_or(Duration::from_millis(HEARTBEAT_MS), |member| {
-            member.timers.heartbeat()
+        .map_or(Duration::from_millis(HEARTBEAT_MS), |replica| {
+            replica.timers.heartbeat()
         })
 }
 
@@ -77,7 +78,7 @@ async fn send(peers: Peers, follower: u64, Keepalive { body, groups }: Keepalive
     let call = peers.call_raft(
         follower,
         PartitionId::CATALOG,
-        RESPONSE_MAX,
+        RPC_TIMEOUT,
         Verb::Keepalive,
         vec![body.into()],
     );
@@ -104,7 +105,7 @@ pub(super) fn respond(inner: &Inner, node: u16, body: &[u8]) -> Bytes {
     let accepts = |(partition, term, index)| {
         groups
             .get(&partition)
-            .is_some_and(|member| member.timers.accept_keepalive(&member.raft, node, term, index))
+            .is_some_and(|replica| replica.timers.accept_keepalive(&replica.raft, node, term, index))
     };
     decode(body).map(accepts).map(u8::from).collect()
 }

@@ -1,4 +1,4 @@
-//! An outgoing connection that is made anew whenever it ends.
+//! Keeps one outgoing connection to a peer open, and redials with backoff whenever it ends.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,38 +9,37 @@ use rand::Rng;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::client::{Client, ClientStream, PeerCallError, write_frames};
 use super::connect::Dialed;
 use super::frame::{FrameError, read_frame};
 use super::handshake::{Class, HandshakeError, Refused};
-use super::wire::{PeerCallError, Wire, WireStream, write_frames};
-use super::{Answer, Inner};
+use super::{Inner, Response};
 
 /// Longest wait for a connection and for its handshake.
-pub(super) const CONNECT_MAX: Duration = Duration::from_secs(2);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Pause before the first new attempt after a connection ended. Doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(5);
+/// The first wait before redialling. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
 
-/// Longest pause between attempts.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Attempts in a row that are each worth a log line; later ones only when the reason changes.
+/// After this many failures in a row, a warning is logged only when the reason changes.
 const ATTEMPTS_LOGGED: u32 = 1;
 
-/// A node's way to one peer for one class of traffic.
+/// The connection to one peer for one class of traffic, across reconnects.
 #[derive(Debug)]
 pub(super) struct Link {
     node: u16,
     class: Class,
     pub(super) address: String,
     state: Mutex<State>,
-    /// Somebody has reason to believe that the peer is there.
-    poked: Notify,
+    /// Ends the backoff early.
+    retry: Notify,
 }
 
 #[derive(Debug)]
 enum State {
-    Up(Arc<Wire>),
+    Up(Arc<Client>),
     Down(String),
 }
 
@@ -51,7 +50,7 @@ impl Link {
             class,
             address,
             state: Mutex::new(State::Down("no attempt has ended yet".to_owned())),
-            poked: Notify::new(),
+            retry: Notify::new(),
         }
     }
 
@@ -59,12 +58,12 @@ impl Link {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The connection, if it leads to the process with this raft node id (any, when `None`).
-    fn wire(&self, raft_id: Option<u64>) -> Result<Arc<Wire>, PeerCallError> {
+    /// The connection, if the peer has this Raft id. `None` accepts any.
+    fn client(&self, raft_id: Option<u64>) -> Result<Arc<Client>, PeerCallError> {
         let node = self.node;
         let reason = match &*self.state() {
-            State::Up(wire) if raft_id.is_none_or(|wanted| wanted == wire.raft_id) => {
-                return Ok(Arc::clone(wire));
+            State::Up(client) if raft_id.is_none_or(|wanted| wanted == client.raft_id) => {
+                return Ok(Arc::clone(client));
             }
             State::Up(_) => "it runs on another data directory".to_owned(),
             State::Down(reason) => reason.clone(),
@@ -77,44 +76,43 @@ impl Link {
         raft_id: Option<u64>,
         partition: PartitionId,
         body: Vec<bytes::Bytes>,
-    ) -> Answer {
-        self.wire(raft_id)?.call(partition, body).await
+    ) -> Response {
+        self.client(raft_id)?.call(partition, body).await
     }
 
     pub(super) fn open(
         &self,
         raft_id: u64,
         partition: PartitionId,
-    ) -> Result<(WireStream, tokio::sync::mpsc::Receiver<Answer>), PeerCallError> {
-        self.wire(Some(raft_id))?.open(partition)
+    ) -> Result<(ClientStream, tokio::sync::mpsc::Receiver<Response>), PeerCallError> {
+        self.client(Some(raft_id))?.open(partition)
     }
 
     /// Fails the calls in flight, after the link's task was aborted.
     pub(super) fn close(&self, reason: &str) {
         let state = std::mem::replace(&mut *self.state(), State::Down(reason.to_owned()));
-        if let State::Up(wire) = state {
-            wire.close(reason);
+        if let State::Up(client) = state {
+            client.close(reason);
         }
     }
 
-    /// Tries again at once.
-    pub(super) fn poke(&self) {
-        self.poked.notify_one();
+    pub(super) fn retry_now(&self) {
+        self.retry.notify_one();
     }
 
     /// Keeps the connection up until the node stops.
     pub(super) async fn run(self: Arc<Self>, inner: Arc<Inner>) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         let mut failures = 0;
         loop {
-            let end = self.live(&inner).await;
+            let end = self.connect_and_run(&inner).await;
             if matches!(end.reason, Reason::Stopping) {
                 *self.state() = State::Down(end.reason.to_string());
                 return;
             }
             let reason = end.reason.to_string();
             if end.was_up {
-                (pause, failures) = (PAUSE_MIN, 0);
+                (backoff, failures) = (BACKOFF_MIN, 0);
                 self.log_end(&inner, &reason);
             } else {
                 failures += 1;
@@ -122,23 +120,23 @@ impl Link {
             }
             *self.state() = State::Down(reason);
             if self.class == Class::Control {
-                inner.peer_down(self.node, end.reason.is_refused(), end.reason.words());
+                inner.peer_down(self.node, end.reason.is_port_closed(), end.reason.rejection());
             }
             let jitter = rand::rng().random_range(0.5..1.0);
             tokio::select! {
-                () = tokio::time::sleep(pause.mul_f64(jitter)) => {}
+                () = tokio::time::sleep(backoff.mul_f64(jitter)) => {}
                 () = inner.stopping.cancelled() => return,
-                () = self.poked.notified() => pause = PAUSE_MIN,
+                () = self.retry.notified() => backoff = BACKOFF_MIN,
             }
-            pause = (pause * 2).min(PAUSE_MAX);
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
     fn log_end(&self, inner: &Inner, reason: &str) {
-        // The three connections to a peer share their fate: one line is enough.
+        // The three connections to a peer usually fail together, so one line is enough.
         if self.class != Class::Control {
             tracing::debug!(node = self.node, class = ?self.class, reason, "connection to peer ended");
-        } else if let Some(left_out) = inner.log_due(&format!("node {}", self.node), "ended") {
+        } else if let Some(left_out) = inner.should_log(&format!("node {}", self.node), "ended") {
             tracing::info!(node = self.node, reason, left_out, "connection to peer ended");
         }
     }
@@ -149,7 +147,7 @@ impl Link {
         let address = &self.address;
         if self.class != Class::Control || (failures > ATTEMPTS_LOGGED && same) {
             tracing::debug!(node = self.node, class = ?self.class, address, reason, "cannot connect to peer");
-        } else if let Some(left_out) = inner.log_due(&format!("node {}", self.node), why.kind()) {
+        } else if let Some(left_out) = inner.should_log(&format!("node {}", self.node), why.kind()) {
             tracing::warn!(
                 node = self.node,
                 address,
@@ -161,7 +159,7 @@ impl Link {
     }
 
     /// Connects and serves the connection until it ends.
-    async fn live(&self, inner: &Arc<Inner>) -> End {
+    async fn connect_and_run(&self, inner: &Arc<Inner>) -> End {
         let end = |reason| End {
             was_up: false,
             reason,
@@ -172,7 +170,7 @@ impl Link {
             Ok::<_, Reason>(dialed)
         };
         let connected = tokio::select! {
-            connected = timeout(CONNECT_MAX, connecting) => connected,
+            connected = timeout(CONNECT_TIMEOUT, connecting) => connected,
             () = inner.stopping.cancelled() => return end(Reason::Stopping),
         };
         let Dialed {
@@ -182,19 +180,19 @@ impl Link {
         } = match connected {
             Ok(Ok(connected)) => connected,
             Ok(Err(reason)) => return end(reason),
-            Err(_) => return end(Reason::Slow),
+            Err(_) => return end(Reason::TimedOut),
         };
-        let (wire, frames) = Wire::new(welcome.raft_id, self.node);
-        *self.state() = State::Up(Arc::clone(&wire));
+        let (client, frames) = Client::new(welcome.raft_id, self.node);
+        *self.state() = State::Up(Arc::clone(&client));
         if self.class == Class::Control {
             inner.peer_up(self.node, &welcome);
         }
         tracing::debug!(node = self.node, class = ?self.class, "connected to peer");
-        let answers_max = self.class.answer_bytes_max();
+        let body_max = self.class.response_bytes_max();
         let reading = async {
             loop {
-                match read_frame(&mut stream.input, answers_max).await {
-                    Ok(frame) => wire.take(frame),
+                match read_frame(&mut stream.input, body_max).await {
+                    Ok(frame) => client.dispatch(frame),
                     Err(error) => return error,
                 }
             }
@@ -207,7 +205,7 @@ impl Link {
             written = writing => written.err().map_or(Reason::Stopping, Reason::Frame),
             () = inner.stopping.cancelled() => Reason::Stopping,
         };
-        wire.close(&reason.to_string());
+        client.close(&reason.to_string());
         End { was_up: true, reason }
     }
 }
@@ -226,8 +224,8 @@ pub(super) enum Reason {
     Handshake(#[from] HandshakeError),
     #[error("{0}")]
     Refused(Refused),
-    #[error("connecting took longer than {} s", CONNECT_MAX.as_secs())]
-    Slow,
+    #[error("connecting took longer than {} s", CONNECT_TIMEOUT.as_secs())]
+    TimedOut,
     #[error(transparent)]
     Frame(FrameError),
     #[error("this node stops")]
@@ -235,30 +233,30 @@ pub(super) enum Reason {
 }
 
 impl Reason {
-    /// For the log: reasons of one kind share lines.
+    /// The key by which log lines are rate-limited.
     fn kind(&self) -> &'static str {
         match self {
-            Self::Connect(_) if self.is_refused() => "gone",
+            Self::Connect(_) if self.is_port_closed() => "gone",
             Self::Connect(_) => "connect",
-            Self::Handshake(HandshakeError::RefusedThere(refused)) => refused.kind(),
+            Self::Handshake(HandshakeError::RefusedByPeer(refused)) => refused.kind(),
             Self::Handshake(_) => "handshake",
             Self::Refused(refused) => refused.kind(),
-            Self::Slow => "slow",
+            Self::TimedOut => "slow",
             Self::Frame(_) => "frame",
             Self::Stopping => "stopping",
         }
     }
 
-    /// Why the peer does not let this node in, in its words.
-    fn words(&self) -> Option<String> {
+    /// The peer's reason, if it rejected the handshake.
+    fn rejection(&self) -> Option<String> {
         match self {
-            Self::Handshake(HandshakeError::RefusedThere(refused)) => Some(refused.to_string()),
+            Self::Handshake(HandshakeError::RefusedByPeer(refused)) => Some(refused.to_string()),
             _ => None,
         }
     }
 
     /// No process listens at the address.
-    fn is_refused(&self) -> bool {
+    fn is_port_closed(&self) -> bool {
         matches!(self, Self::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 }

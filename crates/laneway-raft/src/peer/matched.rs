@@ -1,8 +1,7 @@
-//! What followers have confirmed, to notice one whose data went back in time.
+//! Remembers what each follower has acknowledged, to detect one whose data was rolled back.
 //!
-//! A data directory that was put back to an earlier state (a copy, a disk's snapshot) has its old raft node id, but not the
-//! entries that it confirmed under it. openraft counts on them for ever and asks for nothing else. Within one term a follower
-//! that has confirmed an entry never loses it otherwise.
+//! A data directory restored from a copy or a disk snapshot keeps its Raft id, but lacks entries that counted
+//! towards a quorum. Nothing else makes a follower lose an acknowledged entry within a term.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -11,13 +10,12 @@ use laneway_core::ids::PartitionId;
 
 use super::lock;
 
-/// The last entry that each replica confirmed, and in which term of the leader that was.
+/// Maps (partition, follower's Raft id) to (leader's term, highest index acknowledged in that term).
 #[derive(Debug, Default)]
 pub(super) struct Matched(Mutex<HashMap<(PartitionId, u64), (u64, u64)>>);
 
 impl Matched {
-    /// To this leader of `term` the replica has confirmed what it holds up to `index`.
-    pub(super) fn note(&self, partition: PartitionId, raft_id: u64, term: u64, index: u64) {
+    pub(super) fn record(&self, partition: PartitionId, raft_id: u64, term: u64, index: u64) {
         let mut matched = lock(&self.0);
         let last = matched.entry((partition, raft_id)).or_insert((term, index));
         *last = if last.0 == term {
@@ -31,9 +29,14 @@ impl Matched {
         lock(&self.0).remove(&(partition, raft_id));
     }
 
-    /// The replica says that it has no such entry at `index`. The index up to which it had confirmed, if that was in the same term
-    /// and not before `index`.
-    pub(super) fn lost(&self, partition: PartitionId, raft_id: u64, term: u64, index: u64) -> Option<u64> {
+    /// For a follower that lacks `index`: its match index in `term`, if it had acknowledged that entry.
+    pub(super) fn lost_up_to(
+        &self,
+        partition: PartitionId,
+        raft_id: u64,
+        term: u64,
+        index: u64,
+    ) -> Option<u64> {
         let matched = lock(&self.0);
         let (at, confirmed) = matched.get(&(partition, raft_id))?;
         (*at == term && *confirmed >= index).then_some(*confirmed)
@@ -49,15 +52,19 @@ mod tests {
     #[test]
     fn only_what_was_confirmed_in_the_same_term_can_be_lost() {
         let matched = Matched::default();
-        assert_eq!(matched.lost(P, 7, 1, 5), None);
-        matched.note(P, 7, 1, 5);
-        matched.note(P, 7, 1, 4);
-        assert_eq!(matched.lost(P, 7, 1, 6), None, "it never had that");
-        assert_eq!(matched.lost(P, 7, 1, 5), Some(5));
-        assert_eq!(matched.lost(P, 7, 2, 5), None, "it may have been overwritten");
-        assert_eq!(matched.lost(PartitionId(4), 7, 1, 5), None);
-        assert_eq!(matched.lost(P, 8, 1, 5), None, "other data of the node");
-        matched.note(P, 7, 2, 3);
-        assert_eq!(matched.lost(P, 7, 2, 4), None);
+        assert_eq!(matched.lost_up_to(P, 7, 1, 5), None);
+        matched.record(P, 7, 1, 5);
+        matched.record(P, 7, 1, 4);
+        assert_eq!(matched.lost_up_to(P, 7, 1, 6), None, "it never had that");
+        assert_eq!(matched.lost_up_to(P, 7, 1, 5), Some(5));
+        assert_eq!(
+            matched.lost_up_to(P, 7, 2, 5),
+            None,
+            "it may have been overwritten"
+        );
+        assert_eq!(matched.lost_up_to(PartitionId(4), 7, 1, 5), None);
+        assert_eq!(matched.lost_up_to(P, 8, 1, 5), None, "other data of the node");
+        matched.record(P, 7, 2, 3);
+        assert_eq!(matched.lost_up_to(P, 7, 2, 4), None);
     }
 }

@@ -1,4 +1,5 @@
-//! The bodies of raft's calls. Entry bodies are neither copied to be sent nor when received.
+//! Encodes and decodes the bodies of Raft RPCs. The `…Row` types are the wire format. Entry bodies are never
+//! copied, in either direction.
 
 use bytes::{Buf, Bytes};
 use laneway_storage::FileError;
@@ -15,7 +16,7 @@ use crate::format::{self, FormatError, LogIdRow, VoteRow};
 use crate::snapshot::SnapshotPart;
 use crate::types::{Entry, LogId, Types, Vote};
 
-/// What a call asks for: the first byte of its body. Part of the protocol, never reused.
+/// The type of a call, and the first byte of its body. The numbers are part of the protocol and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Verb {
@@ -23,15 +24,15 @@ pub(crate) enum Verb {
     PreVote = 2,
     Append = 3,
     TransferLeader = 4,
-    /// A request of the node above; its body is not raft's business.
+    /// A call to the [`PeerService`](super::PeerService). Its body is opaque here.
     Node = 5,
-    /// A snapshot that the called replica shall fetch.
+    /// Tells a follower to fetch a snapshot.
     SnapshotOffer = 6,
-    /// How far it is.
+    /// Asks a follower for its [`SnapshotStatus`].
     SnapshotState = 7,
-    /// Part of a file of it.
+    /// Asks the leader for a chunk of a snapshot's file.
     SnapshotChunk = 8,
-    /// Stands for the heartbeats of quiet groups.
+    /// Replaces the heartbeats of quiet groups.
     Keepalive = 9,
 }
 
@@ -51,7 +52,7 @@ impl Verb {
         })
     }
 
-    /// Takes the verb off a call's body.
+    /// Removes the verb from the front of a call's body.
     pub(crate) fn take(body: &mut Bytes) -> Result<Self, MessageError> {
         if body.is_empty() {
             return Err(MessageError::Short);
@@ -68,7 +69,7 @@ impl Verb {
     }
 }
 
-/// A body that is not what it should be.
+/// Why a body could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MessageError {
     #[error("a message is shorter than it says")]
@@ -106,14 +107,14 @@ enum AppendedRow {
 }
 
 #[derive(Serialize, Deserialize)]
-struct VoteAskRow {
+struct VoteRequestRow {
     vote: VoteRow,
     last: Option<LogIdRow>,
     transfer: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-struct VotedRow {
+struct VoteResponseRow {
     vote: VoteRow,
     granted: bool,
     last: Option<LogIdRow>,
@@ -127,7 +128,7 @@ struct TransferRow {
 }
 
 #[derive(Serialize, Deserialize)]
-struct SnapshotQuestionRow {
+struct SnapshotQueryRow {
     vote: VoteRow,
     index: u64,
     id: u64,
@@ -142,7 +143,7 @@ struct SnapshotPartRow {
 }
 
 #[derive(Serialize, Deserialize)]
-enum SnapshotAnswerRow {
+enum SnapshotStatusRow {
     Installed(VoteRow),
     HigherVote(VoteRow),
     Receiving(u64),
@@ -150,18 +151,18 @@ enum SnapshotAnswerRow {
     Unknown,
 }
 
-/// What a replica says of a snapshot.
+/// A follower's progress with a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SnapshotAnswer {
-    /// It has applied all of it; its vote.
+pub(crate) enum SnapshotStatus {
+    /// It has applied the snapshot's last entry. Carries its vote.
     Installed(Vote),
-    /// It follows a newer leader, or votes for one.
+    /// It follows a newer leader, or has voted for one.
     HigherVote(Vote),
-    /// It has so many bytes.
+    /// It has received this many bytes.
     Receiving(u64),
-    /// It gave up, for now.
+    /// The transfer failed, and the next offer resumes it.
     Failed(String),
-    /// It is not receiving that one.
+    /// It is not receiving that snapshot.
     Unknown,
 }
 
@@ -190,9 +191,9 @@ pub(crate) fn encode_append(request: AppendEntriesRequest<Types>) -> Vec<Bytes> 
         entries: entries.collect(),
     });
     let head_bytes = u32::try_from(head.len()).expect("a head is far below 4 GiB");
-    let mut pieces = vec![Bytes::from(head_bytes.to_le_bytes().to_vec()), head.into()];
-    pieces.extend(stored.into_iter().map(|entry| entry.body));
-    pieces
+    let mut buffers = vec![Bytes::from(head_bytes.to_le_bytes().to_vec()), head.into()];
+    buffers.extend(stored.into_iter().map(|entry| entry.body));
+    buffers
 }
 
 pub(crate) fn decode_append(mut body: Bytes) -> Result<AppendEntriesRequest<Types>, MessageError> {
@@ -217,8 +218,8 @@ pub(crate) fn decode_append(mut body: Bytes) -> Result<AppendEntriesRequest<Type
         vote,
         prev_log_id: id(head.prev),
         entries,
-        // In openraft's alpha, a stream of an earlier term can pick up the commit position of a later one. The
-        // follower would then apply entries that the later term has replaced.
+        // In openraft's alpha, a stream of an earlier term can pick up the commit position of a later one.
+        // The follower would then apply entries that the later term has replaced.
         leader_commit: id(head.commit).filter(|commit| commit.leader_id <= vote.leader_id),
     })
 }
@@ -239,7 +240,7 @@ pub(crate) fn encode_appended(appended: &Appended) -> Bytes {
     codec::encode(&row).into()
 }
 
-/// What a stream's answer says.
+/// Decodes the response to one append of a stream.
 pub(crate) fn decode_appended(body: &[u8]) -> Result<Appended, MessageError> {
     Ok(match codec::decode(body)? {
         AppendedRow::Done(matching) => Ok(id(matching)),
@@ -269,7 +270,7 @@ pub(crate) fn decode_append_response(body: &[u8]) -> Result<AppendEntriesRespons
 }
 
 pub(crate) fn encode_vote(request: &VoteRequest<Types>) -> Bytes {
-    let row = VoteAskRow {
+    let row = VoteRequestRow {
         vote: VoteRow::of(&request.vote),
         last: row(request.last_log_id.as_ref()),
         transfer: request.leadership_transfer,
@@ -278,7 +279,7 @@ pub(crate) fn encode_vote(request: &VoteRequest<Types>) -> Bytes {
 }
 
 pub(crate) fn decode_vote(body: &[u8]) -> Result<VoteRequest<Types>, MessageError> {
-    let row: VoteAskRow = codec::decode(body)?;
+    let row: VoteRequestRow = codec::decode(body)?;
     Ok(VoteRequest {
         vote: row.vote.vote(),
         last_log_id: id(row.last),
@@ -286,8 +287,8 @@ pub(crate) fn decode_vote(body: &[u8]) -> Result<VoteRequest<Types>, MessageErro
     })
 }
 
-pub(crate) fn encode_voted(response: &VoteResponse<Types>) -> Bytes {
-    let row = VotedRow {
+pub(crate) fn encode_vote_response(response: &VoteResponse<Types>) -> Bytes {
+    let row = VoteResponseRow {
         vote: VoteRow::of(&response.vote),
         granted: response.vote_granted,
         last: row(response.last_log_id.as_ref()),
@@ -295,8 +296,8 @@ pub(crate) fn encode_voted(response: &VoteResponse<Types>) -> Bytes {
     codec::encode(&row).into()
 }
 
-pub(crate) fn decode_voted(body: &[u8]) -> Result<VoteResponse<Types>, MessageError> {
-    let row: VotedRow = codec::decode(body)?;
+pub(crate) fn decode_vote_response(body: &[u8]) -> Result<VoteResponse<Types>, MessageError> {
+    let row: VoteResponseRow = codec::decode(body)?;
     Ok(VoteResponse {
         vote: row.vote.vote(),
         vote_granted: row.granted,
@@ -335,14 +336,14 @@ pub(crate) fn decode_snapshot_offer(mut body: Bytes) -> Result<(Vote, SnapshotOf
     Ok((vote.vote(), SnapshotOffer::decode(&body)?))
 }
 
-pub(crate) fn encode_snapshot_question(vote: &Vote, index: u64, id: u64) -> Bytes {
+pub(crate) fn encode_snapshot_query(vote: &Vote, index: u64, id: u64) -> Bytes {
     let vote = VoteRow::of(vote);
-    codec::encode(&SnapshotQuestionRow { vote, index, id }).into()
+    codec::encode(&SnapshotQueryRow { vote, index, id }).into()
 }
 
-/// The asker's vote, the last index and the id of the snapshot.
-pub(crate) fn decode_snapshot_question(body: &[u8]) -> Result<(Vote, u64, u64), MessageError> {
-    let row: SnapshotQuestionRow = codec::decode(body)?;
+/// Returns the sender's vote, and the snapshot's last index and id.
+pub(crate) fn decode_snapshot_query(body: &[u8]) -> Result<(Vote, u64, u64), MessageError> {
+    let row: SnapshotQueryRow = codec::decode(body)?;
     Ok((row.vote.vote(), row.index, row.id))
 }
 
@@ -356,24 +357,24 @@ pub(crate) fn decode_snapshot_part(body: &[u8]) -> Result<SnapshotPart, MessageE
     Ok(SnapshotPart { id, file, at, bytes })
 }
 
-pub(crate) fn encode_snapshot_answer(answer: &SnapshotAnswer) -> Bytes {
-    let row = match answer {
-        SnapshotAnswer::Installed(vote) => SnapshotAnswerRow::Installed(VoteRow::of(vote)),
-        SnapshotAnswer::HigherVote(vote) => SnapshotAnswerRow::HigherVote(VoteRow::of(vote)),
-        SnapshotAnswer::Receiving(bytes) => SnapshotAnswerRow::Receiving(*bytes),
-        SnapshotAnswer::Failed(reason) => SnapshotAnswerRow::Failed(reason.clone()),
-        SnapshotAnswer::Unknown => SnapshotAnswerRow::Unknown,
+pub(crate) fn encode_snapshot_status(status: &SnapshotStatus) -> Bytes {
+    let row = match status {
+        SnapshotStatus::Installed(vote) => SnapshotStatusRow::Installed(VoteRow::of(vote)),
+        SnapshotStatus::HigherVote(vote) => SnapshotStatusRow::HigherVote(VoteRow::of(vote)),
+        SnapshotStatus::Receiving(bytes) => SnapshotStatusRow::Receiving(*bytes),
+        SnapshotStatus::Failed(reason) => SnapshotStatusRow::Failed(reason.clone()),
+        SnapshotStatus::Unknown => SnapshotStatusRow::Unknown,
     };
     codec::encode(&row).into()
 }
 
-pub(crate) fn decode_snapshot_answer(body: &[u8]) -> Result<SnapshotAnswer, MessageError> {
+pub(crate) fn decode_snapshot_status(body: &[u8]) -> Result<SnapshotStatus, MessageError> {
     Ok(match codec::decode(body)? {
-        SnapshotAnswerRow::Installed(vote) => SnapshotAnswer::Installed(vote.vote()),
-        SnapshotAnswerRow::HigherVote(vote) => SnapshotAnswer::HigherVote(vote.vote()),
-        SnapshotAnswerRow::Receiving(bytes) => SnapshotAnswer::Receiving(bytes),
-        SnapshotAnswerRow::Failed(reason) => SnapshotAnswer::Failed(reason),
-        SnapshotAnswerRow::Unknown => SnapshotAnswer::Unknown,
+        SnapshotStatusRow::Installed(vote) => SnapshotStatus::Installed(vote.vote()),
+        SnapshotStatusRow::HigherVote(vote) => SnapshotStatus::HigherVote(vote.vote()),
+        SnapshotStatusRow::Receiving(bytes) => SnapshotStatus::Receiving(bytes),
+        SnapshotStatusRow::Failed(reason) => SnapshotStatus::Failed(reason),
+        SnapshotStatusRow::Unknown => SnapshotStatus::Unknown,
     })
 }
 
@@ -403,19 +404,19 @@ mod tests {
         }
     }
 
-    fn joined(pieces: &[Bytes]) -> Bytes {
-        pieces.concat().into()
+    fn joined(buffers: &[Bytes]) -> Bytes {
+        buffers.concat().into()
     }
 
     #[test]
     fn append_survives_and_its_bodies_are_shared() {
         let sent = request();
-        let pieces = encode_append(sent.clone());
+        let buffers = encode_append(sent.clone());
         let Payload::Normal(EntryBody(body)) = &sent.entries[1].payload else {
             panic!("the second entry has a body");
         };
-        assert!(pieces.iter().any(|piece| piece.as_ptr() == body.as_ptr()));
-        let whole = joined(&pieces);
+        assert!(buffers.iter().any(|buffer| buffer.as_ptr() == body.as_ptr()));
+        let whole = joined(&buffers);
         let received = decode_append(whole.clone()).unwrap();
         assert_eq!(received.entries, sent.entries);
         assert_eq!(
@@ -530,8 +531,8 @@ mod tests {
             last_log_id: Some(at(2)),
         };
         assert_golden(
-            encode_voted,
-            decode_voted,
+            encode_vote_response,
+            decode_vote_response,
             &[(voted, &[1, 8, 1, 0, 1, 1, 2, 7, 9])],
         );
         let transfer = TransferLeaderRequest::new(Vote::new_committed(7, 9), 3, Some(at(2)));
@@ -546,8 +547,8 @@ mod tests {
     fn snapshot_messages_are_golden() {
         let vote = Vote::new_committed(7, 9);
         assert_golden(
-            |(vote, index, id)| encode_snapshot_question(vote, *index, *id),
-            decode_snapshot_question,
+            |(vote, index, id)| encode_snapshot_query(vote, *index, *id),
+            decode_snapshot_query,
             &[((vote, 4, 77), &[1, 7, 9, 1, 4, 77])],
         );
         let part = SnapshotPart {
@@ -562,14 +563,14 @@ mod tests {
             &[(part, &[1, 77, 2, 253, 0, 0, 0, 0, 2, 0, 0, 0, 5])],
         );
         assert_golden(
-            encode_snapshot_answer,
-            decode_snapshot_answer,
+            encode_snapshot_status,
+            decode_snapshot_status,
             &[
-                (SnapshotAnswer::Installed(vote), &[1, 0, 7, 9, 1]),
-                (SnapshotAnswer::HigherVote(vote), &[1, 1, 7, 9, 1]),
-                (SnapshotAnswer::Receiving(4), &[1, 2, 4]),
-                (SnapshotAnswer::Failed("why".to_owned()), b"\x01\x03\x03why"),
-                (SnapshotAnswer::Unknown, &[1, 4]),
+                (SnapshotStatus::Installed(vote), &[1, 0, 7, 9, 1]),
+                (SnapshotStatus::HigherVote(vote), &[1, 1, 7, 9, 1]),
+                (SnapshotStatus::Receiving(4), &[1, 2, 4]),
+                (SnapshotStatus::Failed("why".to_owned()), b"\x01\x03\x03why"),
+                (SnapshotStatus::Unknown, &[1, 4]),
             ],
         );
     }
@@ -594,7 +595,7 @@ mod tests {
         for end in 0..sent.len() {
             assert!(decode_snapshot_offer(sent.slice(..end)).is_err(), "cut at {end}");
         }
-        assert!(decode_snapshot_answer(b"\xff\xff").is_err());
+        assert!(decode_snapshot_status(b"\xff\xff").is_err());
         assert!(decode_snapshot_part(b"").is_err());
     }
 

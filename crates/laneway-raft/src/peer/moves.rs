@@ -11,22 +11,23 @@ use tokio::time::Instant;
 
 use super::{Peers, Registration, lock};
 
-/// The limit never stretches one snapshot beyond this: its sender cannot purge the log meanwhile, and gives up in the end.
+/// The limit never stretches a snapshot beyond this, because its sender cannot purge the log meanwhile and
+/// eventually gives up.
 const THROTTLED_SECONDS_MAX: u64 = 600;
 
 #[derive(Default)]
 pub(super) struct Moves {
     floors: Mutex<BTreeMap<PartitionId, LogPosition>>,
     bytes_per_second: AtomicU64,
-    /// When the bytes received so far are paid for.
+    /// The time until which the chunks requested so far use up the bandwidth limit.
     busy_until: Mutex<Option<Instant>>,
 }
 
 impl Peers {
-    /// Declares that this node deleted a log of `partition` that ended at `last`. Call it before opening the group.
+    /// Records that this node deleted a log of `partition` that ended at `last`. Call before the group opens.
     ///
-    /// Stale members may still count on the deleted entries. So the new replica votes as if it held them, and does not
-    /// campaign until it does.
+    /// Stale members may still count on the deleted entries. So the new replica votes as if it held them, and
+    /// does not campaign until it does.
     pub fn set_vote_floor(&self, partition: PartitionId, last: LogPosition) {
         lock(&self.inner.moves.floors).insert(partition, last);
     }
@@ -74,7 +75,7 @@ impl Moves {
 }
 
 impl Registration {
-    /// A former member may have deleted its replica, which must not be taken for a rollback when it is added again.
+    /// Call before re-adding a member. It may have deleted its replica, which must not look like a rollback.
     pub(crate) fn forget_progress(&self, raft_id: u64) {
         self.peers.inner.matched.forget(self.partition, raft_id);
     }

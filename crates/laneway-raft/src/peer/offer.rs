@@ -1,4 +1,4 @@
-//! The protocol versions and feature levels that a node supports. Two nodes connect only if both ranges overlap.
+//! The protocol versions and feature levels that a node supports. Nodes connect only if both ranges overlap.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::handshake::{NodeIntroduction, Refused};
 use super::{Inner, Peers};
 
-/// Versions of the frames that follow the handshake. A release must keep the newest version of the release before it.
+/// Versions of the frames after the handshake. A release must support the previous release's newest version.
 const PROTOCOLS: Range = Range { min: 8, max: 8 };
 
 /// Which commands, rows and peer calls a cluster may use. It only rises.
@@ -57,6 +57,7 @@ impl fmt::Display for Range {
     }
 }
 
+/// What a node supports, as sent in its handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
     protocols: Range,
@@ -102,11 +103,11 @@ impl Inner {
         *self.offer.borrow()
     }
 
-    /// Resolves once this node requires a level that a connected peer did not offer, or has joined another cluster than the peer's.
+    /// Resolves once this node requires a level that a connected peer lacks, or has joined another cluster.
     pub(super) async fn incompatible_with(&self, peer: &NodeIntroduction, theirs: Offer) -> Refused {
         let mut changes = self.offer.subscribe();
         loop {
-            if let Err(refused) = self.offer().check(theirs).and_then(|()| self.check(peer)) {
+            if let Err(refused) = self.offer().check(theirs).and_then(|()| self.check_cluster(peer)) {
                 return refused;
             }
             // `self` holds the sender, so the channel stays open.

@@ -1,4 +1,4 @@
-//! Incoming connections: calls and streams of peers, carried out by the groups here.
+//! Serves incoming connections: passes a peer's calls and append streams to the local groups or the node.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -13,32 +13,31 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use super::client::{FrameGuard, write_frames};
 use super::frame::{Frame, FrameError, Kind, Received, read_frame};
 use super::handshake::{HandshakeError, Hello};
+use super::limiter::{Limiter, Permit, RESPONSE_BYTES_GUESS};
 use super::message::{self, MessageError, Verb};
-use super::room::{ANSWER_BYTES_GUESS, Held, Room};
 use super::transport::PeerStream;
-use super::wire::{WithFrame, write_frames};
-use super::{Inner, Member};
+use super::{Inner, LocalReplica};
 use crate::group::Raft;
 use crate::offload::offload_future;
 use crate::snapshot::SNAPSHOT_CHUNK_BYTES_MAX;
 use crate::types::Types;
 
-/// Longest wait for the first frame of who connects.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Requests of one stream that wait for the group. A peer keeps fewer unanswered.
+/// Requests of one stream that may wait for the group. A correct peer has fewer in flight.
 const STREAM_REQUESTS_MAX: usize = 64;
 
-/// Streams of one connection for one group. A peer has one, and for a moment the one before.
+/// Streams per connection and group. A correct peer has one, and briefly also the previous one.
 const STREAMS_PER_GROUP_MAX: usize = 8;
 
-/// Longest wait for a group's answer to a call. The peer has given up by then; a group that hangs shall not keep the others from
-/// being called.
-const RAFT_CALL_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for a group to handle a call. The peer has given up by then, and a hung group must not use up
+/// the permits that the other groups need.
+const RAFT_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Calls to the node up to this size start in the order in which they arrive. Decoding a larger one would hold up the connection.
+/// Node calls up to this size start in arrival order. Decoding a larger one would block the connection.
 const ORDERED_CALL_BYTES_MAX: usize = 64 << 10;
 
 /// Why an incoming connection ended.
@@ -46,8 +45,8 @@ const ORDERED_CALL_BYTES_MAX: usize = 64 << 10;
 enum ServeError {
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
-    #[error("handshake timed out after {} s", HANDSHAKE_MAX.as_secs())]
-    Silent,
+    #[error("handshake timed out after {} s", HANDSHAKE_TIMEOUT.as_secs())]
+    HandshakeTimeout,
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -65,12 +64,12 @@ enum ServeError {
 }
 
 impl ServeError {
-    /// For the log: reasons of one kind share lines.
+    /// The key by which log lines are rate-limited.
     fn kind(&self) -> &'static str {
         match self {
-            Self::Handshake(HandshakeError::RefusedHere(refused)) => refused.kind(),
+            Self::Handshake(HandshakeError::RefusedLocally(refused)) => refused.kind(),
             Self::Handshake(_) => "no handshake",
-            Self::Silent => "silent",
+            Self::HandshakeTimeout => "silent",
             Self::Frame(_) => "frame",
             Self::Message(_) => "message",
             Self::Flood => "flood",
@@ -82,22 +81,22 @@ impl ServeError {
     }
 }
 
-/// Serves one connection until it ends. `newcomer` is given back once it is known who is there.
+/// Serves one connection until it ends. `handshake_permit` is released when the handshake is over.
 pub(super) async fn serve(
     inner: Arc<Inner>,
     stream: PeerStream,
     address: String,
-    newcomer: OwnedSemaphorePermit,
+    handshake_permit: OwnedSemaphorePermit,
 ) {
-    let shaken = match timeout(HANDSHAKE_MAX, inner.admit(stream)).await {
-        Ok(shaken) => shaken.map_err(ServeError::from),
-        Err(_) => Err(ServeError::Silent),
+    let admitted = match timeout(HANDSHAKE_TIMEOUT, inner.admit(stream)).await {
+        Ok(admitted) => admitted.map_err(ServeError::from),
+        Err(_) => Err(ServeError::HandshakeTimeout),
     };
-    drop(newcomer);
-    let (stream, hello, room) = match shaken {
-        Ok(shaken) => shaken,
+    drop(handshake_permit);
+    let (stream, hello, limiter) = match admitted {
+        Ok(admitted) => admitted,
         Err(error) => {
-            inner.log_stranger(&address, error.kind(), &error.to_string());
+            inner.log_rejection(&address, error.kind(), &error.to_string());
             return;
         }
     };
@@ -106,11 +105,11 @@ pub(super) async fn serve(
     } = hello;
     let node = from.node();
     let mut connected = inner.connected(&from, class);
-    inner.poke(node);
+    inner.retry_now(node);
     let error = tokio::select! {
-        error = talk(Arc::clone(&inner), node, room, class.body_bytes_max(), stream) => error,
-        refused = inner.incompatible_with(&from, offer) => HandshakeError::RefusedHere(refused).into(),
-        refused = inner.until_fenced(from.raft_id) => HandshakeError::RefusedHere(refused).into(),
+        error = serve_requests(Arc::clone(&inner), node, limiter, class.body_bytes_max(), stream) => error,
+        refused = inner.incompatible_with(&from, offer) => HandshakeError::RefusedLocally(refused).into(),
+        refused = inner.until_fenced(from.raft_id) => HandshakeError::RefusedLocally(refused).into(),
         () = connected.replaced() => ServeError::Replaced,
         () = inner.superseded(&from) => ServeError::Replaced,
         () = inner.stopping.cancelled() => return,
@@ -120,15 +119,21 @@ pub(super) async fn serve(
             tracing::debug!(node, ?class, %error, "connection from peer ended");
         }
         error => {
-            if let Some(left_out) = inner.log_due(&format!("node {node}"), error.kind()) {
+            if let Some(left_out) = inner.should_log(&format!("node {node}"), error.kind()) {
                 tracing::warn!(node, ?class, %address, %error, left_out, "connection from peer closed: it broke the protocol");
             }
         }
     }
 }
 
-/// Reads requests and writes answers until either fails.
-async fn talk(inner: Arc<Inner>, node: u16, room: Arc<Room>, max: usize, stream: PeerStream) -> ServeError {
+/// Reads requests and writes responses until either fails.
+async fn serve_requests(
+    inner: Arc<Inner>,
+    node: u16,
+    limiter: Arc<Limiter>,
+    max: usize,
+    stream: PeerStream,
+) -> ServeError {
     let PeerStream {
         mut input,
         mut output,
@@ -138,8 +143,8 @@ async fn talk(inner: Arc<Inner>, node: u16, room: Arc<Room>, max: usize, stream:
     let connection = Connection {
         inner,
         node,
-        room,
-        answers: Answers {
+        limiter,
+        responder: Responder {
             frames,
             unread: Arc::clone(&unread),
         },
@@ -154,34 +159,34 @@ async fn talk(inner: Arc<Inner>, node: u16, room: Arc<Room>, max: usize, stream:
     }
 }
 
-/// Where answers go. Each holds its room until it is written.
+/// Queues responses for writing. Each keeps its permit until it is written.
 #[derive(Clone)]
-struct Answers {
-    frames: mpsc::UnboundedSender<(Frame, Option<Held>)>,
-    /// The peer lets too many answers lie.
+struct Responder {
+    frames: mpsc::UnboundedSender<(Frame, Option<Permit>)>,
+    /// Closes the connection when the peer leaves too many responses unread.
     unread: Arc<Notify>,
 }
 
-impl WithFrame for Option<Held> {}
+impl FrameGuard for Option<Permit> {}
 
-impl Answers {
-    fn send(&self, frame: Frame, held: Option<Held>) {
+impl Responder {
+    fn send(&self, frame: Frame, permit: Option<Permit>) {
         // The connection may have ended meanwhile.
-        let _ = self.frames.send((frame, held));
+        let _ = self.frames.send((frame, permit));
     }
 
-    /// The answer to a call.
-    fn answer(&self, frame: Frame, mut held: Held) {
-        match held.answered(frame.body_bytes()) {
-            Ok(()) => self.send(frame, Some(held)),
+    /// Queues the response to a call, and charges its size to the permit.
+    fn respond(&self, frame: Frame, mut permit: Permit) {
+        match permit.complete(frame.body_bytes()) {
+            Ok(()) => self.send(frame, Some(permit)),
             Err(_) => self.unread.notify_one(),
         }
     }
 }
 
-/// A stream of appends that the peer has opened. Dropping it ends its task: nobody waits for its answers any more.
+/// A stream of appends that the peer has opened. Dropping it aborts its task.
 struct Stream {
-    requests: mpsc::Sender<(AppendEntriesRequest<Types>, Held)>,
+    requests: mpsc::Sender<(AppendEntriesRequest<Types>, Permit)>,
     task: AbortHandle,
 }
 
@@ -194,25 +199,25 @@ impl Drop for Stream {
 struct Connection {
     inner: Arc<Inner>,
     node: u16,
-    room: Arc<Room>,
-    answers: Answers,
+    limiter: Arc<Limiter>,
+    responder: Responder,
     streams: BTreeMap<(PartitionId, u64), Stream>,
 }
 
 impl Connection {
     async fn read<R: tokio::io::AsyncRead + Unpin>(mut self, input: &mut R, max: usize) -> ServeError {
         loop {
-            let taken = match read_frame(input, max).await {
-                Ok(frame) => self.take(frame).await,
+            let result = match read_frame(input, max).await {
+                Ok(frame) => self.dispatch(frame).await,
                 Err(error) => Err(error.into()),
             };
-            if let Err(error) = taken {
+            if let Err(error) = result {
                 return error;
             }
         }
     }
 
-    async fn take(&mut self, frame: Received) -> Result<(), ServeError> {
+    async fn dispatch(&mut self, frame: Received) -> Result<(), ServeError> {
         match frame.kind {
             Kind::Call => self.call(frame).await,
             Kind::Item => self.item(frame).await,
@@ -220,19 +225,19 @@ impl Connection {
                 self.streams.remove(&(frame.partition, frame.number));
                 Ok(())
             }
-            Kind::Hello | Kind::Answer | Kind::Failure | Kind::ItemAnswer => Err(ServeError::WrongSide),
+            Kind::Hello | Kind::Response | Kind::Failure | Kind::ItemResponse => Err(ServeError::WrongSide),
         }
     }
 
     async fn call(&mut self, mut frame: Received) -> Result<(), ServeError> {
         let request_bytes = frame.body.len();
         let verb = Verb::take(&mut frame.body)?;
-        let answer_bytes = match verb {
+        let response_bytes = match verb {
             Verb::SnapshotChunk => SNAPSHOT_CHUNK_BYTES_MAX as usize,
-            _ => ANSWER_BYTES_GUESS,
+            _ => RESPONSE_BYTES_GUESS,
         };
-        let held = self.room.call(request_bytes, answer_bytes).await;
-        let (inner, answers, node) = (Arc::clone(&self.inner), self.answers.clone(), self.node);
+        let permit = self.limiter.call(request_bytes, response_bytes).await;
+        let (inner, responder, node) = (Arc::clone(&self.inner), self.responder.clone(), self.node);
         let mut call = Box::pin(async move {
             let Received {
                 partition,
@@ -240,8 +245,8 @@ impl Connection {
                 body,
                 ..
             } = frame;
-            let (kind, body) = match carry_out(&inner, node, partition, verb, body).await {
-                Ok(body) => (Kind::Answer, body),
+            let (kind, body) = match handle_call(&inner, node, partition, verb, body).await {
+                Ok(body) => (Kind::Response, body),
                 Err(reason) => (Kind::Failure, vec![reason.into()]),
             };
             let frame = Frame {
@@ -250,9 +255,10 @@ impl Connection {
                 number,
                 body,
             };
-            answers.answer(frame, held);
+            responder.respond(frame, permit);
         });
-        // Tasks start in any order. Taking the first step here lets a claim follow the acks that were sent ahead of it, in their entry.
+        // Tasks start in any order. Polling once here keeps arrival order, so that a pop's claim follows the
+        // acks that were sent before it, in the same entry.
         let is_ordered = verb == Verb::Node && request_bytes <= ORDERED_CALL_BYTES_MAX;
         if !is_ordered || call.as_mut().now_or_never().is_none() {
             tokio::spawn(call);
@@ -267,14 +273,14 @@ impl Connection {
             body,
             ..
         } = frame;
-        let held = self.room.item(body.len()).await;
+        let permit = self.limiter.item(body.len()).await;
         let request = message::decode_append(body)?;
         let key = (partition, number);
         if !self.streams.contains_key(&key) {
-            let Some(Member { raft, .. }) = self.inner.group(partition) else {
-                let reason = Bytes::from(not_here(partition));
+            let Some(LocalReplica { raft, .. }) = self.inner.group(partition) else {
+                let reason = Bytes::from(group_not_open(partition));
                 let failure = Frame::new(Kind::Failure, partition, number, reason);
-                self.answers.send(failure, Some(held));
+                self.responder.send(failure, Some(permit));
                 return Ok(());
             };
             let of_group = (partition, 0)..=(partition, u64::MAX);
@@ -283,8 +289,8 @@ impl Connection {
             }
             self.streams.insert(key, self.open(raft, partition, number));
         }
-        match self.streams[&key].requests.try_send((request, held)) {
-            // A stream that ended has told the peer so; what it sent before it heard is void.
+        match self.streams[&key].requests.try_send((request, permit)) {
+            // A closed stream has already reported its failure, so its remaining requests are dropped.
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => Err(ServeError::Flood),
         }
@@ -292,7 +298,7 @@ impl Connection {
 
     fn open(&self, raft: Raft, partition: PartitionId, number: u64) -> Stream {
         let (sender, requests) = mpsc::channel(STREAM_REQUESTS_MAX);
-        let task = tokio::spawn(append(raft, partition, number, requests, self.answers.clone()));
+        let task = tokio::spawn(append(raft, partition, number, requests, self.responder.clone()));
         Stream {
             requests: sender,
             task: task.abort_handle(),
@@ -300,41 +306,41 @@ impl Connection {
     }
 }
 
-fn not_here(partition: PartitionId) -> String {
+fn group_not_open(partition: PartitionId) -> String {
     format!("group {partition} is not open here")
 }
 
-/// Feeds a group with a peer's appends; answers in their order.
+/// Passes a stream's appends to the group, and responds in the same order.
 async fn append(
     raft: Raft,
     partition: PartitionId,
     number: u64,
-    requests: mpsc::Receiver<(AppendEntriesRequest<Types>, Held)>,
-    answers: Answers,
+    requests: mpsc::Receiver<(AppendEntriesRequest<Types>, Permit)>,
+    responder: Responder,
 ) {
-    // Each entry in it holds room.
-    let (taken, mut in_progress) = mpsc::unbounded_channel();
-    let requests = futures_util::stream::unfold((requests, taken), |(mut requests, taken)| async {
-        let (request, held) = requests.recv().await?;
-        // Who reads this may be about to end, and then so is this.
-        let _ = taken.send(held);
-        Some((request, (requests, taken)))
+    // The permits of the requests in progress, oldest first.
+    let (permits, mut in_progress) = mpsc::unbounded_channel();
+    let requests = futures_util::stream::unfold((requests, permits), |(mut requests, permits)| async {
+        let (request, permit) = requests.recv().await?;
+        // This fails only if the enclosing task is ending.
+        let _ = permits.send(permit);
+        Some((request, (requests, permits)))
     });
     let mut results = pin!(raft.stream_append(requests));
     while let Some(result) = results.next().await {
         let (kind, body) = match result {
-            Ok(appended) => (Kind::ItemAnswer, message::encode_appended(&appended)),
+            Ok(appended) => (Kind::ItemResponse, message::encode_appended(&appended)),
             Err(fatal) => (Kind::Failure, Bytes::from(fatal.to_string())),
         };
-        let held = in_progress.try_recv().ok();
-        answers.send(Frame::new(kind, partition, number, body), held);
+        let permit = in_progress.try_recv().ok();
+        responder.send(Frame::new(kind, partition, number, body), permit);
     }
-    // A group that was closed takes a request and says nothing. The peer would wait for an answer, and a leader with it.
+    // A stopped group ends the stream without a response, and the leader would keep waiting for one.
     let reason = Bytes::from(format!("group {partition} closed this stream"));
-    answers.send(Frame::new(Kind::Failure, partition, number, reason), None);
+    responder.send(Frame::new(Kind::Failure, partition, number, reason), None);
 }
 
-async fn carry_out(
+async fn handle_call(
     inner: &Inner,
     node: u16,
     partition: PartitionId,
@@ -347,23 +353,23 @@ async fn carry_out(
     if verb == Verb::Keepalive {
         return Ok(vec![super::keepalive::respond(inner, node, &body)]);
     }
-    let member = inner.group(partition).ok_or_else(|| not_here(partition))?;
+    let replica = inner.group(partition).ok_or_else(|| group_not_open(partition))?;
     // Both calls are boxed, so that the task of a forwarded request stays small.
     if let Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk = verb {
-        return Box::pin(snapshot(&member, node, verb, body)).await;
+        return Box::pin(snapshot(&replica, node, verb, body)).await;
     }
-    let answer = timeout(RAFT_CALL_MAX, Box::pin(raft_call(&member, verb, body))).await;
-    answer.unwrap_or_else(|_| {
-        let seconds = RAFT_CALL_MAX.as_secs();
+    let response = timeout(RAFT_CALL_TIMEOUT, Box::pin(raft_call(&replica, verb, body))).await;
+    response.unwrap_or_else(|_| {
+        let seconds = RAFT_CALL_TIMEOUT.as_secs();
         Err(format!("group {partition} has not responded for {seconds} s"))
     })
 }
 
-/// A call about votes, heartbeats or the lead.
-async fn raft_call(member: &Member, verb: Verb, body: Bytes) -> Result<Vec<Bytes>, String> {
-    let Member { raft, timers, .. } = member;
+/// Handles a vote, pre-vote, heartbeat or leadership transfer.
+async fn raft_call(replica: &LocalReplica, verb: Verb, body: Bytes) -> Result<Vec<Bytes>, String> {
+    let LocalReplica { raft, timers, .. } = replica;
     let malformed = |error: MessageError| error.to_string();
-    let answer = match verb {
+    let response = match verb {
         Verb::Vote | Verb::PreVote => {
             let request = message::decode_vote(&body).map_err(malformed)?;
             let voted = match timers.reject_during_lease(raft, &request).await {
@@ -376,7 +382,7 @@ async fn raft_call(member: &Member, verb: Verb, body: Bytes) -> Result<Vec<Bytes
                     }
                 }),
             };
-            voted.map(|voted| message::encode_voted(&voted))
+            voted.map(|voted| message::encode_vote_response(&voted))
         }
         Verb::Append => {
             let request = message::decode_append(body).map_err(malformed)?;
@@ -390,8 +396,8 @@ async fn raft_call(member: &Member, verb: Verb, body: Bytes) -> Result<Vec<Bytes
                 return Err("this replica is still catching up".to_owned());
             }
             timers.expect_leader();
-            let taken = raft.handle_transfer_leader(request).await;
-            return match taken {
+            let result = raft.handle_transfer_leader(request).await;
+            return match result {
                 Ok(Ok(())) => Ok(Vec::new()),
                 Ok(Err(refusal)) => Err(refusal.to_string()),
                 Err(fatal) => Err(fatal.to_string()),
@@ -401,23 +407,22 @@ async fn raft_call(member: &Member, verb: Verb, body: Bytes) -> Result<Vec<Bytes
             unreachable!("answered above")
         }
     };
-    answer.map(|body| vec![body]).map_err(|error| error.to_string())
+    response.map(|body| vec![body]).map_err(|error| error.to_string())
 }
 
-/// A call about a snapshot.
-async fn snapshot(member: &Member, node: u16, verb: Verb, body: Bytes) -> Result<Vec<Bytes>, String> {
+async fn snapshot(replica: &LocalReplica, node: u16, verb: Verb, body: Bytes) -> Result<Vec<Bytes>, String> {
     let malformed = |error: MessageError| error.to_string();
-    let Some(receiver) = &member.receiver else {
+    let Some(receiver) = &replica.receiver else {
         return Err("this replica takes and sends no snapshots".to_owned());
     };
-    let answer = match verb {
+    let status = match verb {
         Verb::SnapshotChunk => {
             let part = message::decode_snapshot_part(&body).map_err(malformed)?;
             return receiver.read(part).await.map(|chunk| vec![chunk]);
         }
         Verb::SnapshotState => {
-            let (vote, index, id) = message::decode_snapshot_question(&body).map_err(malformed)?;
-            receiver.asked(&member.raft, &vote, index, id)
+            let (vote, index, id) = message::decode_snapshot_query(&body).map_err(malformed)?;
+            receiver.status_of(&replica.raft, &vote, index, id)
         }
         _ => {
             let (vote, offer) = message::decode_snapshot_offer(body).map_err(malformed)?;
@@ -427,10 +432,10 @@ async fn snapshot(member: &Member, node: u16, verb: Verb, body: Bytes) -> Result
                     "node {node} offers a snapshot in the name of node {leader}"
                 ));
             }
-            receiver.offered(&member.raft, vote, offer)
+            receiver.on_offer(&replica.raft, vote, offer)
         }
     };
-    Ok(vec![message::encode_snapshot_answer(&answer)])
+    Ok(vec![message::encode_snapshot_status(&status)])
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The replica's side: fetch, check, put in place.
+//! The follower's side of a snapshot transfer: fetches the files, verifies them, and installs them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,25 +19,22 @@ use crate::blocking::run_blocking;
 use crate::fsm::FsmMsg;
 use crate::group::Raft;
 use crate::node_id::node_number;
-use crate::peer::{self, PeerCallError, Peers, SnapshotAnswer, Verb};
+use crate::peer::{self, PeerCallError, Peers, SnapshotStatus, Verb};
 use crate::types::Vote;
 
-/// Chunks on their way at a time.
 const CHUNKS_IN_FLIGHT: usize = 4;
 
-/// Longest wait for one chunk.
-const CHUNK_MAX: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a sender that does not answer is asked again before the transfer is given up. What came stays.
-const SENDER_SILENT_MAX: Duration = Duration::from_secs(10);
+/// How long a chunk is retried before the transfer fails. The next transfer reuses what has arrived.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause before it is.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often files that came damaged are fetched again.
-const ROUNDS_MAX: usize = 3;
+/// Attempts to fetch and verify the files before the transfer fails as corrupt.
+const ATTEMPTS_MAX: usize = 3;
 
-/// What a replica does with offered snapshots.
+/// Runs at most one incoming transfer for a replica, and serves the chunks of outgoing ones.
 pub(crate) struct Receiver {
     partition: PartitionId,
     store: Arc<dyn SnapshotStore>,
@@ -59,11 +56,10 @@ enum State {
         id: u64,
         reason: String,
     },
-    /// The group ends.
+    /// The group is stopping.
     Closed,
 }
 
-/// Why a transfer ended.
 #[derive(Debug, thiserror::Error)]
 enum ReceiveError {
     #[error("{0}")]
@@ -74,7 +70,7 @@ enum ReceiveError {
     Call(#[from] PeerCallError),
     #[error("the sender gave {found} bytes where {wanted} were asked for")]
     Length { wanted: u32, found: usize },
-    #[error("files arrived corrupt {ROUNDS_MAX} times")]
+    #[error("files arrived corrupt {ATTEMPTS_MAX} times")]
     Damaged,
     #[error("this node stops")]
     Stopping,
@@ -107,32 +103,37 @@ impl Receiver {
         }
     }
 
-    /// Stops receiving; what came stays for the next time.
+    /// Stops receiving. What has arrived stays on disk for the next transfer.
     pub(crate) fn close(&self) {
         if let State::Receiving { task, .. } = std::mem::replace(&mut *self.state(), State::Closed) {
             task.abort();
         }
     }
 
-    /// Answers an offer: the first of its kind begins the transfer.
-    pub(crate) fn offered(self: &Arc<Self>, raft: &Raft, vote: Vote, offer: SnapshotOffer) -> SnapshotAnswer {
-        if let Some(answer) = settled(raft, &vote, offer.applied.0) {
-            return answer;
+    /// Responds to an offer, and starts the transfer unless it is already running.
+    pub(crate) fn on_offer(
+        self: &Arc<Self>,
+        raft: &Raft,
+        vote: Vote,
+        offer: SnapshotOffer,
+    ) -> SnapshotStatus {
+        if let Some(status) = early_status(raft, &vote, offer.applied.0) {
+            return status;
         }
         let mut state = self.state();
         match &*state {
             State::Receiving { id, bytes, .. } if *id == offer.id => {
-                return SnapshotAnswer::Receiving(bytes.load(Ordering::Relaxed));
+                return SnapshotStatus::Receiving(bytes.load(Ordering::Relaxed));
             }
-            State::Closed => return SnapshotAnswer::Unknown,
-            // The newer leader's.
+            State::Closed => return SnapshotStatus::Unknown,
+            // The new offer replaces the running transfer.
             State::Receiving { task, .. } => task.abort(),
             State::Idle | State::Failed { .. } => {}
         }
-        // Without room on the disk each offer ends at once, and the next one comes.
+        // On a full disk, each offer fails at once and is repeated, so rate-limit this line.
         if let Some(left_out) = self
             .peers
-            .log_due(&self.partition.to_string(), "snapshot offered")
+            .should_log(&self.partition.to_string(), "snapshot offered")
         {
             tracing::info!(
                 partition = %self.partition, node = node_number(vote.leader_id.node_id), index = offer.applied.0, bytes = offer.bytes(), left_out,
@@ -145,46 +146,49 @@ impl Receiver {
         let counted = Arc::clone(&bytes);
         let task = tokio::spawn(async move {
             let outcome = this.receive(vote.leader_id.node_id, offer, &counted).await;
-            this.ended(id, outcome);
+            this.finish(id, outcome);
         });
         *state = State::Receiving {
             id,
             bytes,
             task: task.abort_handle(),
         };
-        SnapshotAnswer::Receiving(0)
+        SnapshotStatus::Receiving(0)
     }
 
-    /// Answers how far the transfer of snapshot `id` is, that goes up to `index`.
-    pub(crate) fn asked(&self, raft: &Raft, vote: &Vote, index: u64, id: u64) -> SnapshotAnswer {
-        if let Some(answer) = settled(raft, vote, index) {
-            return answer;
+    /// Reports the progress of snapshot `id`, whose last entry is `index`.
+    pub(crate) fn status_of(&self, raft: &Raft, vote: &Vote, index: u64, id: u64) -> SnapshotStatus {
+        if let Some(status) = early_status(raft, vote, index) {
+            return status;
         }
         match &*self.state() {
             State::Receiving { id: ours, bytes, .. } if *ours == id => {
-                SnapshotAnswer::Receiving(bytes.load(Ordering::Relaxed))
+                SnapshotStatus::Receiving(bytes.load(Ordering::Relaxed))
             }
-            State::Failed { id: ours, reason } if *ours == id => SnapshotAnswer::Failed(reason.clone()),
-            _ => SnapshotAnswer::Unknown,
+            State::Failed { id: ours, reason } if *ours == id => SnapshotStatus::Failed(reason.clone()),
+            _ => SnapshotStatus::Unknown,
         }
     }
 
-    /// Reads for a replica that receives from here.
+    /// Reads a chunk for a follower that is fetching this replica's snapshot.
     pub(crate) async fn read(&self, part: SnapshotPart) -> Result<Bytes, String> {
         self.store.read(part).await
     }
 
-    fn ended(&self, id: u64, outcome: Result<bool, ReceiveError>) {
+    fn finish(&self, id: u64, outcome: Result<bool, ReceiveError>) {
         let mut state = self.state();
         if !matches!(&*state, State::Receiving { id: ours, .. } if *ours == id) {
             return;
         }
         match outcome {
-            // The group is about to be closed: until then it goes on receiving, as far as others see.
+            // Keep reporting `Receiving` until the group is closed for reopening.
             Ok(true) => {}
             Ok(false) => *state = State::Idle,
             Err(error) => {
-                if let Some(left_out) = self.peers.log_due(&self.partition.to_string(), "snapshot failed") {
+                if let Some(left_out) = self
+                    .peers
+                    .should_log(&self.partition.to_string(), "snapshot failed")
+                {
                     tracing::warn!(partition = %self.partition, %error, left_out, "snapshot not received, will resume at the next offer");
                 }
                 let reason = error.to_string();
@@ -193,7 +197,7 @@ impl Receiver {
         }
     }
 
-    /// Returns whether the replica must be opened anew.
+    /// Returns whether the replica must be reopened.
     async fn receive(
         &self,
         from: u64,
@@ -202,34 +206,34 @@ impl Receiver {
     ) -> Result<bool, ReceiveError> {
         let incoming = self.store.receive(offer).await.map_err(ReceiveError::Store)?;
         let mut incoming = Arc::new(incoming);
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             self.fetch_missing(from, &incoming, bytes).await?;
             let (checked, vfs) = (Arc::clone(&incoming), Arc::clone(incoming.vfs()));
-            let wrong = blocking(&*vfs, move || checked.check()).await??;
-            if wrong.is_empty() {
+            let corrupt = blocking(&*vfs, move || checked.check()).await??;
+            if corrupt.is_empty() {
                 let received = loop {
                     match Arc::try_unwrap(incoming) {
                         Ok(received) => break received,
-                        // The thread that checked it is about to let go.
+                        // The blocking thread that verified it is about to drop its reference.
                         Err(shared) => incoming = shared,
                     }
                     tokio::task::yield_now().await;
                 };
                 return self.place(received).await;
             }
-            tracing::warn!(partition = %self.partition, files = wrong.len(), "files of a snapshot arrived corrupt");
+            tracing::warn!(partition = %self.partition, files = corrupt.len(), "files of a snapshot arrived corrupt");
         }
         Err(ReceiveError::Damaged)
     }
 
-    /// A newer leader's offer may end the transfer at any moment. What is in place then must still be told: a task of its own
-    /// does both.
+    /// Installs and notifies in a separate task. A newer offer may abort the transfer at any moment, and the
+    /// state machine must still learn of an installed snapshot.
     async fn place(&self, received: IncomingSnapshot) -> Result<bool, ReceiveError> {
         let (store, fsm) = (Arc::clone(&self.store), self.fsm.clone());
         let placing = tokio::spawn(async move {
             let placed = store.place(received).await;
             if placed == Ok(true) {
-                // The machine may have ended already; it is opened on the snapshot all the same.
+                // If the state machine has already stopped, it is reopened from the snapshot anyway.
                 let _ = fsm.send(FsmMsg::SnapshotPlaced);
             }
             placed
@@ -245,19 +249,19 @@ impl Receiver {
         bytes: &AtomicU64,
     ) -> Result<(), ReceiveError> {
         let listing = Arc::clone(incoming);
-        let held: Vec<u64> = blocking(&**incoming.vfs(), move || {
+        let received: Vec<u64> = blocking(&**incoming.vfs(), move || {
             (0..listing.offer().files.len())
                 .map(|file| listing.held(file))
                 .collect::<Result<_, _>>()
         })
         .await??;
-        bytes.store(held.iter().sum(), Ordering::Relaxed);
+        bytes.store(received.iter().sum(), Ordering::Relaxed);
         let (id, total) = (incoming.offer().id, incoming.offer().bytes());
         let lengths: Vec<u64> = incoming.offer().files.iter().map(|file| file.bytes).collect();
         let parts = (0u32..)
-            .zip(held.into_iter().zip(lengths))
-            .flat_map(|(file, (held, length))| parts_of(id, file, held, length));
-        // In order, so that each write follows the one before.
+            .zip(received.into_iter().zip(lengths))
+            .flat_map(|(file, (received, length))| missing_parts(id, file, received, length));
+        // `buffered` keeps the order, so each file is written sequentially.
         let mut chunks = stream::iter(parts)
             .map(|part| async move {
                 self.peers.throttle_snapshot(part.bytes, total).await;
@@ -275,14 +279,14 @@ impl Receiver {
         Ok(())
     }
 
-    /// One chunk; a sender that is away for a moment is asked again.
+    /// Fetches one chunk, and retries while the sender is unreachable.
     async fn fetch(&self, from: u64, part: SnapshotPart) -> Result<Bytes, ReceiveError> {
-        let give_up = Instant::now() + SENDER_SILENT_MAX;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             let body = vec![peer::encode_snapshot_part(part)];
             let fetched = self
                 .peers
-                .call_bulk(from, self.partition, CHUNK_MAX, Verb::SnapshotChunk, body)
+                .call_bulk(from, self.partition, CHUNK_TIMEOUT, Verb::SnapshotChunk, body)
                 .await;
             match fetched {
                 Ok(chunk) if chunk.len() == usize::try_from(part.bytes).unwrap_or(usize::MAX) => {
@@ -294,31 +298,31 @@ impl Receiver {
                         found: chunk.len(),
                     });
                 }
-                // It has the snapshot no more, or cannot read it.
+                // The sender no longer holds the snapshot, or cannot read it.
                 Err(refused @ PeerCallError::Refused { .. }) => return Err(refused.into()),
-                Err(error) if Instant::now() >= give_up => return Err(error.into()),
-                Err(_) => tokio::time::sleep(ASK_AGAIN).await,
+                Err(error) if Instant::now() >= deadline => return Err(error.into()),
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
 }
 
-/// An answer that needs no transfer: the offer is an old leader's, or the replica has come as far.
-fn settled(raft: &Raft, vote: &Vote, index: u64) -> Option<SnapshotAnswer> {
+/// The status if no transfer is needed: the sender is a stale leader, or the replica has applied `index`.
+fn early_status(raft: &Raft, vote: &Vote, index: u64) -> Option<SnapshotStatus> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     if metrics.vote > *vote {
-        return Some(SnapshotAnswer::HigherVote(metrics.vote));
+        return Some(SnapshotStatus::HigherVote(metrics.vote));
     }
     let applied = metrics.last_applied.as_ref().map(|id| id.index);
-    (applied >= Some(index)).then_some(SnapshotAnswer::Installed(metrics.vote))
+    (applied >= Some(index)).then_some(SnapshotStatus::Installed(metrics.vote))
 }
 
-/// What is missing of one file.
-fn parts_of(id: u64, file: u32, held: u64, length: u64) -> impl Iterator<Item = SnapshotPart> {
+/// The chunks of one file after its first `received` bytes.
+fn missing_parts(id: u64, file: u32, received: u64, length: u64) -> impl Iterator<Item = SnapshotPart> {
     let step = u64::from(SNAPSHOT_CHUNK_BYTES_MAX);
     (0u64..)
-        .map(move |number| held.saturating_add(number.saturating_mul(step)))
+        .map(move |number| received.saturating_add(number.saturating_mul(step)))
         .take_while(move |at| *at < length)
         .map(move |at| SnapshotPart {
             id,

@@ -1,4 +1,4 @@
-//! The leader's side: offer, and ask until it is in place.
+//! The leader's side of a snapshot transfer: offers the snapshot, and polls until the follower has it.
 
 use std::time::Duration;
 
@@ -9,19 +9,18 @@ use openraft::raft::SnapshotResponse;
 use crate::fsm::CheckpointName;
 use crate::network::PeerLink;
 use crate::node_id::node_number;
-use crate::peer::{self, PeerCallError, SnapshotAnswer, Verb};
+use crate::peer::{self, PeerCallError, SnapshotStatus, Verb};
 use crate::types::{Types, Vote};
 
-/// Longest wait for the answer to an offer or a question. The work itself is not waited for.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the response to an offer or a status query. Neither waits for the transfer itself.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between two questions how far it is.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 type Failed = StreamingError<Types>;
 type Sent = Result<SnapshotResponse<Types>, Failed>;
 
-/// Why a snapshot is not sent, for now.
+/// Why this attempt to send a snapshot failed.
 #[derive(Debug, thiserror::Error)]
 enum NotSent {
     #[error("this node keeps no snapshots")]
@@ -39,46 +38,46 @@ enum NotSent {
 }
 
 impl PeerLink {
-    /// Sends the snapshot `named`, or says why not; openraft pauses and asks again, with the snapshot that is held then.
+    /// Sends the snapshot at `checkpoint`. After an error, openraft retries with the one that is held then.
     ///
-    /// Takes as long as it takes: neither openraft's time limit nor a lost connection says anything of a transfer that goes on
-    /// by itself.
+    /// openraft's time limit is ignored, because the follower runs the transfer. A lost connection fails only
+    /// this attempt, and the transfer goes on.
     pub(crate) async fn send_snapshot(
         &self,
         vote: Vote,
-        named: CheckpointName,
+        checkpoint: CheckpointName,
         cancel: impl Future<Output = ReplicationClosed>,
     ) -> Sent {
         tokio::select! {
-            sent = self.offer_until_taken(vote, &named) => sent,
+            sent = self.offer_and_wait(vote, &checkpoint) => sent,
             closed = cancel => Err(closed.into()),
         }
     }
 
-    async fn offer_until_taken(&self, vote: Vote, named: &CheckpointName) -> Sent {
-        let later = |error: NotSent| -> Failed {
+    async fn offer_and_wait(&self, vote: Vote, checkpoint: &CheckpointName) -> Sent {
+        let retry = |error: NotSent| -> Failed {
             tracing::debug!(partition = %self.partition, node = node_number(self.peer), %error, "snapshot not sent, retrying");
             Unreachable::new(&error).into()
         };
         let Some(store) = self.snapshots.clone() else {
-            return Err(later(NotSent::NoStore));
+            return Err(retry(NotSent::NoStore));
         };
-        // Not made for a peer that is not there.
-        let question = || vec![peer::encode_snapshot_question(&vote, named.index, 0)];
-        match self.ask(Verb::SnapshotState, question()).await.map_err(later)? {
-            SnapshotAnswer::Installed(vote) | SnapshotAnswer::HigherVote(vote) => {
-                store.taken(named.index);
+        // Query first, so that no snapshot is created for a peer that is down or already has it.
+        let query = || vec![peer::encode_snapshot_query(&vote, checkpoint.index, 0)];
+        match self.request(Verb::SnapshotState, query()).await.map_err(retry)? {
+            SnapshotStatus::Installed(vote) | SnapshotStatus::HigherVote(vote) => {
+                store.taken(checkpoint.index);
                 return Ok(SnapshotResponse::new(vote));
             }
-            SnapshotAnswer::Receiving(_) | SnapshotAnswer::Failed(_) | SnapshotAnswer::Unknown => {}
+            SnapshotStatus::Receiving(_) | SnapshotStatus::Failed(_) | SnapshotStatus::Unknown => {}
         }
         let offer = store
-            .offer(named.index)
+            .offer(checkpoint.index)
             .await
-            .map_err(|reason| later(NotSent::NotMade(reason)))?;
-        if offer.applied != (named.index, named.term, named.leader) {
-            // What was named is not what is offered: openraft would believe the peer to hold less than it does, and purge
-            // the rest. It asks again at once, and then the one that is held is named.
+            .map_err(|reason| retry(NotSent::NotMade(reason)))?;
+        if offer.applied != (checkpoint.index, checkpoint.term, checkpoint.leader) {
+            // This is not the snapshot that openraft asked for. It would believe that the peer holds less
+            // than it does, and purge the rest. A timeout makes it retry at once, with the held snapshot.
             return Err(Timeout {
                 action: RPCTypes::InstallSnapshot,
                 id: vote.leader_id.node_id,
@@ -87,35 +86,35 @@ impl PeerLink {
             }
             .into());
         }
-        if let Some(left_out) = self.log_due("snapshot offer") {
+        if let Some(left_out) = self.should_log("snapshot offer") {
             tracing::info!(
                 partition = %self.partition, node = node_number(self.peer), index = offer.applied.0, bytes = offer.bytes(),
                 files = offer.files.len(), left_out, "offering a snapshot"
             );
         }
-        let mut answer = self
-            .ask(Verb::SnapshotOffer, peer::encode_snapshot_offer(&vote, &offer))
+        let mut status = self
+            .request(Verb::SnapshotOffer, peer::encode_snapshot_offer(&vote, &offer))
             .await
-            .map_err(later)?;
+            .map_err(retry)?;
         loop {
-            match answer {
-                SnapshotAnswer::Installed(theirs) => {
-                    store.taken(named.index);
+            match status {
+                SnapshotStatus::Installed(theirs) => {
+                    store.taken(checkpoint.index);
                     return Ok(SnapshotResponse::new(theirs));
                 }
-                SnapshotAnswer::HigherVote(theirs) => return Ok(SnapshotResponse::new(theirs)),
-                SnapshotAnswer::Receiving(_) => store.keep(offer.id),
-                SnapshotAnswer::Failed(reason) => return Err(later(NotSent::NotTaken(reason))),
-                SnapshotAnswer::Unknown => return Err(later(NotSent::Forgotten)),
+                SnapshotStatus::HigherVote(theirs) => return Ok(SnapshotResponse::new(theirs)),
+                SnapshotStatus::Receiving(_) => store.keep(offer.id),
+                SnapshotStatus::Failed(reason) => return Err(retry(NotSent::NotTaken(reason))),
+                SnapshotStatus::Unknown => return Err(retry(NotSent::Forgotten)),
             }
-            tokio::time::sleep(ASK_EVERY).await;
-            let question = vec![peer::encode_snapshot_question(&vote, named.index, offer.id)];
-            answer = self.ask(Verb::SnapshotState, question).await.map_err(later)?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let query = vec![peer::encode_snapshot_query(&vote, checkpoint.index, offer.id)];
+            status = self.request(Verb::SnapshotState, query).await.map_err(retry)?;
         }
     }
 
-    async fn ask(&self, verb: Verb, body: Vec<bytes::Bytes>) -> Result<SnapshotAnswer, NotSent> {
-        let answer = self.call_bulk(ANSWER_MAX, verb, body).await?;
-        peer::decode_snapshot_answer(&answer).map_err(|error| NotSent::Malformed(error.to_string()))
+    async fn request(&self, verb: Verb, body: Vec<bytes::Bytes>) -> Result<SnapshotStatus, NotSent> {
+        let response = self.call_bulk(RPC_TIMEOUT, verb, body).await?;
+        peer::decode_snapshot_status(&response).map_err(|error| NotSent::Malformed(error.to_string()))
     }
 }

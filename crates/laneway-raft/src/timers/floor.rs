@@ -1,4 +1,5 @@
-//! Keeps a replica whose log was deleted from electing a leader that lacks the deleted entries.
+//! Keeps a replica whose log was deleted from electing a leader that lacks the deleted entries. The *vote
+//! floor* is the last entry of that log; see [`Peers::set_vote_floor`](crate::Peers::set_vote_floor).
 
 use openraft::errors::Fatal;
 use openraft::raft::{VoteRequest, VoteResponse};
@@ -8,7 +9,7 @@ use crate::group::Raft;
 use crate::types::Types;
 
 impl Timers {
-    /// While it catches up, the replica passes through old memberships in which it was a voter.
+    /// False below the floor: while it catches up, the replica replays old memberships in which it voted.
     pub(crate) async fn may_campaign(&self, raft: &Raft) -> bool {
         self.floor.is_none()
             || Status::of(raft)

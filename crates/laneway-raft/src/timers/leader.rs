@@ -11,11 +11,11 @@ use super::{NO_NODE, Status, Timers};
 use crate::group::Raft;
 use crate::types::{Types, Vote};
 
-/// Election timeouts without progress before a leader steps down. Followers respond only after a sync, so this must
-/// outlast a burst of large writes.
+/// Election timeouts without progress before a leader steps down. Followers respond only after a sync, so
+/// this must outlast a burst of large writes.
 const STUCK_TIMEOUTS: u32 = 16;
 
-/// Election timeouts for which a former leader lets the others go first. Its longer log would win again.
+/// Election timeouts that a former leader waits before it campaigns, because its longer log would win again.
 const YIELD_TIMEOUTS: u32 = 4;
 
 /// Tracks the progress of a leader's commit index.
@@ -59,7 +59,7 @@ impl CommitWatch {
 }
 
 impl Timers {
-    /// Pacing is off during a membership change, and for the catalog, which every node reads from its own replica.
+    /// Pacing is off during a membership change, and for the catalog, which every node reads locally.
     pub(super) fn update_pacing(&self, raft: &Raft) {
         let metrics = raft.metrics();
         let voters = match metrics
@@ -75,8 +75,8 @@ impl Timers {
         self.pacing.set_voters(voters);
     }
 
-    /// openraft has no call for this, so the leader votes for no node in the next term. Every real candidate of that
-    /// term has a higher vote, so a successor is not disturbed.
+    /// openraft has no call for this, so the leader votes for no node in the next term. Every real candidate
+    /// of that term has a higher vote, so a successor is not disturbed.
     pub(super) async fn step_down(&self, raft: &Raft, status: &Status) -> Result<(), Fatal<Types>> {
         let term = status.vote.leader_id.term;
         let request = VoteRequest {

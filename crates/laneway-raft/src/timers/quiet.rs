@@ -27,7 +27,7 @@ pub(super) struct Keepalives {
 }
 
 impl Timers {
-    /// Call once per heartbeat. On an idle leader, returns its last entry and the followers to send a keepalive to.
+    /// Call once per heartbeat. On an idle leader, returns its last entry and the followers to keep alive.
     pub(crate) fn poll_quiet(&self, raft: &Raft, allowed: bool, now: Instant) -> Option<(LogId, Vec<u64>)> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -86,13 +86,14 @@ impl Timers {
             .map(|(_, at)| at)
     }
 
-    /// A leader's time without a quorum, given the one that openraft knows.
+    /// A leader's time since it heard from a quorum, counting both keepalives and openraft's `since_ack`.
     pub(crate) fn since_quorum(&self, vote: Vote, since_ack: Duration) -> Duration {
         self.last_keepalive(vote)
             .map_or(since_ack, |at| at.elapsed().min(since_ack))
     }
 
-    /// Call before a write. openraft rejects it unless a quorum has responded lately, so a quiet leader asks one first.
+    /// Call before a write. openraft rejects writes unless a quorum has responded lately, so a quiet leader
+    /// contacts one first.
     pub(crate) async fn renew_lease(&self, raft: &Raft) {
         let contact = self.state().keepalives.contact;
         if contact.is_none_or(|(_, at)| at.elapsed() > self.lease() * 4) {

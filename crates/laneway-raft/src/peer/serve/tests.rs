@@ -1,4 +1,4 @@
-//! Peers that belong here and misbehave.
+//! Tests the limits on peers that pass the handshake and then misbehave.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,59 +14,59 @@ use tokio::sync::watch;
 use super::*;
 use crate::fsm::{AppliedState, FsmMsg};
 use crate::group::{Group, GroupOptions};
-use crate::peer::frame::{BODY_BYTES_MAX, write_pieces};
+use crate::peer::frame::{BODY_BYTES_MAX, write_buffers};
 use crate::peer::handshake::{Class, NodeIntroduction, introduce};
-use crate::peer::room::RoomLimits;
+use crate::peer::limiter::Limits;
 use crate::peer::{
-    GENERATION_TAKEOVER, NEWCOMERS_MAX, PeerListener, PeerOptions, PeerService, PeerTransport, Peers,
+    GENERATION_TAKEOVER, HANDSHAKES_MAX, PeerListener, PeerOptions, PeerService, PeerTransport, Peers,
 };
 use crate::types::Vote;
 
 const KIB: usize = 1024;
 const P: PartitionId = PartitionId(3);
 
-/// Lets all that can run do so.
+/// Yields until the other tasks are idle.
 async fn settle() {
     for _ in 0..10_000 {
         tokio::task::yield_now().await;
     }
 }
 
-/// Counts calls and answers each with so many bytes, once the gate is open.
+/// Counts calls, and responds to each with `response_bytes` bytes once the gate is open.
 struct Service {
-    begun: AtomicUsize,
-    answer_bytes: usize,
+    started: AtomicUsize,
+    response_bytes: usize,
     gate: watch::Sender<bool>,
 }
 
 impl Service {
-    fn new(answer_bytes: usize, open: bool) -> Arc<Self> {
+    fn new(response_bytes: usize, open: bool) -> Arc<Self> {
         Arc::new(Self {
-            begun: AtomicUsize::new(0),
-            answer_bytes,
+            started: AtomicUsize::new(0),
+            response_bytes,
             gate: watch::Sender::new(open),
         })
     }
 
-    fn begun(&self) -> usize {
-        self.begun.load(Ordering::SeqCst)
+    fn started(&self) -> usize {
+        self.started.load(Ordering::SeqCst)
     }
 }
 
 impl PeerService for Service {
     fn call(&self, _node: u16, _body: Bytes) -> BoxFuture<'_, Result<Vec<Bytes>, String>> {
         Box::pin(async {
-            self.begun.fetch_add(1, Ordering::SeqCst);
+            self.started.fetch_add(1, Ordering::SeqCst);
             let mut gate = self.gate.subscribe();
             gate.wait_for(|open| *open).await.unwrap();
-            Ok(vec![Bytes::from(vec![7; self.answer_bytes])])
+            Ok(vec![Bytes::from(vec![7; self.response_bytes])])
         })
     }
 
     fn reverted(&self, _raft_id: u64, _reason: String) {}
 }
 
-/// Takes what the test sends to it and reaches nobody.
+/// A transport that accepts the test's in-memory streams and never connects.
 struct Pipes(Mutex<Option<mpsc::UnboundedReceiver<PeerStream>>>);
 
 struct Pipe(tokio::sync::Mutex<mpsc::UnboundedReceiver<PeerStream>>);
@@ -122,12 +122,12 @@ fn introduction(node: u16) -> NodeIntroduction {
 }
 
 /// Node 1, with its peer 2 at the other end of pipes.
-struct Here {
+struct TestNode {
     peers: Peers,
     pipes: mpsc::UnboundedSender<PeerStream>,
 }
 
-impl Here {
+impl TestNode {
     async fn start(service: Arc<Service>) -> Self {
         let (pipes, taken) = mpsc::unbounded_channel();
         let options = PeerOptions {
@@ -147,7 +147,7 @@ impl Here {
         theirs
     }
 
-    /// A connection of node 2 that was let in.
+    /// An accepted connection from node 2.
     async fn connect(&self, class: Class) -> PeerStream {
         let mut stream = self.pipe();
         let hello = Hello {
@@ -161,16 +161,16 @@ impl Here {
         stream
     }
 
-    /// Serves a connection of node 2 in a room of the test's own. The task ends with the reason.
-    fn talk(&self, limits: RoomLimits) -> (PeerStream, tokio::task::JoinHandle<ServeError>) {
+    /// Serves a connection from node 2 with the given limits. The task returns why it ended.
+    fn serve_requests(&self, limits: Limits) -> (PeerStream, tokio::task::JoinHandle<ServeError>) {
         let (theirs, ours) = pipe();
         let inner = Arc::clone(&self.peers.inner);
-        let talking = talk(inner, 2, Room::new(limits), BODY_BYTES_MAX, ours);
-        (theirs, tokio::spawn(talking))
+        let serving = serve_requests(inner, 2, Limiter::new(limits), BODY_BYTES_MAX, ours);
+        (theirs, tokio::spawn(serving))
     }
 }
 
-/// Two ends of a connection that holds next to nothing.
+/// The two ends of a connection with a tiny buffer.
 fn pipe() -> (PeerStream, PeerStream) {
     let side = |(input, output): (ReadHalf<DuplexStream>, WriteHalf<DuplexStream>)| PeerStream {
         input: Box::new(input),
@@ -180,12 +180,12 @@ fn pipe() -> (PeerStream, PeerStream) {
     (side(split(near)), side(split(far)))
 }
 
-fn limits() -> RoomLimits {
-    RoomLimits {
+fn limits() -> Limits {
+    Limits {
         calls: 10_000,
         request_bytes: 1 << 30,
-        answer_bytes_pause: 1 << 30,
-        answer_bytes: 2 << 30,
+        response_bytes_pause: 1 << 30,
+        response_bytes: 2 << 30,
     }
 }
 
@@ -217,7 +217,7 @@ fn end(number: u64) -> Frame {
     Frame::new(Kind::End, P, number, Bytes::new())
 }
 
-/// Writes frames for as long as the other side takes them, and counts.
+/// Writes frames for as long as the other side reads them, and counts them.
 fn write(
     mut output: impl tokio::io::AsyncWrite + Send + Unpin + 'static,
     frames: Vec<Frame>,
@@ -225,8 +225,8 @@ fn write(
     let (count, written) = watch::channel(0);
     tokio::spawn(async move {
         for frame in frames {
-            let mut pieces = frame.pieces(BODY_BYTES_MAX).unwrap();
-            if write_pieces(&mut output, &mut pieces).await.is_err() {
+            let mut buffers = frame.encode(BODY_BYTES_MAX).unwrap();
+            if write_buffers(&mut output, &mut buffers).await.is_err() {
                 return;
             }
             count.send_modify(|count| *count += 1);
@@ -237,24 +237,23 @@ fn write(
     written
 }
 
-async fn answer(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Received {
+async fn read_response(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Received {
     in_time(read_frame(stream, BODY_BYTES_MAX)).await.unwrap()
 }
 
-/// For what must happen.
 async fn in_time<T>(what: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(20), what)
         .await
         .expect("it must happen")
 }
 
-/// A runtime with workers runs the newest task first, and would answer the last call first.
+/// A multi-threaded runtime runs the newest task first, and would respond to the last call first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn small_calls_that_arrive_together_start_in_order() {
-    let here = Here::start(Service::new(1, true)).await;
-    let frames = (1..=8).flat_map(|number| call(number, 10).pieces(BODY_BYTES_MAX).unwrap());
+    let node = TestNode::start(Service::new(1, true)).await;
+    let frames = (1..=8).flat_map(|number| call(number, 10).encode(BODY_BYTES_MAX).unwrap());
     let (mut theirs, ours) = duplex(64 * KIB);
-    write_pieces(&mut theirs, &mut frames.collect::<Vec<_>>())
+    write_buffers(&mut theirs, &mut frames.collect::<Vec<_>>())
         .await
         .unwrap();
     let (input, output) = split(ours);
@@ -262,63 +261,69 @@ async fn small_calls_that_arrive_together_start_in_order() {
         input: Box::new(input),
         output: Box::new(output),
     };
-    let inner = Arc::clone(&here.peers.inner);
-    tokio::spawn(talk(inner, 2, Room::new(limits()), BODY_BYTES_MAX, stream));
+    let inner = Arc::clone(&node.peers.inner);
+    tokio::spawn(serve_requests(
+        inner,
+        2,
+        Limiter::new(limits()),
+        BODY_BYTES_MAX,
+        stream,
+    ));
     for number in 1..=8 {
-        assert_eq!(answer(&mut theirs).await.number, number);
+        assert_eq!(read_response(&mut theirs).await.number, number);
     }
 }
 
 #[tokio::test]
 async fn peer_that_never_reads_has_few_calls_carried_out() {
     let service = Service::new(100 * KIB, true);
-    let here = Here::start(Arc::clone(&service)).await;
+    let node = TestNode::start(Arc::clone(&service)).await;
     let calls = |count| (0..count).map(|number| call(number, 100)).collect();
 
-    let (theirs, _talking) = here.talk(RoomLimits { calls: 8, ..limits() });
+    let (theirs, _serving) = node.serve_requests(Limits { calls: 8, ..limits() });
     write(theirs.output, calls(200));
     settle().await;
-    assert_eq!(service.begun(), 8, "a call counts until its answer is written");
+    assert_eq!(service.started(), 8, "a call counts until its answer is written");
 
-    let few_bytes = RoomLimits {
-        answer_bytes_pause: 1 << 20,
+    let few_bytes = Limits {
+        response_bytes_pause: 1 << 20,
         ..limits()
     };
-    service.begun.store(0, Ordering::SeqCst);
-    let (mut theirs, _talking) = here.talk(few_bytes);
+    service.started.store(0, Ordering::SeqCst);
+    let (mut theirs, _serving) = node.serve_requests(few_bytes);
     write(theirs.output, calls(60));
     settle().await;
-    let begun = service.begun();
+    let started = service.started();
     assert!(
-        (8..=16).contains(&begun),
-        "{begun} calls of 100 KiB each in 1 MiB"
+        (8..=16).contains(&started),
+        "{started} calls of 100 KiB each in 1 MiB"
     );
     for _ in 0..60 {
-        assert_eq!(answer(&mut theirs.input).await.body.len(), 100 * KIB);
+        assert_eq!(read_response(&mut theirs.input).await.body.len(), 100 * KIB);
     }
 }
 
 #[tokio::test]
-async fn peer_that_lets_the_answers_of_begun_calls_lie_is_cut_off() {
+async fn peer_with_too_many_unread_responses_is_cut_off() {
     let service = Service::new(1000 * KIB, false);
-    let here = Here::start(Arc::clone(&service)).await;
-    let (theirs, talking) = here.talk(RoomLimits {
-        answer_bytes: 2000 * KIB,
+    let node = TestNode::start(Arc::clone(&service)).await;
+    let (theirs, serving) = node.serve_requests(Limits {
+        response_bytes: 2000 * KIB,
         ..limits()
     });
     write(theirs.output, (0..10).map(|number| call(number, 100)).collect());
     settle().await;
-    assert_eq!(service.begun(), 10);
+    assert_eq!(service.started(), 10);
     service.gate.send_replace(true);
-    let error = in_time(talking).await.unwrap();
+    let error = in_time(serving).await.unwrap();
     assert!(matches!(error, ServeError::Unread), "{error}");
 }
 
 #[tokio::test]
 async fn big_calls_wait_in_the_connection_while_others_are_carried_out() {
     let service = Service::new(1, false);
-    let here = Here::start(Arc::clone(&service)).await;
-    let (mut theirs, _talking) = here.talk(RoomLimits {
+    let node = TestNode::start(Arc::clone(&service)).await;
+    let (mut theirs, _serving) = node.serve_requests(Limits {
         request_bytes: 1 << 20,
         ..limits()
     });
@@ -326,25 +331,25 @@ async fn big_calls_wait_in_the_connection_while_others_are_carried_out() {
         theirs.output,
         (0..16).map(|number| call(number, 256 * KIB)).collect(),
     );
-    // One more is in the reader's hands.
+    // The reader holds one more, which waits for a permit.
     settle().await;
-    assert_eq!(service.begun(), 4);
+    assert_eq!(service.started(), 4);
     service.gate.send_replace(true);
     for _ in 0..16 {
-        assert_eq!(answer(&mut theirs.input).await.kind, Kind::Answer);
+        assert_eq!(read_response(&mut theirs.input).await.kind, Kind::Response);
     }
 }
 
 #[tokio::test]
 async fn votes_do_not_wait_behind_bulk() {
     let service = Service::new(1, false);
-    let here = Here::start(Arc::clone(&service)).await;
-    let bulk = here.connect(Class::Bulk).await;
+    let node = TestNode::start(Arc::clone(&service)).await;
+    let bulk = node.connect(Class::Bulk).await;
     write(bulk.output, (0..5_000).map(|number| call(number, 100)).collect());
     settle().await;
-    let begun = service.begun();
-    assert!(begun < 5_000, "there is no space for all {begun}");
-    let mut control = here.connect(Class::Control).await;
+    let started = service.started();
+    assert!(started < 5_000, "there is no space for all {started}");
+    let mut control = node.connect(Class::Control).await;
     let vote = Frame {
         kind: Kind::Call,
         partition: P,
@@ -352,13 +357,13 @@ async fn votes_do_not_wait_behind_bulk() {
         body: Verb::Vote.body([]),
     };
     write(control.output, vec![vote]);
-    let answer = answer(&mut control.input).await;
-    assert_eq!(answer.kind, Kind::Failure);
-    assert_eq!(&answer.body[..], not_here(P).as_bytes());
+    let response = read_response(&mut control.input).await;
+    assert_eq!(response.kind, Kind::Failure);
+    assert_eq!(&response.body[..], group_not_open(P).as_bytes());
 }
 
-/// A group that peers can reach, as a follower of nobody.
-async fn group(here: &Here, dir: &std::path::Path) -> Group {
+/// Opens a registered group without a leader.
+async fn group(node: &TestNode, dir: &std::path::Path) -> Group {
     let options = WalOptions {
         segment_bytes: 1 << 20,
         segments_max: 2,
@@ -371,7 +376,7 @@ async fn group(here: &Here, dir: &std::path::Path) -> Group {
         GroupOptions::new(P, introduction(1).raft_id),
         RecoveredPartition::default(),
     );
-    let peers = Some(here.peers.clone());
+    let peers = Some(node.peers.clone());
     let opening = Group::open(options, wal, found, AppliedState::default(), fsm, peers, None);
     opening.await.unwrap()
 }
@@ -379,82 +384,82 @@ async fn group(here: &Here, dir: &std::path::Path) -> Group {
 #[tokio::test]
 async fn peer_that_opens_very_many_streams_is_cut_off() {
     let dir = tempfile::tempdir().unwrap();
-    let here = Here::start(Service::new(1, true)).await;
-    let _group = group(&here, dir.path()).await;
+    let node = TestNode::start(Service::new(1, true)).await;
+    let _group = group(&node, dir.path()).await;
 
-    // One after the other, as many as it likes.
-    let (mut theirs, _talking) = here.talk(limits());
+    // Any number of streams is allowed, one after the other.
+    let (mut theirs, _serving) = node.serve_requests(limits());
     let mut frames: Vec<Frame> = (1..500).flat_map(|number| [item(number), end(number)]).collect();
     frames.push(call(500, 100));
     write(theirs.output, frames);
-    while answer(&mut theirs.input).await.number != 500 {}
+    while read_response(&mut theirs.input).await.number != 500 {}
 
-    let (mut theirs, talking) = here.talk(limits());
+    let (mut theirs, serving) = node.serve_requests(limits());
     write(theirs.output, (1..500).map(item).collect());
     let mut read = Vec::new();
     in_time(theirs.input.read_to_end(&mut read)).await.unwrap();
-    let error = in_time(talking).await.unwrap();
+    let error = in_time(serving).await.unwrap();
     assert!(matches!(error, ServeError::Streams(P)), "{error}");
 }
 
 #[tokio::test]
 async fn peer_that_never_reads_has_few_appends_taken() {
     let dir = tempfile::tempdir().unwrap();
-    let here = Here::start(Service::new(1, true)).await;
-    let _group = group(&here, dir.path()).await;
-    let (mut theirs, _talking) = here.talk(RoomLimits {
+    let node = TestNode::start(Service::new(1, true)).await;
+    let _group = group(&node, dir.path()).await;
+    let (mut theirs, _serving) = node.serve_requests(Limits {
         request_bytes: 64 << 10,
         ..limits()
     });
-    // Sixteen hold all of the room; some more, and some answers, fit into the connection.
+    // Sixteen use up the limit. Some more, and some responses, fit into the connection's buffers.
     let mut written = write(theirs.output, (0..2_000).map(|_| item(1)).collect());
     written.wait_for(|count| *count >= 16).await.unwrap();
     settle().await;
     let taken = *written.borrow();
     assert!(taken <= 300, "{taken} appends were taken");
     for _ in 0..2_000 {
-        assert_eq!(answer(&mut theirs.input).await.kind, Kind::ItemAnswer);
+        assert_eq!(read_response(&mut theirs.input).await.kind, Kind::ItemResponse);
     }
 }
 
 #[tokio::test]
 async fn stream_of_a_group_that_closes_is_told_so() {
     let dir = tempfile::tempdir().unwrap();
-    let here = Here::start(Service::new(1, true)).await;
-    let group = group(&here, dir.path()).await;
-    let (mut theirs, _talking) = here.talk(limits());
-    let mut pieces = item(1).pieces(BODY_BYTES_MAX).unwrap();
-    write_pieces(&mut theirs.output, &mut pieces).await.unwrap();
-    assert_eq!(answer(&mut theirs.input).await.kind, Kind::ItemAnswer);
+    let node = TestNode::start(Service::new(1, true)).await;
+    let group = group(&node, dir.path()).await;
+    let (mut theirs, _serving) = node.serve_requests(limits());
+    let mut buffers = item(1).encode(BODY_BYTES_MAX).unwrap();
+    write_buffers(&mut theirs.output, &mut buffers).await.unwrap();
+    assert_eq!(read_response(&mut theirs.input).await.kind, Kind::ItemResponse);
     group.shutdown().await;
     write(theirs.output, vec![item(1)]);
-    assert_eq!(answer(&mut theirs.input).await.kind, Kind::Failure);
+    assert_eq!(read_response(&mut theirs.input).await.kind, Kind::Failure);
 }
 
 #[tokio::test]
 async fn newer_connection_of_a_node_ends_the_one_before() {
-    let here = Here::start(Service::new(1, true)).await;
-    let mut first = here.connect(Class::Bulk).await;
-    let control = here.connect(Class::Control).await;
-    let mut second = here.connect(Class::Bulk).await;
+    let node = TestNode::start(Service::new(1, true)).await;
+    let mut first = node.connect(Class::Bulk).await;
+    let control = node.connect(Class::Control).await;
+    let mut second = node.connect(Class::Bulk).await;
     assert_eq!(
         in_time(first.input.read(&mut [0])).await.unwrap(),
         0,
         "it is closed"
     );
     for stream in [&mut second, &mut { control }] {
-        let mut pieces = call(1, 10).pieces(BODY_BYTES_MAX).unwrap();
-        write_pieces(&mut stream.output, &mut pieces).await.unwrap();
-        assert_eq!(answer(&mut stream.input).await.kind, Kind::Answer);
+        let mut buffers = call(1, 10).encode(BODY_BYTES_MAX).unwrap();
+        write_buffers(&mut stream.output, &mut buffers).await.unwrap();
+        assert_eq!(read_response(&mut stream.input).await.kind, Kind::Response);
     }
 }
 
 #[tokio::test]
-async fn newcomers_that_say_nothing_are_bounded() {
-    let here = Here::start(Service::new(1, true)).await;
-    let silent: Vec<PeerStream> = (0..NEWCOMERS_MAX).map(|_| here.pipe()).collect();
+async fn silent_handshakes_are_bounded() {
+    let node = TestNode::start(Service::new(1, true)).await;
+    let silent: Vec<PeerStream> = (0..HANDSHAKES_MAX).map(|_| node.pipe()).collect();
     settle().await;
-    let mut one_more = here.pipe();
+    let mut one_more = node.pipe();
     let closed = tokio::select! {
         biased;
         read = one_more.input.read_u8() => read.is_err(),
@@ -463,5 +468,5 @@ async fn newcomers_that_say_nothing_are_bounded() {
     assert!(closed);
     drop(silent);
     settle().await;
-    here.connect(Class::Bulk).await;
+    node.connect(Class::Bulk).await;
 }

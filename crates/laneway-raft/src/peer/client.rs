@@ -1,4 +1,4 @@
-//! One live connection to a peer, as seen by those who ask something of it.
+//! The calling side of one open connection: multiplexes calls and streams, and matches responses by number.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -10,56 +10,44 @@ use laneway_core::ids::PartitionId;
 use tokio::io::AsyncWrite;
 use tokio::sync::{mpsc, oneshot};
 
-use super::frame::{Frame, FrameError, Kind, Received, write_pieces};
+use super::frame::{Frame, FrameError, Kind, Received, write_buffers};
 
-/// Frames taken for one write.
 const FRAMES_PER_WRITE_MAX: usize = 64;
 
-/// Answers of one stream that wait to be looked at. There are never as many requests unanswered.
-const STREAM_ANSWERS_MAX: usize = 64;
+/// Responses that one stream can buffer. A stream always has fewer requests in flight.
+const STREAM_RESPONSES_MAX: usize = 64;
 
-/// Bytes that are kept of why a peer refused.
+/// A peer's error message is truncated to this length.
 const REASON_BYTES_MAX: usize = 4 << 10;
 
-/// Why a call has no answer.
+/// Why a call to a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerCallError {
-    /// It was not sent: the other side knows nothing of it.
+    /// The call was not sent, so it did not run.
     #[error("node {node} is not connected: {reason}")]
     NotConnected {
-        /// Which node.
         node: u16,
-        /// What the last attempt said.
+        /// Why the last attempt to connect failed.
         reason: String,
     },
-    /// The connection ended, or the time was up, before an answer came. The other side may have done what was asked.
+    /// The connection ended or the call timed out. The peer may have run it.
     #[error("node {node} did not respond: {reason}")]
-    NoAnswer {
-        /// Which node.
-        node: u16,
-        /// What happened.
-        reason: String,
-    },
-    /// The other side took the call and says why it did nothing.
+    NoAnswer { node: u16, reason: String },
+    /// The peer received the call and rejected it without doing anything.
     #[error("node {node} rejected the request: {reason}")]
-    Refused {
-        /// Which node.
-        node: u16,
-        /// Its words.
-        reason: String,
-    },
+    Refused { node: u16, reason: String },
 }
 
-type Answer = Result<Bytes, PeerCallError>;
+type Response = Result<Bytes, PeerCallError>;
 
-/// A connection. Those who hold it may find it closed at any time.
+/// An open connection to a peer. It may be closed at any time, and is never reopened.
 #[derive(Debug)]
-pub(super) struct Wire {
-    /// Raft node id of the process at the other end.
+pub(super) struct Client {
+    /// Raft id of the process at the other end.
     pub(super) raft_id: u64,
     node: u16,
     frames: mpsc::UnboundedSender<(Frame, Unsent)>,
-    /// In frames that are not written yet.
+    /// Body bytes of the frames that are not written yet.
     unsent_bytes: Arc<AtomicUsize>,
     next: AtomicU64,
     pending: Mutex<Pending>,
@@ -67,39 +55,39 @@ pub(super) struct Wire {
 
 #[derive(Debug, Default)]
 struct Pending {
-    calls: HashMap<u64, oneshot::Sender<Answer>>,
-    streams: HashMap<u64, mpsc::Sender<Answer>>,
+    calls: HashMap<u64, oneshot::Sender<Response>>,
+    streams: HashMap<u64, mpsc::Sender<Response>>,
     closed: Option<String>,
 }
 
-/// An ordered stream of requests with their answers. Dropping it tells the other side, and withdraws what is not written yet.
+/// An ordered stream of requests. Dropping it tells the peer, and cancels the requests not yet written.
 #[derive(Debug)]
-pub(crate) struct WireStream {
-    wire: Arc<Wire>,
+pub(crate) struct ClientStream {
+    client: Arc<Client>,
     partition: PartitionId,
     number: u64,
     dropped: Arc<AtomicBool>,
 }
 
-/// What comes with a frame until it is written.
-pub(super) trait WithFrame {
-    /// Nobody wants the frame any more: it need not be written.
-    fn is_withdrawn(&self) -> bool {
+/// A value that is queued with a frame, and dropped once the frame is written.
+pub(super) trait FrameGuard {
+    /// Whether the frame may be skipped.
+    fn is_cancelled(&self) -> bool {
         false
     }
 }
 
-/// A frame that waits to be written.
+/// Counts a queued frame in [`Client::unsent_bytes`].
 #[derive(Debug)]
 pub(super) struct Unsent {
     bytes: usize,
     all_bytes: Arc<AtomicUsize>,
-    /// Of its stream, if it is a request of one.
+    /// For a request of a stream: whether that stream was dropped.
     dropped: Option<Arc<AtomicBool>>,
 }
 
-impl WithFrame for Unsent {
-    fn is_withdrawn(&self) -> bool {
+impl FrameGuard for Unsent {
+    fn is_cancelled(&self) -> bool {
         self.dropped
             .as_ref()
             .is_some_and(|dropped| dropped.load(Ordering::Relaxed))
@@ -112,11 +100,11 @@ impl Drop for Unsent {
     }
 }
 
-impl Wire {
-    /// The wire and the frames that a writer must send.
+impl Client {
+    /// Also returns the queue of frames, for [`write_frames`].
     pub(super) fn new(raft_id: u64, node: u16) -> (Arc<Self>, mpsc::UnboundedReceiver<(Frame, Unsent)>) {
         let (frames, to_write) = mpsc::unbounded_channel();
-        let wire = Self {
+        let client = Self {
             raft_id,
             node,
             frames,
@@ -124,50 +112,50 @@ impl Wire {
             next: AtomicU64::new(1),
             pending: Mutex::default(),
         };
-        (Arc::new(wire), to_write)
+        (Arc::new(client), to_write)
     }
 
     fn pending(&self) -> std::sync::MutexGuard<'_, Pending> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a call and waits for the answer. Cancel safety: a dropped call may be carried out all the same.
-    pub(super) async fn call(&self, partition: PartitionId, body: Vec<Bytes>) -> Answer {
+    /// Sends a call and waits for the response. Cancel safety: a dropped call may still run.
+    pub(super) async fn call(&self, partition: PartitionId, body: Vec<Bytes>) -> Response {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let _forget = {
             let mut pending = self.pending();
             if let Some(reason) = &pending.closed {
                 return Err(self.not_connected(reason.clone()));
             }
             pending.calls.insert(number, sender);
-            ForgetCall { wire: self, number }
+            ForgetCall { client: self, number }
         };
         self.send(Kind::Call, partition, number, body, None);
-        answer
+        response
             .await
-            .unwrap_or_else(|_| Err(self.no_answer("it ended".into())))
+            .unwrap_or_else(|_| Err(self.no_response("it ended".into())))
     }
 
-    /// Opens a stream. Its answers come in the order of its requests; after an error comes nothing more.
+    /// Opens a stream. Responses arrive in the order of the requests, and an error is the last one.
     pub(super) fn open(
         self: &Arc<Self>,
         partition: PartitionId,
-    ) -> Result<(WireStream, mpsc::Receiver<Answer>), PeerCallError> {
+    ) -> Result<(ClientStream, mpsc::Receiver<Response>), PeerCallError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let (sender, answers) = mpsc::channel(STREAM_ANSWERS_MAX);
+        let (sender, responses) = mpsc::channel(STREAM_RESPONSES_MAX);
         let mut pending = self.pending();
         if let Some(reason) = &pending.closed {
             return Err(self.not_connected(reason.clone()));
         }
         pending.streams.insert(number, sender);
-        let stream = WireStream {
-            wire: Arc::clone(self),
+        let stream = ClientStream {
+            client: Arc::clone(self),
             partition,
             number,
             dropped: Arc::default(),
         };
-        Ok((stream, answers))
+        Ok((stream, responses))
     }
 
     fn send(
@@ -178,7 +166,7 @@ impl Wire {
         body: Vec<Bytes>,
         dropped: Option<Arc<AtomicBool>>,
     ) {
-        // A writer that is gone has closed the wire, or will: whoever waits hears of it there.
+        // If the writer is gone, the connection is or will be closed, which fails the waiting calls.
         let frame = Frame {
             kind,
             partition,
@@ -195,9 +183,9 @@ impl Wire {
         let _ = self.frames.send((frame, unsent));
     }
 
-    /// Hands a received frame to who waits for it.
-    pub(super) fn take(&self, frame: Received) {
-        let answer = match frame.kind {
+    /// Passes a received frame to the call or stream that waits for it.
+    pub(super) fn dispatch(&self, frame: Received) {
+        let response = match frame.kind {
             Kind::Failure => Err(PeerCallError::Refused {
                 node: self.node,
                 reason: String::from_utf8_lossy(&frame.body[..frame.body.len().min(REASON_BYTES_MAX)])
@@ -207,30 +195,30 @@ impl Wire {
         };
         let mut pending = self.pending();
         match frame.kind {
-            Kind::Answer | Kind::Failure | Kind::ItemAnswer => {}
+            Kind::Response | Kind::Failure | Kind::ItemResponse => {}
             Kind::Hello | Kind::Call | Kind::Item | Kind::End => return,
         }
-        if frame.kind != Kind::ItemAnswer
+        if frame.kind != Kind::ItemResponse
             && let Some(call) = pending.calls.remove(&frame.number)
         {
-            let _ = call.send(answer); // the caller may have gone
+            let _ = call.send(response); // the caller may have gone
         } else if let Some(stream) = pending.streams.get(&frame.number)
-            && stream.try_send(answer).is_err()
+            && stream.try_send(response).is_err()
         {
-            // Nobody reads it, or it has more answers than requests: it ends.
+            // The receiver is gone, or the peer sent more responses than requests.
             pending.streams.remove(&frame.number);
         }
     }
 
-    /// Fails all that wait, and all that come later.
+    /// Fails all pending and future calls and streams.
     pub(super) fn close(&self, reason: &str) {
         let mut pending = self.pending();
         pending.closed = Some(reason.to_owned());
         for (_, call) in pending.calls.drain() {
-            let _ = call.send(Err(self.no_answer(reason.to_owned())));
+            let _ = call.send(Err(self.no_response(reason.to_owned())));
         }
         for (_, stream) in pending.streams.drain() {
-            let _ = stream.try_send(Err(self.no_answer(reason.to_owned())));
+            let _ = stream.try_send(Err(self.no_response(reason.to_owned())));
         }
     }
 
@@ -239,47 +227,48 @@ impl Wire {
         PeerCallError::NotConnected { node, reason }
     }
 
-    fn no_answer(&self, reason: String) -> PeerCallError {
+    fn no_response(&self, reason: String) -> PeerCallError {
         let node = self.node;
         PeerCallError::NoAnswer { node, reason }
     }
 }
 
-impl WireStream {
+impl ClientStream {
     /// Sends the next request.
     pub(crate) fn send(&self, body: Vec<Bytes>) {
         let dropped = Some(Arc::clone(&self.dropped));
-        self.wire
+        self.client
             .send(Kind::Item, self.partition, self.number, body, dropped);
     }
 
-    /// Of all that is to be written to the connection before the next request.
+    /// The bytes queued on the connection ahead of the next request, including those of other streams.
     pub(crate) fn unsent_bytes(&self) -> usize {
-        self.wire.unsent_bytes.load(Ordering::Relaxed)
+        self.client.unsent_bytes.load(Ordering::Relaxed)
     }
 }
 
-impl Drop for WireStream {
+impl Drop for ClientStream {
     fn drop(&mut self) {
         self.dropped.store(true, Ordering::Relaxed);
-        self.wire.pending().streams.remove(&self.number);
-        self.wire
+        self.client.pending().streams.remove(&self.number);
+        self.client
             .send(Kind::End, self.partition, self.number, Vec::new(), None);
     }
 }
 
+/// Removes a call from the pending ones when its future completes or is dropped.
 struct ForgetCall<'a> {
-    wire: &'a Wire,
+    client: &'a Client,
     number: u64,
 }
 
 impl Drop for ForgetCall<'_> {
     fn drop(&mut self) {
-        self.wire.pending().calls.remove(&self.number);
+        self.client.pending().calls.remove(&self.number);
     }
 }
 
-/// Lets the tasks that are ready run first, so that their frames share a write. Unlike `yield_now`, this polls no sockets.
+/// Lets ready tasks run first, so that their frames share a write. Unlike `yield_now`, it polls no sockets.
 async fn requeue() {
     let mut polled = false;
     std::future::poll_fn(|context| {
@@ -292,14 +281,13 @@ async fn requeue() {
     .await;
 }
 
-/// Writes frames until there are no more senders or the connection fails, but for those that are withdrawn. What comes with a frame is
-/// dropped once it is written.
-pub(super) async fn write_frames<W: AsyncWrite + Unpin, H: WithFrame>(
+/// Writes queued frames in batches, skipping cancelled ones, until all senders are gone or a write fails.
+pub(super) async fn write_frames<W: AsyncWrite + Unpin, H: FrameGuard>(
     mut frames: mpsc::UnboundedReceiver<(Frame, H)>,
     output: &mut W,
     body_bytes_max: usize,
 ) -> Result<(), FrameError> {
-    let (mut batch, mut held) = (Vec::new(), Vec::new());
+    let (mut batch, mut guards) = (Vec::new(), Vec::new());
     while frames.recv_many(&mut batch, FRAMES_PER_WRITE_MAX).await > 0 {
         requeue().await;
         while batch.len() < FRAMES_PER_WRITE_MAX
@@ -307,14 +295,14 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin, H: WithFrame>(
         {
             batch.push(frame);
         }
-        let mut pieces = Vec::new();
-        let wanted = batch.drain(..).filter(|(_, with_it)| !with_it.is_withdrawn());
-        for (frame, with_it) in wanted {
-            pieces.extend(frame.pieces(body_bytes_max)?);
-            held.push(with_it);
+        let mut buffers = Vec::new();
+        let wanted = batch.drain(..).filter(|(_, guard)| !guard.is_cancelled());
+        for (frame, guard) in wanted {
+            buffers.extend(frame.encode(body_bytes_max)?);
+            guards.push(guard);
         }
-        write_pieces(output, &mut pieces).await?;
-        held.clear();
+        write_buffers(output, &mut buffers).await?;
+        guards.clear();
     }
     Ok(())
 }
