@@ -449,13 +449,12 @@ impl Inner {
         }
     }
 
-    fn peer_up(&self, node: u16, welcome: &NodeIntroduction) {
-        if let Some(view) = self.book.view(node) {
-            view.send_replace(PeerView {
-                peer: Some(welcome.clone()),
-                ..PeerView::default()
-            });
-        }
+    fn peer_up(&self, link: &Link, node: u16, welcome: &NodeIntroduction) {
+        let view = PeerView {
+            peer: Some(welcome.clone()),
+            ..PeerView::default()
+        };
+        self.book.report(node, link, view);
         let raft_id = welcome.raft_id;
         let groups = self.groups();
         tokio::spawn(async move {
@@ -466,10 +465,11 @@ impl Inner {
         });
     }
 
-    fn peer_down(self: &Arc<Self>, node: u16, gone: bool, refusal: Option<String>) {
-        let Some(view) = self.book.view(node) else { return };
+    fn peer_down(self: &Arc<Self>, link: &Link, node: u16, gone: bool, refusal: Option<String>) {
         let peer = None;
-        let before = view.send_replace(PeerView { peer, gone, refusal });
+        let Some(before) = self.book.report(node, link, PeerView { peer, gone, refusal }) else {
+            return;
+        };
         let known = before.peer.as_ref().map(|peer| peer.raft_id);
         if gone && !before.gone {
             for (partition, replica) in self.groups() {

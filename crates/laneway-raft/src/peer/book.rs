@@ -31,6 +31,16 @@ impl Book {
         Some(self.0.borrow().get(&node)?.view.clone())
     }
 
+    /// Replaces the view of `node` and returns the old one, unless `link` has been replaced.
+    ///
+    /// An aborted task runs on until it yields, and must not overwrite what the new link has reported.
+    pub(super) fn report(&self, node: u16, link: &Link, view: PeerView) -> Option<PeerView> {
+        let peers = self.0.borrow();
+        let peer = peers.get(&node)?;
+        let (current, _) = peer.links.get(&Class::Control)?;
+        std::ptr::eq(Arc::as_ptr(current), link).then(|| peer.view.send_replace(view))
+    }
+
     pub(super) fn link(&self, (node, class): (u16, Class)) -> Option<Arc<Link>> {
         Some(Arc::clone(&self.0.borrow().get(&node)?.links.get(&class)?.0))
     }
@@ -119,5 +129,92 @@ impl Peers {
             // `self` keeps the sender alive.
             let _ = changes.changed().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use futures_util::future::BoxFuture;
+    use tokio::sync::Barrier;
+
+    use super::*;
+    use crate::peer::{
+        GENERATION_TAKEOVER, NodeIntroduction, PeerListener, PeerOptions, PeerService, PeerStream,
+        PeerTransport, TcpTransport,
+    };
+
+    /// Dialling "old" blocks its thread between two waits at the barrier, like a preempted task, and then fails.
+    #[derive(Debug)]
+    struct Preempted(Barrier);
+
+    impl PeerTransport for Preempted {
+        fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<PeerStream>> {
+            match address {
+                "never" => Box::pin(std::future::pending()),
+                "old" => {
+                    let wait = || tokio::runtime::Handle::current().block_on(self.0.wait());
+                    tokio::task::block_in_place(|| (wait(), wait()));
+                    Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
+                }
+                _ => TcpTransport.connect(address),
+            }
+        }
+
+        fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
+            TcpTransport.listen(address)
+        }
+    }
+
+    impl PeerService for Preempted {
+        fn call(&self, _node: u16, _body: Bytes) -> BoxFuture<'_, Result<Vec<Bytes>, String>> {
+            Box::pin(async { Ok(Vec::new()) })
+        }
+
+        fn reverted(&self, _raft_id: u64, _reason: String) {}
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn replaced_link_does_not_overwrite_the_view() {
+        let transport = Arc::new(Preempted(Barrier::new(Class::ALL.len() + 1)));
+        let start = |node: u16, listen: &str, peer: &str| {
+            let options = PeerOptions {
+                introduction: NodeIntroduction {
+                    cluster: "test".to_owned(),
+                    cluster_id: 7,
+                    fingerprint: 9,
+                    raft_id: crate::node_id(node, 42),
+                    process: 5,
+                    founded: true,
+                    has_data_aside: false,
+                },
+                addresses: BTreeMap::from([(3 - node, peer.to_owned())]),
+                listen: listen.to_owned(),
+                takeover: GENERATION_TAKEOVER,
+            };
+            Peers::start(transport.clone(), options, transport.clone())
+        };
+        let address = TcpTransport.listen("127.0.0.1:0").await.unwrap().address();
+        let _two = start(2, &address, "never").await.unwrap();
+        let one = start(1, "127.0.0.1:0", "old").await.unwrap();
+        transport.0.wait().await;
+        let old = Arc::downgrade(&one.inner.book.link((2, Class::Control)).unwrap());
+
+        one.set_addresses(&BTreeMap::from([(2, address)]));
+        let mut view = one.view(2).unwrap();
+        view.wait_for(|view| view.peer.is_some()).await.unwrap();
+        transport.0.wait().await;
+        while old.strong_count() > 0 {
+            tokio::task::yield_now().await;
+        }
+
+        one.call_small(2, Duration::from_secs(20), Vec::new())
+            .await
+            .unwrap();
+        let view = view.borrow().clone();
+        assert!(view.peer.is_some(), "the peer responds, but its view is {view:?}");
     }
 }

@@ -120,7 +120,8 @@ impl Link {
             }
             *self.state() = State::Down(reason);
             if self.class == Class::Control {
-                inner.peer_down(self.node, end.reason.is_port_closed(), end.reason.rejection());
+                let (gone, refusal) = (end.reason.is_port_closed(), end.reason.rejection());
+                inner.peer_down(&self, self.node, gone, refusal);
             }
             let jitter = rand::rng().random_range(0.5..1.0);
             tokio::select! {
@@ -185,7 +186,7 @@ impl Link {
         let (client, frames) = Client::new(welcome.raft_id, self.node);
         *self.state() = State::Up(Arc::clone(&client));
         if self.class == Class::Control {
-            inner.peer_up(self.node, &welcome);
+            inner.peer_up(self, self.node, &welcome);
         }
         tracing::debug!(node = self.node, class = ?self.class, "connected to peer");
         let body_max = self.class.response_bytes_max();
