@@ -84,3 +84,8 @@ pub use topics::TopicHandle;
 pub use transport::Client;
 pub use webhook::verify_webhook;
 pub use worker::{Commit, Failure, Job, JobWorker, Message, RecordedSend, Recording, Transaction, Worker};
+
+/// Compiles the README's program as a test.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
