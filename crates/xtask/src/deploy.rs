@@ -36,6 +36,7 @@ pub(crate) struct DeployArgs {
 }
 
 pub(crate) fn check(args: &DeployArgs) -> Result<()> {
+    output(&mut repo::command("actionlint")).context("the GitHub workflows")?;
     let dir = scratch("deploy")?;
     let image = image::read()?;
     let mut deployments = vec![

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+mod advisories;
 mod api;
 mod bench;
 mod broker;
@@ -24,6 +25,7 @@ mod licenses;
 mod link_order;
 mod lint_scripts;
 mod mutants;
+mod publish;
 mod queen_suites;
 mod release;
 mod repo;
@@ -62,11 +64,17 @@ enum Task {
         /// Where to write it.
         out: PathBuf,
     },
+    /// Checks the Rust, npm and Python dependencies against security advisories. Needs `osv-scanner`.
+    Advisories(advisories::AdvisoriesArgs),
+    /// Checks a release, and uploads what the registries do not have yet. See docs/releasing.md.
+    ///
+    /// Needs curl, and credentials for cargo, uv, npm, docker, helm and gh.
+    Publish(publish::PublishArgs),
     /// Records the functions that a node runs, in the order in which release builds link them. Needs `valgrind` and `nm`.
     LinkOrder,
     /// Lints and renders the Compose file, Helm chart and alert rules, and runs their commands as processes on loopback.
     ///
-    /// Needs helm, docker-compose 2 or later, promtool and curl.
+    /// Also lints the GitHub workflows. Needs helm, docker-compose 2 or later, promtool, actionlint and curl.
     DeployCheck(deploy::DeployArgs),
     /// Fuzzes one parser with libFuzzer until the time is up. Needs a C++ compiler.
     ///
@@ -128,6 +136,8 @@ fn main() -> ExitCode {
         Task::Licenses => licenses::check(),
         Task::Dist(args) => dist::run(&args),
         Task::Pgo { out } => dist::pgo::write(&out),
+        Task::Advisories(args) => advisories::check(&args),
+        Task::Publish(args) => publish::run(&args),
         Task::LinkOrder => link_order::write(),
         Task::DeployCheck(args) => deploy::check(&args),
         Task::Fuzz(args) => fuzz::run(&args),
