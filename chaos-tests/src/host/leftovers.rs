@@ -213,6 +213,7 @@ mod tests {
         assert_eq!(started_in(&stat("Z")), None);
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn own_process_is_told_from_another_with_its_number() {
         let own = std::process::id();

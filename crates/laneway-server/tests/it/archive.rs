@@ -8,6 +8,7 @@ mod damage;
 mod failover;
 mod full;
 mod load;
+#[cfg(target_os = "linux")]
 mod memory;
 mod permissions;
 mod reach;

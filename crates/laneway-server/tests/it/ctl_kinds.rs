@@ -1,8 +1,5 @@
 //! `laneway ctl` with both kinds of queue, the console's ids, JSON errors and questions.
 
-use std::io::{Seek, Write};
-use std::process::Command;
-
 use serde_json::{Value, json};
 
 use crate::broker::eventually;
@@ -175,8 +172,13 @@ fn errors_are_json_with_the_json_flag() {
     }
 }
 
+/// `script` has other flags on other systems.
+#[cfg(target_os = "linux")]
 #[test]
 fn remove_node_and_grow_ask_only_at_a_terminal() {
+    use std::io::{Seek, Write};
+    use std::process::Command;
+
     let ctl = Ctl::start();
     // `script` provides the terminal, and `exec` makes the command lead its process group, as an interactive shell would.
     let typed = |line: &str, reply: &str| {

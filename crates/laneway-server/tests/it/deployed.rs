@@ -15,11 +15,20 @@ use tempfile::TempDir;
 
 use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
 
-/// Below the ephemeral ports. Each cluster has its own loopback address, so a restarted node finds its ports free.
-const PORT: u16 = 23_632;
-static NEXT_HOST: AtomicU8 = AtomicU8::new(2);
-
 const LANES: usize = 4;
+
+/// The host and first port of a cluster. They are its own and below the ephemeral ports, so a restarted node finds them free.
+fn next_address() -> (String, u16) {
+    static NEXT: AtomicU8 = AtomicU8::new(2);
+    let number = NEXT.fetch_add(1, SeqCst);
+    if cfg!(target_os = "linux") {
+        let [.., high, low] = std::process::id().to_be_bytes();
+        (format!("127.{high}.{low}.{number}"), 23_632)
+    } else {
+        // Other systems have only this loopback address. `free_port` stays below these ports.
+        ("127.0.0.1".to_owned(), 30_000 + 10 * u16::from(number))
+    }
+}
 
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
@@ -47,24 +56,25 @@ pub(crate) fn assert_fails(result: Result<String, String>, expected: &str) {
 
 pub(crate) struct Deployed {
     pub(crate) nodes: BTreeMap<u16, Broker>,
-    pub(crate) host: String,
+    host: String,
+    port: u16,
     dir: TempDir,
     size: u16,
 }
 
 impl Deployed {
     pub(crate) fn init(size: u16) -> Self {
-        let [.., high, low] = std::process::id().to_be_bytes();
-        let host = format!("127.{high}.{low}.{}", NEXT_HOST.fetch_add(1, SeqCst));
+        let (host, port) = next_address();
         let hosts = vec![host.as_str(); size.into()].join(",");
         let cluster = Self {
             nodes: BTreeMap::new(),
             host,
+            port,
             dir: tempfile::tempdir().unwrap(),
             size,
         };
         cluster
-            .run(&format!("init . --partitions 1 --port {PORT} --hosts {hosts}"))
+            .run(&format!("init . --partitions 1 --port {port} --hosts {hosts}"))
             .unwrap();
         cluster
     }
@@ -112,7 +122,7 @@ impl Deployed {
     }
 
     pub(crate) fn url(&self, scheme: &str, node: u16) -> String {
-        format!("{scheme}://{}:{}", self.host, PORT + node - 1)
+        format!("{scheme}://{}:{}", self.host, self.port + node - 1)
     }
 
     /// A new client, which therefore makes a new connection.

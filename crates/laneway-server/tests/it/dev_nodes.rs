@@ -124,10 +124,18 @@ impl Parent {
 }
 
 /// Whether the process runs; one that only nobody has waited for does not.
+#[cfg(target_os = "linux")]
 fn runs(pid: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit(')').next().unwrap().trim_start().chars().next();
     state.is_some_and(|state| state != 'Z' && state != 'X')
+}
+
+/// Without `/proc`, a process runs until somebody has waited for it.
+#[cfg(not(target_os = "linux"))]
+fn runs(pid: u32) -> bool {
+    let pid = rustix::process::Pid::from_raw(pid.try_into().unwrap()).unwrap();
+    rustix::process::test_kill_process(pid).is_ok()
 }
 
 #[test]

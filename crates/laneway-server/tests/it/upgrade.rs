@@ -1,8 +1,13 @@
 //! Data written by version 0.1 opens whole. `fixtures/write-v0.1.sh` wrote it.
 
+// These fixtures name addresses in 127.0.2.0/24, and only Linux answers on all of 127.0.0.0/8.
+#[cfg(target_os = "linux")]
 mod fixture;
+#[cfg(target_os = "linux")]
 mod v0_2;
+#[cfg(target_os = "linux")]
 mod v0_3;
+#[cfg(target_os = "linux")]
 mod v0_4;
 
 use std::os::unix::fs::PermissionsExt;

@@ -252,6 +252,11 @@ impl Node {
     /// The process lives, and has never been above its cap. The mapped pages of an unoptimized binary do not count.
     #[track_caller]
     pub(super) fn check_peak(&self) {
+        if !cfg!(target_os = "linux") {
+            // There is no `/proc` to read the peak from.
+            self.expect("GET /livez", "");
+            return;
+        }
         let pid = self.broker().pid().as_raw_nonzero();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let bytes = |name: &str| -> u64 {

@@ -17,9 +17,9 @@ const SOCKETS: usize = 500;
 const CONNECTIONS_BYTES_MAX: u64 = TOTAL_BYTES / 2;
 
 fn start(table: &Table) -> Node {
-    // Several tests open hundreds of sockets at once.
+    // Several tests open hundreds of sockets at once. macOS reports no maximum, but rejects more than this.
     let mut files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    files.current = files.maximum;
+    files.current = files.maximum.or(Some(10_240));
     rustix::process::setrlimit(rustix::process::Resource::Nofile, files).unwrap();
     Node::with_fixtures(table, "setup")
 }
