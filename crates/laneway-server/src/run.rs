@@ -46,14 +46,30 @@ pub(crate) fn run_setup(setup: Setup, until_input_ends: bool) -> Result<()> {
 
 /// Calls `listening` with the HTTP address, inside the node's runtime.
 pub(crate) fn run_and_notify(
-    mut setup: Setup,
-    until_input_ends: bool,
+    setup: Setup,
+    or_input_ends: bool,
     listening: &dyn Fn(SocketAddr),
 ) -> Result<()> {
+    run_until(setup, Until::Signal { or_input_ends }, listening)
+}
+
+/// For tests: runs the node that `file` describes until the sender of `stop` is dropped. SIGINT still ends the process.
+#[doc(hidden)]
+pub fn run_in_process(file: &Path, stop: oneshot::Receiver<()>) -> Result<()> {
+    run_until(Setup::load(file)?, Until::Dropped(stop), &|_| ())
+}
+
+/// What stops a node.
+enum Until {
+    Signal { or_input_ends: bool },
+    Dropped(oneshot::Receiver<()>),
+}
+
+fn run_until(mut setup: Setup, until: Until, listening: &dyn Fn(SocketAddr)) -> Result<()> {
     let webhook_requests = fit_sockets(&mut setup);
     crate::memory::fit_defaults(&mut setup);
     let (runtime, governor) = runtime::build().context("cannot start the runtime")?;
-    let serving = serve_with_tracing(setup, &governor, webhook_requests, until_input_ends, listening);
+    let serving = serve_with_tracing(setup, &governor, webhook_requests, until, listening);
     runtime.block_on(serving)
 }
 
@@ -86,20 +102,13 @@ async fn serve_with_tracing(
     mut setup: Setup,
     governor: &Governor,
     webhook_requests: usize,
-    until_input_ends: bool,
+    until: Until,
     listening: &dyn Fn(SocketAddr),
 ) -> Result<()> {
     let start = |options| Exporter::start(options, setup.config.node.node);
     let exporter = setup.tracing.as_ref().map(start).transpose()?;
     setup.node.spans = exporter.clone().map(|exporter| exporter as _);
-    let served = Box::pin(serve(
-        setup,
-        governor,
-        webhook_requests,
-        until_input_ends,
-        listening,
-    ))
-    .await;
+    let served = Box::pin(serve(setup, governor, webhook_requests, until, listening)).await;
     if let Some(exporter) = exporter {
         exporter.shutdown().await;
     }
@@ -110,7 +119,7 @@ async fn serve(
     mut setup: Setup,
     governor: &Governor,
     webhook_requests: usize,
-    until_input_ends: bool,
+    until: Until,
     listening: &dyn Fn(SocketAddr),
 ) -> Result<()> {
     let mut options = setup.config.node.clone();
@@ -118,7 +127,13 @@ async fn serve(
     // Before anything can refuse to start, so that a report of a refusal has the version.
     info!(version = env!("CARGO_PKG_VERSION"), data_dir = %options.data_dir.display(), "starting");
     // Before anybody may send one: until then it would end the process without a word.
-    let mut signals = Signals::watch(until_input_ends)?;
+    let mut signals = match until {
+        Until::Signal { or_input_ends } => Signals::watch(or_input_ends)?,
+        Until::Dropped(stop) => Signals {
+            input_end: Some(stop),
+            ..Signals::default()
+        },
+    };
     let mut hangups = watch_hangups()?;
     // The port comes first: when it is taken nothing on disk is touched.
     let listener = bind(setup.config.listen).await?;
@@ -284,9 +299,10 @@ pub(crate) fn watch_hangups() -> Result<Signal> {
 }
 
 /// What asks for a stop.
+#[derive(Default)]
 pub(crate) struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
+    terminate: Option<Signal>,
+    interrupt: Option<Signal>,
     input_end: Option<oneshot::Receiver<()>>,
 }
 
@@ -294,8 +310,8 @@ impl Signals {
     /// From now on they are kept for [`Signals::next`] instead of ending the process.
     pub(crate) fn watch(until_input_ends: bool) -> Result<Self> {
         Ok(Self {
-            terminate: signal(SignalKind::terminate()).context("cannot watch SIGTERM")?,
-            interrupt: signal(SignalKind::interrupt()).context("cannot watch SIGINT")?,
+            terminate: Some(signal(SignalKind::terminate()).context("cannot watch SIGTERM")?),
+            interrupt: Some(signal(SignalKind::interrupt()).context("cannot watch SIGINT")?),
             input_end: until_input_ends.then(watch_input),
         })
     }
@@ -303,8 +319,8 @@ impl Signals {
     /// The next one. Cancel safe.
     pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
+            Some(()) = async { self.terminate.as_mut()?.recv().await } => "SIGTERM",
+            Some(()) = async { self.interrupt.as_mut()?.recv().await } => "SIGINT",
             () = ended(&mut self.input_end) => "end of standard input",
         }
     }

@@ -17,7 +17,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, laneway, start_with_api_keys};
+use crate::broker::{Broker, StartNode, start_with_api_keys};
 use crate::http::Http;
 
 const JWT_SECRET: &str = "a secret of the tests, long enough";
@@ -31,16 +31,26 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// Starts them in the test's process.
     async fn start(nodes: u16) -> Self {
         Self::start_with(nodes, "", "").await
     }
 
     /// With further lines in the cluster file and in each node file.
     async fn start_with(nodes: u16, cluster_lines: &str, node_lines: &str) -> Self {
+        Self::start_as(Broker::node_in_process, nodes, cluster_lines, node_lines).await
+    }
+
+    /// Starts processes, which the test can kill.
+    async fn spawn(nodes: u16) -> Self {
+        Self::start_as(Broker::node, nodes, "", "").await
+    }
+
+    async fn start_as(start: StartNode, nodes: u16, cluster_lines: &str, node_lines: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("jwt.key"), JWT_SECRET).unwrap();
         let node_lines = format!("http.jwt_key_file = 'jwt.key'\n{node_lines}");
-        let (brokers, token) = start_with_api_keys(dir.path(), nodes, [cluster_lines, &node_lines], laneway);
+        let (brokers, token) = start_with_api_keys(dir.path(), nodes, [cluster_lines, &node_lines], start);
         for broker in &brokers {
             Http::new(&broker.url, "").until(200, "", "GET /readyz").await;
         }

@@ -1,4 +1,4 @@
-//! A running `laneway` process for a test.
+//! A running node for a test.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,10 @@ use laneway_core::time::WallTime;
 use laneway_node::access::{MasterKey, bootstrap_token};
 pub(crate) use laneway_rig::WAIT_MAX;
 use laneway_rig::{Process, Signal, wait_for, write_cluster};
+use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::in_process::InProcess;
 
 /// The binary under test.
 pub(crate) fn laneway() -> Command {
@@ -45,17 +48,55 @@ fn read_in_thread(mut pipe: impl Read + Send + 'static) -> std::thread::JoinHand
     })
 }
 
-/// `laneway serve` with a data directory; killed when dropped.
+enum Host {
+    Process {
+        process: Process,
+        /// Apart from the data, which tests search for secrets.
+        _log_dir: TempDir,
+    },
+    InProcess(InProcess),
+}
+
+/// `laneway serve` with a data directory. It ends when dropped.
+///
+/// Use [`Self::in_process`] unless the test sends a signal, sets the environment or measures the process.
 pub(crate) struct Broker {
-    process: Process,
-    /// Apart from the data, which tests search for secrets.
-    _log_dir: TempDir,
+    host: Host,
     pub(crate) url: String,
     pub(crate) data: PathBuf,
 }
 
 impl Broker {
-    /// Starts one on a free port and waits until it listens. Log segments are small, so that starts are quick.
+    /// Starts one in the test's process, on a free port, and waits until it listens.
+    #[track_caller]
+    pub(crate) fn in_process(data: &Path) -> Self {
+        Self::in_process_on(data, "")
+    }
+
+    /// Like [`Self::start_on`], in the test's process.
+    #[track_caller]
+    pub(crate) fn in_process_on(data: &Path, storage: &str) -> Self {
+        Self::serve_in_process(&write_files(data, storage), data)
+    }
+
+    /// Like [`Self::node`], in the test's process.
+    #[track_caller]
+    pub(crate) fn node_in_process(dir: &Path, node: u16) -> Self {
+        let data = dir.join(node.to_string());
+        Self::serve_in_process(&data.with_extension("toml"), &data)
+    }
+
+    #[track_caller]
+    fn serve_in_process(file: &Path, data: &Path) -> Self {
+        let (node, url) = InProcess::start(file);
+        Self {
+            host: Host::InProcess(node),
+            url,
+            data: data.to_path_buf(),
+        }
+    }
+
+    /// Starts a process on a free port and waits until it listens. Log segments are small, so that starts are quick.
     #[track_caller]
     pub(crate) fn start(data: &Path) -> Self {
         Self::start_with(data, &[])
@@ -70,13 +111,7 @@ impl Broker {
     /// Starts it with more lines in the table `[storage]` of its file.
     #[track_caller]
     pub(crate) fn start_on(data: &Path, environment: &[(&str, &str)], storage: &str) -> Self {
-        let folder = data.parent().unwrap();
-        let node = format!(
-            "listen = \"127.0.0.1:0\"\ndata_dir = {data:?}\n[storage]\nwal_segment_bytes = 1048576\n{storage}"
-        );
-        std::fs::write(folder.join("node.toml"), node).unwrap();
-        std::fs::write(folder.join("cluster.toml"), "name = \"dev\"\n").unwrap();
-        Self::serve(&folder.join("node.toml"), data, environment)
+        Self::serve(&write_files(data, storage), data, environment)
     }
 
     /// Starts it from an existing node file.
@@ -108,26 +143,37 @@ impl Broker {
         let mut process = Process::spawn(&mut command, &log_dir.path().join("log")).unwrap();
         Self {
             url: process.wait_for_url().unwrap(),
-            process,
-            _log_dir: log_dir,
+            host: Host::Process {
+                process,
+                _log_dir: log_dir,
+            },
             data: data.to_path_buf(),
         }
     }
 
+    #[track_caller]
+    fn process(&mut self) -> &mut Process {
+        match &mut self.host {
+            Host::Process { process, .. } => process,
+            Host::InProcess(_) => panic!("this node has no process of its own"),
+        }
+    }
+
     /// SIGKILL.
+    #[track_caller]
     pub(crate) fn kill(mut self) {
-        self.process.kill().unwrap();
+        self.process().kill().unwrap();
     }
 
     /// Waits for the process to have ended itself, not by an exit code.
     #[cfg(feature = "failpoints")]
     #[track_caller]
     pub(crate) fn aborted(mut self) {
-        let status = self.process.wait_for_exit(WAIT_MAX).unwrap().unwrap();
+        let status = self.process().wait_for_exit(WAIT_MAX).unwrap().unwrap();
         assert_eq!(status.code(), None, "{status}");
     }
 
-    /// SIGTERM; the process must end soon, with code 0 and no warning or error in its log.
+    /// Stops it as SIGTERM does. It must end soon, with success and no warning or error in its log.
     #[track_caller]
     pub(crate) fn stop(self) -> Duration {
         self.stop_allowing(&[])
@@ -137,9 +183,12 @@ impl Broker {
     #[track_caller]
     pub(crate) fn stop_allowing(mut self, warnings: &[&str]) -> Duration {
         let started = Instant::now();
-        self.process.stop(WAIT_MAX).unwrap();
-        let log = self.process.log.events();
-        let loud = |event: &&serde_json::Value| {
+        match &mut self.host {
+            Host::Process { process, .. } => process.stop(WAIT_MAX).unwrap(),
+            Host::InProcess(node) => node.stop().unwrap(),
+        }
+        let log = self.events();
+        let loud = |event: &&Value| {
             event["level"] != "INFO" && !warnings.iter().any(|text| event["fields"]["message"] == *text)
         };
         let loud: Vec<_> = log.iter().filter(loud).collect();
@@ -147,8 +196,12 @@ impl Broker {
         started.elapsed()
     }
 
+    #[track_caller]
     pub(crate) fn pid(&self) -> rustix::process::Pid {
-        rustix::process::Pid::from_raw(self.process.id().try_into().unwrap()).unwrap()
+        let Host::Process { process, .. } = &self.host else {
+            panic!("this node has no process of its own");
+        };
+        rustix::process::Pid::from_raw(process.id().try_into().unwrap()).unwrap()
     }
 
     /// Sends SIGHUP.
@@ -158,30 +211,48 @@ impl Broker {
 
     /// Waits for a log message and returns its fields.
     #[track_caller]
-    pub(crate) fn wait_for_log(&self, message: &str) -> serde_json::Value {
+    pub(crate) fn wait_for_log(&self, message: &str) -> Value {
         eventually(|| self.logged(message).pop())
     }
 
     pub(crate) fn logged_at(&self, level: &str) -> bool {
-        self.process
-            .log
-            .events()
-            .iter()
-            .any(|event| event["level"] == level)
+        self.events().iter().any(|event| event["level"] == level)
     }
 
     /// Messages of the log with their fields.
-    pub(crate) fn logged(&self, message: &str) -> Vec<serde_json::Value> {
-        self.process.log.logged(message)
+    pub(crate) fn logged(&self, message: &str) -> Vec<Value> {
+        let fields = self.events().into_iter().map(|event| event["fields"].clone());
+        fields.filter(|fields| fields["message"] == message).collect()
+    }
+
+    fn events(&self) -> Vec<Value> {
+        match &self.host {
+            Host::Process { process, .. } => process.log.events(),
+            Host::InProcess(node) => node.events(),
+        }
     }
 }
+
+/// Writes the files of a single node beside `data`, and returns the node file.
+fn write_files(data: &Path, storage: &str) -> PathBuf {
+    let folder = data.parent().unwrap();
+    let node = format!(
+        "listen = \"127.0.0.1:0\"\ndata_dir = {data:?}\n[storage]\nwal_segment_bytes = 1048576\n{storage}"
+    );
+    std::fs::write(folder.join("node.toml"), node).unwrap();
+    std::fs::write(folder.join("cluster.toml"), "name = \"dev\"\n").unwrap();
+    folder.join("node.toml")
+}
+
+/// [`Broker::node`] or [`Broker::node_in_process`].
+pub(crate) type StartNode = fn(&Path, u16) -> Broker;
 
 /// Starts two partitions on nodes that require API keys. Also returns an admin's token.
 pub(crate) fn start_with_api_keys(
     dir: &Path,
     nodes: u16,
     [cluster_lines, node_lines]: [&str; 2],
-    command: impl Fn() -> Command,
+    start: StartNode,
 ) -> (Vec<Broker>, String) {
     std::fs::write(dir.join("master.key"), "07".repeat(32)).unwrap();
     let node_lines = format!(
@@ -196,11 +267,7 @@ pub(crate) fn start_with_api_keys(
         &node_lines,
     )
     .unwrap();
-    let serve = |node: &u16| {
-        let data = dir.join(node.to_string());
-        Broker::serve_as(command(), &data.with_extension("toml"), &data, &[])
-    };
-    let brokers = nodes.iter().map(serve).collect();
+    let brokers = nodes.iter().map(|node| start(dir, *node)).collect();
     let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed().unwrap().as_secs());
     (brokers, bootstrap_token(&MasterKey::new([7; 32]), now))
 }

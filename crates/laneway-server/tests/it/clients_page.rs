@@ -1,9 +1,5 @@
 //! docs/queen-clients.md shows programs that run.
 
-use std::process::Command;
-
-use crate::broker::Broker;
-
 const PAGE: &str = include_str!("../../../../docs/queen-clients.md");
 
 #[test]
@@ -34,14 +30,15 @@ fn programs_are_shown_as_they_are() {
     }
 }
 
+#[cfg(feature = "queen-client")]
 #[test]
 fn rust_program_works_off_its_order() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(&dir.path().join("data"));
+    let broker = crate::broker::Broker::in_process(&dir.path().join("data"));
     // Built beside the tests.
     let tests = std::env::current_exe().unwrap();
     let built = tests.ancestors().nth(2).unwrap().join("examples/worker");
-    let output = Command::new(built)
+    let output = std::process::Command::new(built)
         .env("LANEWAY_URL", &broker.url)
         .output()
         .unwrap();

@@ -11,7 +11,15 @@ const Q: &str = "/api/v1/resources/queues/q";
 const POP: &str = "GET /api/v1/pop/queue/q";
 
 async fn start(dir: &tempfile::TempDir) -> (Broker, Http) {
-    let broker = Broker::start(&dir.path().join("data"));
+    connect(Broker::in_process(&dir.path().join("data"))).await
+}
+
+/// Starts a process, which the test can kill.
+async fn spawn(dir: &tempfile::TempDir) -> (Broker, Http) {
+    connect(Broker::start(&dir.path().join("data"))).await
+}
+
+async fn connect(broker: Broker) -> (Broker, Http) {
     let http = Http::new(&broker.url, "");
     http.until(200, "", "GET /readyz").await;
     (broker, http)
@@ -47,13 +55,13 @@ fn pick(value: &Value, pointers: &str) -> Value {
 #[tokio::test]
 async fn pause_outlasts_configure_and_a_kill_and_resume_wakes_long_polls() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, http) = start(&dir).await;
+    let (broker, http) = spawn(&dir).await;
     http.expect(404, &format!("POST {Q}/pause")).await;
     push(&http, "a", 0..1).await;
     http.expect(200, &format!("POST {Q}/pause")).await;
     http.expect(200, r#"POST /api/v1/configure {"queue":"q"}"#).await;
     broker.kill();
-    let (_broker, http) = start(&dir).await;
+    let (_broker, http) = spawn(&dir).await;
     http.expect(204, POP).await;
     let (poll, resume) = (
         format!("{POP}?wait=true&timeout=50000"),
@@ -145,7 +153,7 @@ async fn message_that_is_never_acknowledged_reaches_the_dead_letters() {
 #[tokio::test]
 async fn bulk_replay_survives_a_kill_and_moves_each_message_once_in_order() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, http) = start(&dir).await;
+    let (broker, http) = spawn(&dir).await;
     for lane in ["a", "b", "c"] {
         push(&http, lane, 0..100).await;
         settle(&http, lane, "dlq").await;
@@ -156,7 +164,7 @@ async fn bulk_replay_survives_a_kill_and_moves_each_message_once_in_order() {
     settle(&http, "late", "dlq").await;
     http.until(200, "dlq:", &format!("GET {Q}/lanes")).await;
     broker.kill();
-    let (_broker, http) = start(&dir).await;
+    let (_broker, http) = spawn(&dir).await;
     assert_eq!(
         http.until(200, r#""done""#, &format!("GET {task}")).await["processed"],
         300

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::path::Path;
-use std::process::Command;
 
 use laneway_rig::write_cluster;
 use serde_json::{Value, json};
@@ -30,7 +29,7 @@ async fn connect(broker: &Broker) -> Http {
 
 async fn start(dir: &Path) -> (Broker, Http) {
     configure(dir, TOTAL_BYTES);
-    let broker = Broker::node(dir, 1);
+    let broker = Broker::node_in_process(dir, 1);
     let http = connect(&broker).await;
     (broker, http)
 }
@@ -318,11 +317,13 @@ async fn full_node_says_what_fills_it_at_its_start_and_in_the_overview() {
     );
 }
 
+/// Only Linux applies `ulimit -d` to mapped memory.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn default_limit_of_a_process_with_512_mib_admits_320_000_lanes() {
     let dir = tempfile::tempdir().unwrap();
     configure(dir.path(), 0);
-    let mut limited = Command::new("sh");
+    let mut limited = std::process::Command::new("sh");
     limited.args([
         "-c",
         r#"ulimit -d 524288 && exec "$0" "$@""#,

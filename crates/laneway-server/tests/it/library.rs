@@ -20,7 +20,7 @@ use crate::http::Http;
 /// A node with the lane queue `q`, which does not deduplicate, and the FIFO queue `q`.
 async fn start() -> (TempDir, Broker) {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(&dir.path().join("data"));
+    let broker = Broker::in_process(&dir.path().join("data"));
     let configure = r#"POST /api/v1/configure {"queue":"q","options":{"dedupWindowSeconds":0}}"#;
     Http::new(&broker.url, "").until(200, "", configure).await;
     let settings = &QueueRequest {

@@ -24,7 +24,7 @@ const NO_LEADER: Refusal = Some((503, r#"{"error":"nothing was done","code":"no_
 
 async fn start() -> (TempDir, Broker, Http) {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(&dir.path().join("data"));
+    let broker = Broker::in_process(&dir.path().join("data"));
     let admin = Http::new(&broker.url, "");
     admin.until(200, "", "GET /api/v1/kv/n/k").await;
     (dir, broker, admin)

@@ -9,21 +9,31 @@ use laneway_client::wire::workflows::{self, JobState, OnFailure, StepState, When
 use laneway_client::{Client, Cluster, Failure, Job, JobError, JobHandle, JobWorker, NewMessage, Step};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::broker::WAIT_MAX;
+use crate::broker::{Broker, WAIT_MAX};
 use crate::ctl_lanes::Ctl;
+use crate::http::Http;
 
 #[derive(Serialize, Deserialize)]
 struct Number {
     n: u64,
 }
 
-fn start() -> (Ctl, Client, Cluster) {
+async fn start() -> (TempDir, Broker, Client, Cluster) {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::in_process(&dir.path().join("data"));
+    Http::new(&broker.url, "").until(200, "", "GET /readyz").await;
+    let client = Client::new(&broker.url).unwrap();
+    (dir, broker, client.clone(), Cluster::new([client]).unwrap())
+}
+
+fn start_with_ctl() -> (Ctl, Cluster) {
     let ctl = Ctl::start();
     let client = Client::new(&ctl.broker.url).unwrap();
-    (ctl, client.clone(), Cluster::new([client]).unwrap())
+    (ctl, Cluster::new([client]).unwrap())
 }
 
 /// Runs the worker until `test` has ended.
@@ -44,7 +54,7 @@ async fn unsuccessful<R: serde::de::DeserializeOwned>(handle: &JobHandle<R>) -> 
 
 #[tokio::test]
 async fn job_gets_a_safe_queue_and_returns_its_result() {
-    let (_ctl, client, cluster) = start();
+    let (_dir, _broker, client, cluster) = start().await;
     let queue = cluster.message_queue("q");
     let double = queue.job::<Number, u64>("double");
     let unique = |message: NewMessage| message.unique_key("k");
@@ -75,7 +85,7 @@ async fn job_gets_a_safe_queue_and_returns_its_result() {
 
 #[tokio::test]
 async fn hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried() {
-    let (_ctl, _, cluster) = start();
+    let (_dir, _broker, _, cluster) = start().await;
     let queue = cluster.message_queue("q");
     let [result, progress] = ["result", "progress"].map(|name| queue.job::<usize, String>(name));
     let worker = queue
@@ -112,7 +122,7 @@ async fn hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried()
 
 #[tokio::test]
 async fn hopeless_job_backs_off_in_a_queue_without_a_dead_letter_queue() {
-    let (_ctl, client, cluster) = start();
+    let (_dir, _broker, client, cluster) = start().await;
     let mut settings = QueueSettings::default();
     settings.name = Some("q".into());
     client.declare_message_queue(&settings).await.unwrap();
@@ -133,7 +143,7 @@ async fn hopeless_job_backs_off_in_a_queue_without_a_dead_letter_queue() {
 
 #[tokio::test]
 async fn next_attempt_reads_the_last_progress_even_after_a_panic() {
-    let (_ctl, client, cluster) = start();
+    let (_dir, _broker, client, cluster) = start().await;
     // An existing queue keeps its settings.
     let mut settings = QueueSettings::default();
     settings.name = Some("q".to_owned());
@@ -167,7 +177,7 @@ async fn next_attempt_reads_the_last_progress_even_after_a_panic() {
 
 #[tokio::test]
 async fn running_job_is_cancelled_at_its_next_progress_or_renewal() {
-    let (_ctl, _, cluster) = start();
+    let (_dir, _broker, _, cluster) = start().await;
     for (name, lease_seconds) in [("progress", 3600), ("renewal", 3)] {
         let queue = cluster.message_queue(name);
         let (hang, resume) = (queue.job::<(), ()>("hang"), Arc::new(Notify::new()));
@@ -201,7 +211,7 @@ async fn running_job_is_cancelled_at_its_next_progress_or_renewal() {
 #[tokio::test]
 async fn job_adds_pages_twice_and_the_join_reads_each_result_once() {
     const COUNT: u64 = 1_050;
-    let (_ctl, _, cluster) = start();
+    let (_dir, _broker, _, cluster) = start().await;
     let queue = cluster.message_queue("q");
     let (plan, double) = (queue.job::<(), ()>("plan"), queue.job::<Number, u64>("double"));
     let join = queue.job::<(), Vec<u64>>("join");
@@ -277,7 +287,7 @@ async fn mistakes_need_no_broker() {
 
 #[tokio::test]
 async fn ctl_shows_waits_for_and_cancels_a_job() {
-    let (ctl, _, cluster) = start();
+    let (ctl, cluster) = start_with_ctl();
     let queue = cluster.message_queue("q");
     let echo = queue.job::<String, String>("echo");
     let cancelled = echo.send(&String::new()).await.unwrap();
@@ -312,7 +322,7 @@ async fn ctl_shows_waits_for_and_cancels_a_job() {
 
 #[tokio::test]
 async fn ctl_finds_and_cancels_a_parked_workflow() {
-    let (ctl, _, cluster) = start();
+    let (ctl, cluster) = start_with_ctl();
     let queue = cluster.message_queue("q");
     let reject = queue.job::<(), ()>("reject");
     let flow = cluster.workflow().key("k").on_failure(OnFailure::Park);

@@ -17,7 +17,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// A node with the FIFO queue `jobs` and the standard queue `emails`.
 async fn start() -> (TempDir, Broker, Cluster) {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(&dir.path().join("data"));
+    let broker = Broker::in_process(&dir.path().join("data"));
     Http::new(&broker.url, "")
         .until(200, "", "GET /api/v1/kv/n/k")
         .await;

@@ -30,7 +30,7 @@ impl Setup {
     /// A node with the FIFO queue `q`, which has a dead-letter queue and these limits.
     async fn start(limits: Value) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let broker = Broker::start(&dir.path().join("data"));
+        let broker = Broker::in_process(&dir.path().join("data"));
         let (http, proxy) = (
             Http::new(&broker.url, ""),
             Proxy::start(&broker.url, |_| ()).await,

@@ -1,4 +1,4 @@
-//! The `laneway` binary as a process.
+//! The `laneway` server: as a process for faults and the command line, and otherwise in the test's process.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, its helpers too")]
 
@@ -26,6 +26,7 @@ mod failpoints;
 mod flood;
 mod full_node;
 mod http;
+mod in_process;
 mod incidents;
 mod library;
 mod library_failures;

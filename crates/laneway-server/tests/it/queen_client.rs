@@ -22,7 +22,7 @@ struct Fixture {
 impl Fixture {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let broker = Broker::start(&dir.path().join("data"));
+        let broker = Broker::in_process(&dir.path().join("data"));
         let queen = Queen::connect(Config::new(&broker.url).retry_attempts(1)).unwrap();
         Self {
             queen,

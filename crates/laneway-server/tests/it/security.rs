@@ -193,9 +193,8 @@ fn check_config_expands_paths_and_names_the_authentication_mode() {
 #[tokio::test]
 async fn only_allowed_pages_reach_the_node_through_a_browser() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start_on(
+    let broker = Broker::in_process_on(
         &dir.path().join("data"),
-        &[],
         "[http]\nallowed_origins = ['https://app.example']",
     );
     let client = reqwest::Client::builder().no_proxy().build().unwrap();

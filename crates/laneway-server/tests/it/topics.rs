@@ -1,4 +1,4 @@
-//! Topics on real processes.
+//! Topics.
 
 mod dead_letters;
 mod delivery;
@@ -11,7 +11,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, WAIT_MAX, laneway, start_with_api_keys};
+use crate::broker::{Broker, StartNode, WAIT_MAX, start_with_api_keys};
 use crate::http::Http;
 
 struct Cluster {
@@ -22,12 +22,22 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts nodes with API keys and an encryption key, and creates the topic and the queues.
+    /// Starts nodes in the test's process.
     async fn start(nodes: u16, topic: &str, queues: &[&str]) -> Self {
+        Self::start_as(Broker::node_in_process, nodes, topic, queues).await
+    }
+
+    /// Starts processes, which the test can kill.
+    async fn spawn(nodes: u16, topic: &str, queues: &[&str]) -> Self {
+        Self::start_as(Broker::node, nodes, topic, queues).await
+    }
+
+    /// Starts nodes with API keys and an encryption key, and creates the topic and the queues.
+    async fn start_as(start: StartNode, nodes: u16, topic: &str, queues: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("data.key"), "09".repeat(32)).unwrap();
         let settings = "webhooks.allow = '127.0.0.1'\nencryption_key_file = 'data.key'";
-        let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", settings], laneway);
+        let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", settings], start);
         let admins = Vec::from_iter(brokers.iter().map(|broker| Http::new(&broker.url, &token)));
         for admin in &admins {
             admin.until(200, "", "GET /readyz").await;

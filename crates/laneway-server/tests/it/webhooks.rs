@@ -1,4 +1,4 @@
-//! Webhooks of a real process: status, secrets, file limits and shutdown.
+//! Webhooks: status, secrets, file limits and shutdown.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, eventually, laneway, occurrences, output, start_with_api_keys};
+use crate::broker::{Broker, StartNode, eventually, laneway, occurrences, output, start_with_api_keys};
 use crate::http::Http;
 
 const FAILED: &str = "webhook delivery failed";
@@ -22,10 +22,10 @@ struct Cluster {
 
 impl Cluster {
     /// Starts nodes with API keys, further `settings`, and the queue `q`.
-    async fn start(nodes: u16, settings: &str, command: impl Fn() -> Command) -> Self {
+    async fn start(nodes: u16, settings: &str, start: StartNode) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let settings = format!("webhooks.allow = '127.0.0.1'\n{settings}");
-        let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", &settings], command);
+        let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", &settings], start);
         let admins: Vec<_> = brokers
             .iter()
             .map(|broker| Http::new(&broker.url, &token))
@@ -123,7 +123,7 @@ fn respond(mut stream: TcpStream, status: u16) {
 
 #[tokio::test]
 async fn failing_subscription_shows_on_every_node_in_metrics_and_in_one_log_line() {
-    let (cluster, receiver) = (Cluster::start(3, "", laneway).await, Receiver::start());
+    let (cluster, receiver) = (Cluster::start(3, "", Broker::node).await, Receiver::start());
     let path = cluster.subscribe(json!({"url": receiver.url()})).await;
     // Leadership, which the subscription follows, is balanced shortly after the start. So this repeats until it holds still.
     cluster.send("a!", 5).await;
@@ -173,7 +173,7 @@ async fn failing_subscription_shows_on_every_node_in_metrics_and_in_one_log_line
 
 #[tokio::test]
 async fn tokens_reach_the_receiver_and_no_reader() {
-    let (cluster, receiver) = (Cluster::start(1, "", laneway).await, Receiver::start());
+    let (cluster, receiver) = (Cluster::start(1, "", Broker::node).await, Receiver::start());
     let url = format!("{}path-token?key=query-token", receiver.url());
     cluster.ctl(&[
         "create",
@@ -220,7 +220,7 @@ async fn tokens_reach_the_receiver_and_no_reader() {
 
 #[tokio::test]
 async fn headers_wait_for_the_feature_level() {
-    let cluster = Cluster::start(1, "feature_level_max = 2", laneway).await;
+    let cluster = Cluster::start(1, "feature_level_max = 2", Broker::node_in_process).await;
     let url = Receiver::start().url();
     let spec = json!({"url": url, "headers": {"a": "b"}});
     cluster.admins[0]
@@ -236,13 +236,13 @@ async fn headers_wait_for_the_feature_level() {
 
 #[tokio::test]
 async fn silent_receiver_stays_within_its_files_and_the_shared_budget() {
-    let limited = || {
+    let limited: StartNode = |dir, _| {
         let mut shell = Command::new("sh");
         shell
             .args(["-c", r#"ulimit -n 1400 && exec "$0" "$@""#])
             .arg(laneway().get_program());
         shell.env_remove("LANEWAY_LOG");
-        shell
+        Broker::serve_as(shell, &dir.join("1.toml"), &dir.join("1"), &[])
     };
     let (cluster, silent) = (
         Cluster::start(1, "http.connections_max = 100", limited).await,
@@ -285,7 +285,7 @@ async fn silent_receiver_stays_within_its_files_and_the_shared_budget() {
 async fn lack_of_files_costs_no_receive() {
     use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
-    let (cluster, receiver) = (Cluster::start(1, "", laneway).await, Receiver::start());
+    let (cluster, receiver) = (Cluster::start(1, "", Broker::node).await, Receiver::start());
     let path = cluster.subscribe(json!({"url": receiver.url()})).await;
     cluster.send("first!", 1).await;
     respond(receiver.next().1, 200);
@@ -309,7 +309,7 @@ async fn lack_of_files_costs_no_receive() {
 
 #[tokio::test]
 async fn shutdown_waits_for_a_slow_delivery() {
-    let mut cluster = Cluster::start(1, "http.shutdown_timeout_ms = '50s'", laneway).await;
+    let mut cluster = Cluster::start(1, "http.shutdown_timeout_ms = '50s'", Broker::node).await;
     let receiver = Receiver::start();
     cluster
         .subscribe(json!({"url": receiver.url(), "timeout": 900}))

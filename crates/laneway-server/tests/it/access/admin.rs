@@ -1,5 +1,7 @@
 //! Admins at a distance: the `/admin` routes, other projects, and restoring a cluster that had authentication.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 
 use super::{Cluster, column};
@@ -36,7 +38,7 @@ async fn forwarded(caller: &Http, path: &str) -> u16 {
 async fn only_an_unlimited_admin_reaches_admin_routes_from_elsewhere() {
     let cluster = Cluster::start(1).await;
     let dir = tempfile::tempdir().unwrap();
-    let open = Broker::start(&dir.path().join("data"));
+    let open = Broker::in_process(&dir.path().join("data"));
     for (caller, status) in [
         (cluster.key("admin", json!({})).await, 200),
         (cluster.jwt("admin"), 200),
@@ -70,7 +72,15 @@ async fn cluster_changes_are_audited_and_their_dry_runs_are_not() {
 
 #[tokio::test]
 async fn without_a_quorum_a_key_reads_the_status_and_nothing_else() {
-    let mut cluster = Cluster::start_with(2, "", "").await;
+    // A request without a quorum fails only after this wait.
+    let start = |dir: &Path, node: u16| {
+        let (data, wait) = (
+            dir.join(node.to_string()),
+            ("LANEWAY_LIMITS_LEADER_WAIT_MS", "8s"),
+        );
+        Broker::serve(&data.with_extension("toml"), &data, &[wait])
+    };
+    let mut cluster = Cluster::start_as(start, 2, "", "").await;
     let (admin, revoked) = (
         cluster.key("admin", json!({})).await,
         cluster.key("read-only", json!({})).await,

@@ -256,7 +256,7 @@ async fn a_lane_replay_is_held_to_quotas_only_for_what_it_adds() {
 
 #[tokio::test]
 async fn a_replay_can_go_to_the_failed_group_alone() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::spawn(1).await;
     let admin = &cluster.admin;
     let mut rows = Vec::new();
     for number in 0..4 {

@@ -10,7 +10,7 @@ const LIST: &str = "GET /api/v1/resources/queues";
 
 #[tokio::test]
 async fn keys_revocations_and_the_trail_hold_on_every_node_and_after_a_crash() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::spawn(3).await;
     let (kept, revoked) = (
         cluster.key("admin", json!({})).await,
         cluster.key("operator", json!({})).await,
@@ -124,7 +124,7 @@ async fn invalid_and_retried_requests_create_no_extra_key() {
 #[tokio::test]
 async fn without_authentication_no_key_is_issued_but_deletions_are_audited() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(&dir.path().join("data"));
+    let broker = Broker::in_process(&dir.path().join("data"));
     let node = Http::new(&broker.url, "");
     node.until(
         409,

@@ -102,7 +102,7 @@ async fn at_the_lane_quota_existing_groups_and_consumers_work() {
 
 #[tokio::test]
 async fn byte_quota_holds_on_every_node_and_after_a_restart() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::spawn(3).await;
     let shop = cluster.key("operator", json!({"project": "shop"})).await;
     shop.until(201, "", &create("q", "standard")).await;
     let send = format!(

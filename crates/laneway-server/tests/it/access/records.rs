@@ -93,7 +93,7 @@ fn ctl(caller: &Http, code: i32, command: &str) -> String {
 
 #[tokio::test]
 async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::spawn(1).await;
     let shop = project(&cluster, "shop").await;
     let quota = r#"PATCH /v1/quotas/shop {"storedBytes":62000}"#;
     cluster.admin.expect(200, quota).await;

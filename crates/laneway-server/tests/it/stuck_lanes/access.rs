@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use super::{CONTROLS, create_parking_queue, fail, push};
-use crate::broker::{laneway, start_with_api_keys};
+use crate::broker::{Broker, start_with_api_keys};
 use crate::http::Http;
 
 #[tokio::test]
 async fn actions_need_their_permissions_and_are_audited() {
     let dir = tempfile::tempdir().unwrap();
-    let (brokers, token) = start_with_api_keys(dir.path(), 1, ["", ""], laneway);
+    let (brokers, token) = start_with_api_keys(dir.path(), 1, ["", ""], Broker::node_in_process);
     let admin = Http::new(&brokers[0].url, &token);
     admin.until(200, "", "GET /readyz").await;
     create_parking_queue(&admin).await;
@@ -46,7 +46,12 @@ async fn actions_need_their_permissions_and_are_audited() {
 #[tokio::test]
 async fn parking_and_actions_wait_for_feature_level_3() {
     let dir = tempfile::tempdir().unwrap();
-    let (brokers, token) = start_with_api_keys(dir.path(), 1, ["", "feature_level_max = 2"], laneway);
+    let (brokers, token) = start_with_api_keys(
+        dir.path(),
+        1,
+        ["", "feature_level_max = 2"],
+        Broker::node_in_process,
+    );
     let http = Http::new(&brokers[0].url, &token);
     http.until(200, "", "GET /readyz").await;
     push(&http, &["a"], 0..1).await;

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use super::{column, create_fifo, ctl, nack, pick, receive, send, start};
-use crate::broker::{WAIT_MAX, laneway, start_with_api_keys};
+use crate::broker::{Broker, WAIT_MAX, start_with_api_keys};
 use crate::http::Http;
 
 #[tokio::test]
@@ -152,7 +152,8 @@ async fn serve_webhook(listener: TcpListener, fails: Arc<AtomicBool>, accepted: 
 #[tokio::test]
 async fn failing_webhook_is_retried_now_then_parks_its_group_and_resumes_in_order() {
     let dir = tempfile::tempdir().unwrap();
-    let (brokers, token) = start_with_api_keys(dir.path(), 1, ["", "webhooks.allow = '127.0.0.1'"], laneway);
+    let (brokers, token) =
+        start_with_api_keys(dir.path(), 1, ["", "webhooks.allow = '127.0.0.1'"], Broker::node);
     let http = Http::new(&brokers[0].url, &token);
     http.until(200, "", "GET /readyz").await;
     let retry = json!({"delay": "1h", "backoff": "fixed", "maxDelay": "1h"});

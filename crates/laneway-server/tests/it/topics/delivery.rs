@@ -135,7 +135,7 @@ async fn standard_topic_drops_a_repeated_dedup_id_of_its_own() {
 
 #[tokio::test]
 async fn full_fifo_queue_delays_no_other_and_catches_up_in_order_after_a_crash() {
-    let mut cluster = Cluster::start(1, "t.fifo", &["ok.fifo", "full.fifo"]).await;
+    let mut cluster = Cluster::spawn(1, "t.fifo", &["ok.fifo", "full.fifo"]).await;
     cluster
         .subscribe("t.fifo", json!({"queue": "ok.fifo", "raw": true}))
         .await;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::delivery::numbered;
 use super::{Cluster, column};
-use crate::broker::{Broker, WAIT_MAX, laneway, occurrences, start_with_api_keys};
+use crate::broker::{Broker, WAIT_MAX, occurrences, start_with_api_keys};
 use crate::ctl_lanes::Ctl;
 use crate::http::Http;
 
@@ -70,7 +70,7 @@ async fn group_is_the_lane_and_any_body_arrives() {
 
 #[tokio::test]
 async fn fifo_topic_fills_a_lane_in_order_and_once_across_a_quota_and_a_crash() {
-    let mut cluster = Cluster::start(1, "t.fifo", &[]).await;
+    let mut cluster = Cluster::spawn(1, "t.fifo", &[]).await;
     let admin = &cluster.admins[0];
     create_lane_queue(admin, "l", json!({})).await;
     let path = cluster
@@ -129,7 +129,12 @@ async fn message_for_an_encrypted_lane_queue_is_never_stored_in_plain_text() {
 #[tokio::test]
 async fn lane_queue_cannot_subscribe_before_the_upgrade_is_finalized() {
     let dir = tempfile::tempdir().unwrap();
-    let (brokers, token) = start_with_api_keys(dir.path(), 1, ["", "feature_level_max = 3"], laneway);
+    let (brokers, token) = start_with_api_keys(
+        dir.path(),
+        1,
+        ["", "feature_level_max = 3"],
+        Broker::node_in_process,
+    );
     let admin = Http::new(&brokers[0].url, &token);
     admin.until(201, "", r#"POST /v1/topics {"name":"t"}"#).await;
     create_lane_queue(&admin, "l", json!({})).await;
