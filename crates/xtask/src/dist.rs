@@ -1,35 +1,37 @@
-//! The release archive and the Debian package.
+//! Writes all packages for one platform to `target/dist/`. See `docs/install.md`.
 
+mod check;
+mod compiler;
+mod files;
+mod npm;
 pub(crate) mod pgo;
+mod platform;
+mod python;
+mod system;
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
 
-use crate::broker::{Broker, scratch};
+use self::compiler::{Compiler, toolchain_tool};
+use self::platform::{GLIBC_MINOR, Platform};
+use self::python::Tools;
+use crate::broker::scratch;
 use crate::licenses;
 use crate::repo::{self, command, say};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Each shell, and where Debian looks for its completions.
-const COMPLETIONS: [(&str, &str); 3] = [
-    ("bash", "share/bash-completion/completions/laneway"),
-    ("fish", "share/fish/vendor_completions.d/laneway.fish"),
-    ("zsh", "share/zsh/vendor-completions/_laneway"),
-];
-
-const UNITS: [&str; 2] = ["laneway.service", "laneway-outbox.service"];
-const UNIT_DIR: &str = "lib/systemd/system";
-
 #[derive(Args, Debug)]
 pub(crate) struct DistArgs {
-    /// Also unpack both and run their binaries, and package the published crates.
+    /// Also install each package and run its broker, run a job in Python and in Node, and package the published crates.
     #[arg(long)]
     check: bool,
+    /// Build for this operating system on another processor, such as aarch64-unknown-linux-gnu. That needs --no-pgo.
+    #[arg(long, value_name = "TRIPLE")]
+    target: Option<String>,
     /// Package a plain release build, which is quicker to build and takes more CPU to run.
     #[arg(long)]
     no_pgo: bool,
@@ -38,144 +40,103 @@ pub(crate) struct DistArgs {
     pgo: bool,
 }
 
+/// What every package is made from, and where it goes.
+struct Dist {
+    platform: Platform,
+    /// The broker, without debug information.
+    binary: PathBuf,
+    /// The licences of the broker's dependencies.
+    notices: String,
+    gzip_level: u8,
+    work: PathBuf,
+    out: PathBuf,
+}
+
+impl Dist {
+    fn write_licenses(&self, folder: &Path) -> Result<()> {
+        files::write(folder.join("THIRD-PARTY-LICENSES"), &self.notices)?;
+        files::copy(&repo::root().join("LICENSE"), folder.join("LICENSE"))
+    }
+}
+
 pub(crate) fn run(args: &DistArgs) -> Result<()> {
-    let work = scratch("dist")?;
-    let out = repo::target_dir().join("dist");
-    fs::create_dir_all(&out)?;
-    let name = format!("laneway-{VERSION}-linux-{}", std::env::consts::ARCH);
-    let prefix = work.join(&name);
-    let binary = if args.no_pgo || (!args.pgo && repo::prebuilt("laneway").is_some()) {
-        repo::release_binary()?
-    } else {
-        pgo::build()?
+    let platform = Platform::choose(args.target.as_deref())?;
+    let prebuilt = repo::prebuilt("laneway").filter(|_| !args.pgo);
+    let triple = platform.triple;
+    ensure!(
+        platform.native || !args.check,
+        "--check runs the binary, so leave it out or use a machine of the kind {triple}"
+    );
+    ensure!(
+        platform.native || args.no_pgo || prebuilt.is_some(),
+        "a profile-guided build runs the binary, so pass --no-pgo or use a machine of the kind {triple}"
+    );
+    // A missing tool must not be found only after the long build.
+    ensure!(
+        command("npm").arg("--version").output().is_ok(),
+        "the npm packages need npm, so install Node.js 20 or later"
+    );
+    let tools = Tools::install()?;
+    let built = match &prebuilt {
+        Some(binary) => binary.clone(),
+        None => build(&Compiler::portable(platform, &tools)?, args.no_pgo)?,
     };
-    install(&binary, &prefix)?;
-    let archive = format!("{name}.tar.gz");
-    let mut tar = command("tar");
-    tar.current_dir(&work)
-        .args(["--owner=0", "--group=0", "--mode=a+rX,go-w", "-czf"]);
-    repo::run(tar.arg(out.join(&archive)).arg(&name))?;
-    let package = debian_package(&prefix, &work, &out)?;
-    let sums = repo::output(command("sha256sum").current_dir(&out).args([&archive, &package]))?;
-    fs::write(out.join("SHA256SUMS"), sums)?;
-    say(format_args!("wrote {archive} and {package} to {}", out.display()));
+
+    let work = scratch("dist")?;
+    let mut dist = Dist {
+        platform,
+        binary: work.join("laneway"),
+        notices: licenses::notices()?,
+        // CI checks a large, unoptimized binary that nobody downloads.
+        gzip_level: if args.check && prebuilt.is_some() { 1 } else { 6 },
+        out: work.join("out"),
+        work,
+    };
+    fs::create_dir(&dist.out)?;
+    // Unlike the system's `strip`, this reads binaries for every processor.
+    let mut strip = command(toolchain_tool("rust-objcopy")?);
+    repo::run(strip.arg("--strip-debug").arg(built).arg(&dist.binary))?;
+    let npm_packages = write_packages(&dist, &tools, prebuilt.is_none())?;
+    let names = files::write_checksums(&dist.out)?;
+
+    // Replacing the whole folder keeps pip from choosing a wheel of an earlier run.
+    let out = repo::target_dir().join("dist");
+    if out.exists() {
+        fs::remove_dir_all(&out)?;
+    }
+    fs::rename(&dist.out, &out)?;
+    dist.out = out;
+    say(format_args!(
+        "wrote to {}:\n  {}",
+        dist.out.display(),
+        names.join("\n  ")
+    ));
     if args.check {
-        repo::run(
-            command("tar")
-                .current_dir(&work)
-                .arg("-xf")
-                .arg(out.join(&archive)),
-        )?;
-        check_installed(&prefix)?;
-        repo::run(
-            command("dpkg-deb")
-                .arg("--extract")
-                .arg(out.join(&package))
-                .arg(&work),
-        )?;
-        check_installed(&work.join("usr"))?;
-        let config = work.join("etc/laneway/node.toml");
-        repo::output(
-            command(work.join("usr/bin/laneway"))
-                .arg("check-config")
-                .arg(config),
-        )?;
-        // The cargo on PATH: in CI, $CARGO only starts prebuilt binaries.
-        repo::run(command("cargo").args(["package", "--quiet", "--locked", "--allow-dirty", "--no-verify"]))?;
+        check::run(&dist, &npm_packages.map(|name| dist.out.join(name)))?;
     }
-    Ok(fs::remove_dir_all(work)?)
+    Ok(fs::remove_dir_all(dist.work)?)
 }
 
-/// Lays out what goes under `/usr/local` or `/usr`.
-fn install(binary: &Path, prefix: &Path) -> Result<()> {
-    fs::create_dir_all(prefix.join("bin"))?;
-    repo::run(
-        command("strip")
-            .args(["--strip-debug", "-o"])
-            .arg(prefix.join("bin/laneway"))
-            .arg(binary),
-    )?;
-    for (shell, path) in COMPLETIONS {
-        write(
-            prefix.join(path),
-            repo::output(command(binary).args(["completions", shell]))?,
-        )?;
+fn build(compiler: &Compiler, no_pgo: bool) -> Result<PathBuf> {
+    if !no_pgo {
+        return pgo::build(compiler);
     }
-    for name in UNITS {
-        let unit = repo::read(&Path::new("cluster-config").join(name))?;
-        write(prefix.join(UNIT_DIR).join(name), unit)?;
-    }
-    let docs = prefix.join("share/doc/laneway");
-    write(docs.join("THIRD-PARTY-LICENSES"), licenses::notices()?)?;
-    let manual = ["README.md", "CHANGELOG.md", "LICENSE", "docs", "cluster-config"];
-    // Tracked files only, so that keys made beside an example are never shipped.
-    for path in repo::output(command("git").arg("ls-files").args(manual))?.lines() {
-        write(docs.join(path), fs::read(repo::root().join(path))?)?;
-    }
-    Ok(())
+    repo::run(&mut compiler.cargo("build"))?;
+    Ok(compiler.binary())
 }
 
-/// Moves `prefix` into a package in `out`, and returns the package's file name.
-fn debian_package(prefix: &Path, work: &Path, out: &Path) -> Result<String> {
-    let root = work.join("debian/laneway");
-    let source = |name: &str| repo::read(&Path::new("cluster-config/debian").join(name));
-    for name in ["postinst", "prerm", "postrm"] {
-        let script = write(root.join("DEBIAN").join(name), source(name)?)?;
-        fs::set_permissions(script, fs::Permissions::from_mode(0o755))?;
-    }
-    let mut conffiles = String::new();
-    for name in ["cluster.toml", "node.toml"] {
-        write(root.join("etc/laneway").join(name), source(name)?)?;
-        conffiles += &format!("/etc/laneway/{name}\n");
-    }
-    write(root.join("DEBIAN/conffiles"), conffiles)?;
-    let usr = root.join("usr");
-    fs::rename(prefix, &usr)?;
-    for path in UNITS.map(|name| usr.join(UNIT_DIR).join(name)) {
-        let unit = fs::read_to_string(&path)?;
-        let (_manual_steps, unit) = unit.split_at(unit.find("[Unit]").context("the unit has no [Unit]")?);
-        write(path, unit.replace("/usr/local/", "/usr/"))?;
-    }
-    fs::copy(
-        repo::root().join("LICENSE"),
-        usr.join("share/doc/laneway/copyright"),
-    )?;
-
-    // dpkg-shlibdeps runs only in a source package.
-    write(work.join("debian/control"), "Source: laneway\n")?;
-    let libraries = repo::output(
-        command("dpkg-shlibdeps")
-            .current_dir(work)
-            .arg("-O")
-            .arg(usr.join("bin/laneway")),
-    )?;
-    let architecture = repo::output(command("dpkg").arg("--print-architecture"))?;
-    let control = source("control")?
-        .replace("@VERSION@", VERSION)
-        .replace("@ARCHITECTURE@", architecture.trim())
-        .replace(
-            "@LIBRARIES@",
-            libraries.trim().trim_start_matches("shlibs:Depends="),
+/// Returns the file names of the npm packages.
+fn write_packages(dist: &Dist, tools: &Tools, must_be_portable: bool) -> Result<[String; 3]> {
+    let prefix = system::lay_out(dist)?;
+    files::tar(&prefix, &system::archive_path(dist), dist.gzip_level)?;
+    if let Some(glibc_minor) = python::write_server_wheel(dist, tools)? {
+        ensure!(
+            glibc_minor <= GLIBC_MINOR || !must_be_portable,
+            "the binary needs glibc 2.{glibc_minor}, but the packages promise 2.{GLIBC_MINOR}"
         );
-    write(root.join("DEBIAN/control"), control)?;
-    repo::run(command("chmod").args(["-R", "a+rX,go-w"]).arg(&root))?;
-    let name = format!("laneway_{VERSION}_{}.deb", architecture.trim());
-    let build = ["--root-owner-group", "-Zgzip", "-z6", "--build"];
-    repo::output(command("dpkg-deb").args(build).arg(&root).arg(out.join(&name)))?;
-    Ok(name)
-}
-
-fn check_installed(prefix: &Path) -> Result<()> {
-    let broker = Broker::start("dist-check", &prefix.join("bin/laneway"))?;
-    let url = format!("{}/console/", broker.url);
-    let page =
-        repo::output(command("curl").args(["--silent", "--show-error", "--fail", "--location", &url]))?;
-    ensure!(page.contains("<html"), "{url} is not a page: {page}");
-    Ok(())
-}
-
-fn write(path: PathBuf, content: impl AsRef<[u8]>) -> Result<PathBuf> {
-    fs::create_dir_all(path.parent().context("a file has no folder")?)?;
-    fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))?;
-    Ok(path)
+        system::write_debian_package(dist, &prefix, glibc_minor)?;
+    }
+    python::write_fallback_wheel(dist, tools)?;
+    python::write_library(dist, tools)?;
+    npm::write_all(dist)
 }

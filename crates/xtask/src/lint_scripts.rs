@@ -30,7 +30,11 @@ const EXEMPT: [&str; 4] = [
 ];
 
 /// These need the client libraries and their dependencies, so `cargo xtask libraries` lints them.
-const LIBRARIES: [&str; 2] = ["crates/clients", "chaos-tests/clients/libraries/agent.py"];
+const LIBRARIES: [&str; 3] = [
+    "crates/clients/python",
+    "crates/clients/typescript",
+    "chaos-tests/clients/libraries/agent.py",
+];
 
 pub(crate) fn run_all() -> Result<()> {
     let tools = repo::target_dir().join("xtask/linters");

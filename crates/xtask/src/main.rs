@@ -55,7 +55,9 @@ enum Task {
     Upgrade(release::UpgradeArgs),
     /// Checks the licence of every crate that the broker is built from.
     Licenses,
-    /// Builds an archive and a Debian package in `target/dist/`. Needs `tar`, `strip`, `dpkg-dev`, and what `pgo` needs.
+    /// Builds the wheels, npm packages, archive and Debian package of one platform in `target/dist/`.
+    ///
+    /// Needs npm, `python3` with `venv`, what `pgo` needs, and on Linux `zig` and `dpkg-deb`. See docs/install.md.
     Dist(dist::DistArgs),
     /// Builds the profile-guided binary of the packages and the image. Needs `llvm-profdata`.
     Pgo {

@@ -5,33 +5,33 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::compiler::{Compiler, toolchain_tool};
 use crate::broker;
-use crate::repo::{self, cargo, command};
+use crate::repo::{self, command};
 
-/// The flags of `.cargo/config.toml`, which cargo ignores when a variable gives others.
-const DIRECT_CALLS: &str = "-Crelro-level=partial\x1f-Clink-arg=-Wl,-z,now";
+/// The flags of `.cargo/config.toml` for Linux, which cargo ignores when a variable gives others.
+const DIRECT_CALLS: [&str; 2] = ["-Crelro-level=partial", "-Clink-arg=-Wl,-z,now"];
 
-const LINK_FLAGS: [&str; 2] = [
-    "-Clto=thin",
-    // Puts cold functions on pages of their own, which then stay out of memory.
-    "-Clink-arg=-Wl,-z,keep-text-section-prefix",
-];
-
-/// Builds the optimized binary and copies it to `out`.
+/// Builds the optimized binary for this machine, without zig, and copies it to `out`.
 pub(crate) fn write(out: &Path) -> Result<()> {
-    let copied = fs::copy(build()?, out);
+    let copied = fs::copy(build(&Compiler::host()?)?, out);
     copied
         .map(drop)
         .with_context(|| format!("cannot write {}", out.display()))
 }
 
 /// Returns the optimized binary.
-pub(super) fn build() -> Result<PathBuf> {
+pub(super) fn build(compiler: &Compiler) -> Result<PathBuf> {
     let profdata = find_profdata()?;
     let work = broker::scratch("pgo")?;
     let (counts, profile) = (work.join("counts"), work.join("laneway.profdata"));
 
-    let instrumented = build_with("-Cprofile-generate", &[])?;
+    let mut flags = vec!["-Cprofile-generate"];
+    if compiler.uses_zig() {
+        // zig cannot link the profiler's runtime. The linker changes no function's name, so the profile still fits.
+        flags.push("-Clinker=cc");
+    }
+    let instrumented = build_with(compiler, &flags, &[])?;
     train(&instrumented, &counts)?;
     repo::run(
         command(&profdata)
@@ -40,16 +40,26 @@ pub(super) fn build() -> Result<PathBuf> {
     )?;
 
     // Setting LTO in a cargo profile would rename the functions, unless the slow instrumented build had it too.
-    let flags = format!("-Cprofile-use={}\x1f-Cembed-bitcode=yes", profile.display());
-    let optimized = build_with(&flags, &LINK_FLAGS)?;
+    let profile_use = format!("-Cprofile-use={}", profile.display());
+    let mut link_flags = vec!["-Clto=thin".to_owned()];
+    link_flags.extend(cold_functions_flag(compiler));
+    let optimized = build_with(compiler, &[&profile_use, "-Cembed-bitcode=yes"], &link_flags)?;
     fs::remove_dir_all(work)?;
     Ok(optimized)
 }
 
+/// Puts cold functions on pages of their own, which then stay out of memory. Apple's linker has no such flag.
+fn cold_functions_flag(compiler: &Compiler) -> Option<String> {
+    if compiler.uses_zig() {
+        let script = repo::root().join("crates/xtask/src/dist/cold-functions.ld");
+        return Some(format!("-Clink-arg=-Wl,-T,{}", script.display()));
+    }
+    cfg!(target_os = "linux").then(|| "-Clink-arg=-Wl,-z,keep-text-section-prefix".to_owned())
+}
+
 /// The one that `LLVM_PROFDATA` names, or else that of the toolchain, or else the one on the path.
 fn find_profdata() -> Result<PathBuf> {
-    let libraries = repo::output(command("rustc").args(["--print", "target-libdir"]))?;
-    let of_toolchain = Path::new(libraries.trim()).with_file_name("bin/llvm-profdata");
+    let of_toolchain = toolchain_tool("llvm-profdata")?;
     let profdata = match std::env::var_os("LLVM_PROFDATA") {
         Some(path) => path.into(),
         None if of_toolchain.exists() => of_toolchain,
@@ -70,22 +80,15 @@ fn train(binary: &Path, counts: &Path) -> Result<()> {
 }
 
 /// `flags` go to every crate, and `link_flags` only to the binary.
-fn build_with(flags: &str, link_flags: &[&str]) -> Result<PathBuf> {
-    // Naming the target keeps the flags away from build scripts and macros, whose counts would join the profile.
-    let host = repo::output(command("rustc").args(["--print", "host-tuple"]))?;
-    let mut build = cargo();
-    build.env("CARGO_ENCODED_RUSTFLAGS", format!("{DIRECT_CALLS}\x1f{flags}"));
-    build.args([
-        "rustc",
-        "--release",
-        "--locked",
-        "--package",
-        "laneway-server",
-        "--bin",
-        "laneway",
-    ]);
+fn build_with(compiler: &Compiler, flags: &[&str], link_flags: &[String]) -> Result<PathBuf> {
+    let mut flags = flags.to_vec();
+    if cfg!(target_os = "linux") {
+        flags.extend(DIRECT_CALLS);
+    }
+    let mut build = compiler.cargo("rustc");
+    build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     // LTO optimizes all crates at the binary's level, which the release profile lowers. A profile fits only its own level.
-    build.args(["--target", host.trim(), "--", "-Copt-level=3"]);
+    build.args(["--bin", "laneway", "--", "-Copt-level=3"]);
     repo::run(build.args(link_flags))?;
-    Ok(repo::target_dir().join(host.trim()).join("release/laneway"))
+    Ok(compiler.binary())
 }
