@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use self::compiler::{Compiler, toolchain_tool};
+use self::compiler::Compiler;
 use self::platform::{GLIBC_MINOR, Platform};
 use self::python::Tools;
 use crate::broker::scratch;
@@ -93,9 +93,7 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
         work,
     };
     fs::create_dir(&dist.out)?;
-    // Unlike the system's `strip`, this reads binaries for every processor.
-    let mut strip = command(toolchain_tool("rust-objcopy")?);
-    repo::run(strip.arg("--strip-debug").arg(built).arg(&dist.binary))?;
+    compiler::strip_debug(&built, &dist.binary)?;
     let npm_packages = write_packages(&dist, &tools, prebuilt.is_none())?;
     let names = files::write_checksums(&dist.out)?;
 
