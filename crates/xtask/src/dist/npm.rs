@@ -68,8 +68,10 @@ pub(super) fn write_all(dist: &Dist) -> Result<[String; 3]> {
 
     let root = dist.work.join("npm-library");
     copy_tracked(&repo::root().join(LIBRARY), &[], &root)?;
-    // `npm pack` compiles the library, so `npm ci` need not.
     repo::output(npm(&root).args(["ci", "--ignore-scripts"]))?;
+    repo::run(npm(&root).args(["run", "--silent", "prepare"]))?;
+    // The package is compiled now, and npm would warn the user about this script.
+    repo::run(npm(&root).args(["pkg", "delete", "scripts.prepare"]))?;
     pack(&root, &dist.out)?;
     Ok(files)
 }
