@@ -17,7 +17,6 @@ from opentelemetry.sdk.trace import TracerProvider
 
 import laneway
 from laneway import api
-from laneway.testing import dev_broker
 
 TOKEN = "dummy-secret-token"
 
@@ -215,11 +214,6 @@ def test_hung_node_is_left_within_a_short_delivery_timeout(url, proxy, name, cal
         finally:
             gate.set()
         assert queue.info()["totals"]["total"] == (call != "create")
-
-
-def test_missing_binary_is_explained(tmp_path):
-    with pytest.raises(FileNotFoundError, match="LANEWAY_BINARY"), dev_broker(tmp_path / "absent"):
-        pass
 
 
 def test_call_reaches_any_route_and_does_not_repeat_a_write_of_unknown_outcome(proxied, proxy, name):

@@ -1,5 +1,6 @@
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -85,11 +86,15 @@ def test_exactly_once(laneway_url):
         assert client.lane_queue("receipts").info()["totals"]["total"] == 2
 
 
-def test_pages_show_the_worker_that_is_run():
+def test_the_readme_prints_the_result_of_its_job(laneway_url):
+    [program] = re.findall(r"^```python\n(.*?)^```", (PACKAGE / "README.md").read_text(), re.M | re.S)
+    environment = {**os.environ, "LANEWAY_URL": laneway_url}
+    assert subprocess.check_output([sys.executable, "-c", program], env=environment, timeout=WAIT) == b"5\n"
+
+
+def test_the_manual_shows_the_worker_that_is_run():
     block = f"```python\n{(PACKAGE / 'examples/worker.py').read_text()}```\n"
-    root = PACKAGE.parents[2]
-    for page in [PACKAGE / "README.md", root / "docs/clients.md"]:
-        assert block in page.read_text(), page
+    assert block in (PACKAGE.parents[2] / "docs/clients.md").read_text()
 
 
 def test_the_manual_shows_the_exactly_once_worker_that_is_run():

@@ -12,8 +12,9 @@ import tempfile
 import time
 from base64 import b64decode
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from importlib import metadata
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -27,6 +28,7 @@ from ._transport import Transport
 __all__ = ["Commit", "dev_broker", "record_transactions"]
 
 _WAIT_SECONDS = 60
+_STOP_SECONDS = 5
 _ADDRESS = re.compile(r"^console: http://(127\.0\.0\.1:\d+)/", re.MULTILINE)
 
 
@@ -106,9 +108,10 @@ def _sent(operation: dict[str, Any]) -> Message:
 def dev_broker(binary: str | os.PathLike[str] | None = None) -> Iterator[str]:
     """Runs `laneway dev` on a free port with a temporary directory, and yields its URL.
 
-    `binary` defaults to `LANEWAY_BINARY`, or else to `laneway` on the path.
+    `binary` defaults to `LANEWAY_BINARY`, then to `laneway` on the path, and then to that of the package
+    `laneway-server`.
     """
-    program = os.fspath(binary or os.environ.get("LANEWAY_BINARY") or "laneway")
+    program = os.fspath(binary or os.environ.get("LANEWAY_BINARY") or _default_binary())
     if not shutil.which(program):
         raise FileNotFoundError(
             f"no executable {program!r}: put the broker `laneway` on the path, or set LANEWAY_BINARY to it"
@@ -128,8 +131,26 @@ def dev_broker(binary: str | os.PathLike[str] | None = None) -> Iterator[str]:
         try:
             yield _wait_until_ready(process, log)
         finally:
+            # A launcher, such as that of the npm package, cannot pass SIGKILL on to its broker.
+            process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(_STOP_SECONDS)
             process.kill()
             process.wait()
+
+
+def _default_binary() -> str:
+    if shutil.which("laneway"):
+        return "laneway"
+    # Unless the environment is activated, its scripts are not on the path. The installer has listed them.
+    with suppress(metadata.PackageNotFoundError):
+        for file in metadata.files("laneway-server") or []:
+            if file.name == "laneway" and (found := shutil.which(str(file.locate()))):
+                return found
+    raise FileNotFoundError(
+        "cannot find the broker: install the package laneway-server, put `laneway` on the path, "
+        "or set LANEWAY_BINARY to it"
+    )
 
 
 def _wait_until_ready(process: subprocess.Popen[bytes], log: Path) -> str:
