@@ -1,24 +1,27 @@
 /** For an application's tests: a throwaway broker, and jobs and transactions without one. */
 
-import { spawn } from 'node:child_process';
+import { type ChildProcess, spawn } from 'node:child_process';
 import { rmSync } from 'node:fs';
 import { mkdtemp, readFile, open } from 'node:fs/promises';
+import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { request } from 'undici';
 
-import { checkOptions } from './errors.js';
+import { Client, type ClientOptions } from './client.js';
+import { checkOptions, textOf } from './errors.js';
 
 export { type TestJob, type TestJobFields, testJob } from './job/testing.js';
 export { type Commit, recordTransactions, testMessage } from './recording.js';
 
 const STOP_TIMEOUT_MS = 10_000;
 const LOG_TAIL_CHARS = 4_000;
+const HOW_TO_INSTALL = 'install the package laneway-server, put laneway on PATH, or set LANEWAY_BINARY to it';
 
 export interface BrokerOptions {
-  /** By default `LANEWAY_BINARY`, or else `laneway` from `PATH`. */
+  /** By default `LANEWAY_BINARY`, then that of the package `laneway-server`, and then `laneway` from `PATH`. */
   binary?: string;
   /** The longest wait until it is ready. The default is 60,000. */
   timeoutMs?: number;
@@ -30,35 +33,44 @@ export interface Broker {
   stop(): Promise<void>;
 }
 
+export interface TestBroker extends Broker {
+  /** A new client of this broker, which `stop` closes. It ignores the `LANEWAY_*` variables. */
+  client(options?: Omit<ClientOptions, 'urls'>): Client;
+}
+
 /** Starts `laneway dev` on a free port with a temporary directory, and waits until it is ready. It ends with this process at the latest. */
-export async function startBroker(options: BrokerOptions = {}): Promise<Broker> {
+export async function startBroker(options: BrokerOptions = {}): Promise<TestBroker> {
   checkOptions('startBroker', options, ['binary', 'timeoutMs']);
   const { binary, timeoutMs = 60_000 } = options;
-  const program = binary ?? (process.env.LANEWAY_BINARY || 'laneway');
+  const { program, ifMissing } = findBinary(binary);
   const folder = await mkdtemp(join(tmpdir(), 'laneway-'));
   const logPath = join(folder, 'broker.log');
   const log = await open(logPath, 'w');
   // The developer's own settings must not reach a throwaway broker.
   const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('LANEWAY_')));
   const flags = ['dev', '--listen', '127.0.0.1:0', '--log-format', 'json', '--data', join(folder, 'data')];
-  const child = spawn(program, flags, { env, stdio: ['ignore', log.fd, log.fd] });
+  // In a process group of its own, a launcher can be killed together with the broker that it has started.
+  const child = spawn(program, flags, { env, stdio: ['ignore', log.fd, log.fd], detached: true });
+  const watchdog = child.pid === undefined ? undefined : startWatchdog(child.pid, folder);
   let ended: string | undefined;
   const exit = new Promise<string>((resolve) => {
-    child.on('error', (error) =>
-      resolve(
-        `there is no such executable (${error.message}); put the broker laneway on PATH, or set LANEWAY_BINARY to it`,
-      ),
-    );
+    child.on('error', (error: NodeJS.ErrnoException) => resolve(error.code === 'ENOENT' ? ifMissing : error.message));
     child.on('exit', (code, signal) => resolve(`it exited with ${code ?? signal}`));
-  }).then((reason) => (ended = reason));
+  }).then((reason) => {
+    ended = reason;
+    // Another process may now get the broker's id.
+    watchdog?.kill('SIGKILL');
+  });
   await log.close();
 
+  const clients: Client[] = [];
   const cleanUp = (): void => {
-    child.kill('SIGKILL');
+    killGroup(child);
     rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
   };
   const stop = async (): Promise<void> => {
-    const timer = setTimeout(() => child.kill('SIGKILL'), STOP_TIMEOUT_MS);
+    await Promise.allSettled(clients.map((client) => client.close()));
+    const timer = setTimeout(() => killGroup(child), STOP_TIMEOUT_MS);
     child.ref();
     child.kill('SIGTERM');
     await exit;
@@ -72,13 +84,67 @@ export async function startBroker(options: BrokerOptions = {}): Promise<Broker> 
   const deadline = performance.now() + timeoutMs;
   while (ended === undefined && performance.now() < deadline) {
     const url = listeningUrl(await readFile(logPath, 'utf8'));
-    if (url && (await isReady(url))) return { url, stop };
+    if (url && (await isReady(url))) {
+      const client: TestBroker['client'] = (clientOptions) => {
+        const created = new Client({ token: '', caFile: '', ...clientOptions, urls: url });
+        clients.push(created);
+        return created;
+      };
+      return { url, client, stop };
+    }
     await sleep(25);
   }
   const reason = ended ?? `it was not ready after ${timeoutMs} ms`;
   const tail = (await readFile(logPath, 'utf8')).slice(-LOG_TAIL_CHARS);
   await stop();
   throw new Error(`cannot start ${program}: ${reason}\n${tail}`.trim());
+}
+
+/** Returns the program to run, and what to tell the user if it does not exist. */
+function findBinary(binary: string | undefined): { program: string; ifMissing: string } {
+  const ifMissing = `there is no such executable; ${HOW_TO_INSTALL}`;
+  const chosen = binary ?? (process.env.LANEWAY_BINARY || undefined);
+  if (chosen !== undefined) return { program: chosen, ifMissing };
+  // Under pnpm's strict layout, the project can see the package and this library cannot.
+  for (const from of [join(process.cwd(), 'package.json'), __filename]) {
+    const load = createRequire(from);
+    try {
+      load.resolve('laneway-server');
+    } catch {
+      continue;
+    }
+    try {
+      return { program: (load('laneway-server') as { binaryPath(): string }).binaryPath(), ifMissing };
+    } catch (error) {
+      // The package has no binary for this platform, but the user may have built one.
+      return { program: 'laneway', ifMissing: textOf(error) };
+    }
+  }
+  return { program: 'laneway', ifMissing };
+}
+
+/**
+ * Cleans up when no exit handler runs, as after a signal or in a test runner's sandbox.
+ * The shell waits for the end of its input, a pipe that closes with this process.
+ */
+function startWatchdog(group: number, folder: string): ChildProcess {
+  const script = 'read -r line; kill -s KILL -- "-$1"; rm -rf -- "$2"';
+  const watchdog = spawn('/bin/sh', ['-c', script, 'laneway-watchdog', String(group), folder], {
+    stdio: ['pipe', 'ignore', 'ignore'],
+    detached: true,
+  });
+  // Without a shell, the exit handler still cleans up.
+  watchdog.on('error', () => undefined).unref();
+  return watchdog;
+}
+
+function killGroup({ pid, exitCode, signalCode }: ChildProcess): void {
+  if (pid === undefined || exitCode !== null || signalCode !== null) return;
+  try {
+    process.kill(-pid, 'SIGKILL');
+  } catch {
+    // It has just ended.
+  }
 }
 
 function listeningUrl(log: string): string | undefined {

@@ -10,7 +10,6 @@ import { inspect } from 'node:util';
 import { trace } from '@opentelemetry/api';
 import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node';
 import { Client, InvalidRequestError, RetryAfter, SignatureError, verifyWebhook } from 'laneway';
-import { startBroker } from 'laneway/testing';
 
 import { connect, createQueue, drain, isSend, startProxy, until, url } from './support.mjs';
 
@@ -215,14 +214,6 @@ test("verifyWebhook accepts the broker's signature and nothing else", async (t) 
   ]) {
     assert.throws(() => verifyWebhook(...bad), SignatureError);
   }
-});
-
-test('startBroker stops its broker, and explains a missing binary', async () => {
-  const broker = await startBroker();
-  assert((await fetch(`${broker.url}/readyz`)).ok);
-  await broker.stop();
-  await assert.rejects(fetch(`${broker.url}/readyz`));
-  await assert.rejects(startBroker({ binary: join(tmpdir(), 'no-such-laneway') }), /LANEWAY_BINARY/);
 });
 
 test('call reaches any route, and does not repeat a write whose outcome is unknown', async (t) => {

@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { promisify } from 'node:util';
 
@@ -8,10 +9,21 @@ import { connect, contents, isDrained, url } from './support.mjs';
 
 const node = (...args) =>
   promisify(execFile)(process.execPath, args, {
-    env: { LANEWAY_URL: url, PORT: '0' },
+    env: { LANEWAY_URL: url, PORT: '0', LANEWAY_BINARY: process.env.LANEWAY_BINARY, PATH: process.env.PATH },
     timeout: 120_000,
     killSignal: 'SIGKILL',
   });
+
+test('the README prints the result of its job', async () => {
+  const [, program] = /^```js\n(.*?)^```/ms.exec(readFileSync('README.md', 'utf8'));
+  assert.deepEqual(await node('--input-type=module', '--eval', program), { stdout: '5\n', stderr: '' });
+});
+
+test("the manual's test passes", async () => {
+  const [, program] = /^## Test your.*?^```js\n(.*?)^```/ms.exec(readFileSync('../../../docs/typescript.md', 'utf8'));
+  const { stdout } = await node('--test-reporter=tap', '--input-type=module', '--eval', program);
+  assert.match(stdout, /^# pass 1$/m);
+});
 
 test('orders', async () => {
   const { stdout } = await node('examples/orders.mjs');
