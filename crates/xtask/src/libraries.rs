@@ -13,7 +13,7 @@ mod subject;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum};
 
@@ -108,13 +108,29 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     }
     let languages = or_all(&args.language);
     let agents = packages::install(&languages)?;
-    if args.only != Some(Part::Packages) {
-        run_scenarios(args, &binary, &agents)?;
-    }
-    if args.only != Some(Part::Scenarios) && args.scenario.is_empty() {
-        packages::check(&languages, &binary)?;
-    }
-    Ok(())
+    let has_scenarios = args.only != Some(Part::Packages);
+    let has_packages = args.only != Some(Part::Scenarios) && args.scenario.is_empty();
+    // Both halves mostly wait for leases and delays, and each has its own brokers.
+    side_by_side(
+        has_scenarios.then_some(|| run_scenarios(args, &binary, &agents)),
+        has_packages.then_some(|| packages::check(&languages, &binary)),
+    )
+}
+
+/// Runs the given steps at once, each to its end. The error has the text of each that failed.
+fn side_by_side(
+    first: Option<impl FnOnce() -> Result<()> + Send>,
+    second: Option<impl FnOnce() -> Result<()>>,
+) -> Result<()> {
+    std::thread::scope(|scope| {
+        let first = first.map(|step| scope.spawn(step));
+        let second = second.map_or(Ok(()), |step| step());
+        let first = first.map_or(Ok(()), |thread| thread.join().expect("steps do not panic"));
+        match (first, second) {
+            (Err(first), Err(second)) => bail!("{first:#}\n{second:#}"),
+            (first, second) => first.and(second),
+        }
+    })
 }
 
 fn run_scenarios(args: &LibrariesArgs, binary: &Path, agents: &[Agent]) -> Result<()> {

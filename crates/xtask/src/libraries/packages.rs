@@ -6,9 +6,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::Language;
 use super::cluster::without_settings;
 use super::subject::Agent;
+use super::{Language, side_by_side};
 use crate::broker::Broker;
 use crate::repo::{self, run, say};
 
@@ -28,16 +28,18 @@ const NPM_OPTIONS: [&str; 5] = [
 /// Builds the libraries from the working tree, and returns their agents.
 pub(super) fn install(languages: &[Language]) -> Result<Vec<Agent>> {
     fs::create_dir_all(folder())?;
-    if has_python(languages) {
-        install_python()?;
-    }
+    let has_typescript = languages.contains(&Language::Typescript);
+    side_by_side(
+        has_python(languages).then_some(install_python),
+        has_typescript.then_some(install_typescript),
+    )?;
     let agent = |&language: &Language| {
         let python_agent = repo::root().join(AGENTS).join("agent.py").into();
         let (program, args) = match language {
             Language::Rust => (build_rust_agent()?, vec![]),
             Language::Python => (python(), vec![python_agent]),
             Language::PythonSync => (python(), vec![python_agent, "--sync".into()]),
-            Language::Typescript => ("node".into(), vec![install_typescript()?.into()]),
+            Language::Typescript => ("node".into(), vec![typescript_agent().into()]),
         };
         Ok(Agent {
             language,
@@ -50,13 +52,11 @@ pub(super) fn install(languages: &[Language]) -> Result<Vec<Agent>> {
 
 /// Needs [`install`]. The packages are checked side by side, because their tests mostly wait for leases and delays.
 pub(super) fn check(languages: &[Language], binary: &Path) -> Result<()> {
-    std::thread::scope(|scope| {
-        let python = has_python(languages).then(|| scope.spawn(|| check_python(binary)));
-        if languages.contains(&Language::Typescript) {
-            check_typescript(binary)?;
-        }
-        python.map_or(Ok(()), |python| python.join().expect("checks do not panic"))
-    })
+    let has_typescript = languages.contains(&Language::Typescript);
+    side_by_side(
+        has_python(languages).then_some(|| check_python(binary)),
+        has_typescript.then_some(|| check_typescript(binary)),
+    )
 }
 
 pub(super) fn generate(binary: &Path) -> Result<()> {
@@ -117,8 +117,10 @@ fn check_python(binary: &Path) -> Result<()> {
         .args(["--strict", "--cache-dir"])
         .args([folder().join("mypy"), agent])
         .args(["src", "examples", "scripts"]))?;
+    // Each process starts its own broker. A file stays in one process, so that its fixtures start once.
     run(python_module("pytest")
         .args(["--quiet", "-p", "no:cacheprovider"])
+        .args(["--numprocesses", "3", "--dist", "loadfile"])
         .env("LANEWAY_BINARY", binary))?;
 
     // This builds the wheel from the source archive, and so checks both.
@@ -151,8 +153,7 @@ fn check_python(binary: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the path of the agent, which is beside the installed package.
-fn install_typescript() -> Result<PathBuf> {
+fn install_typescript() -> Result<()> {
     let (package, project) = (repo::root().join(TYPESCRIPT), folder().join("typescript"));
     if project.exists() {
         fs::remove_dir_all(&project)?;
@@ -162,16 +163,23 @@ fn install_typescript() -> Result<PathBuf> {
     run(npm(&package).args(["ci", "--ignore-scripts"]))?;
     repo::output(npm(&package).args(["pack", "--pack-destination"]).arg(&project))?;
     npm_install(&project, &find(&project, "tgz")?.display().to_string())?;
-    let agent = project.join("agent.mjs");
-    fs::copy(repo::root().join(AGENTS).join("agent.mjs"), &agent)?;
-    Ok(agent)
+    fs::copy(repo::root().join(AGENTS).join("agent.mjs"), typescript_agent())?;
+    Ok(())
+}
+
+/// The agent is beside the installed package, so that it imports that one.
+fn typescript_agent() -> PathBuf {
+    folder().join("typescript/agent.mjs")
 }
 
 fn check_typescript(binary: &Path) -> Result<()> {
     run_generator(typescript_generator(), binary, &["--check"])?;
     let package = repo::root().join(TYPESCRIPT);
-    run(npm(&package).args(["run", "lint"]))?;
-    run(npm(&package).arg("test").env("LANEWAY_BINARY", binary))?;
+    // `npm pack` has compiled the package. Compiling again would rewrite files that Python's tests are loading.
+    run(npm(&package).args(["run", "lint", "--ignore-scripts"]))?;
+    run(npm(&package)
+        .args(["test", "--ignore-scripts"])
+        .env("LANEWAY_BINARY", binary))?;
     let archive = find(&folder().join("typescript"), "tgz")?.display().to_string();
     let repository = tempfile::tempdir()?;
     for source in [archive, typescript_branch(repository.path())?] {
