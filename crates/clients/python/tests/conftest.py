@@ -24,6 +24,16 @@ def wait_until(condition):
     return value
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    # Some tests log a lone surrogate, which pytest-xdist cannot send to its main process.
+    report = yield
+    report.sections = [
+        (title, text.encode(errors="backslashreplace").decode()) for title, text in report.sections
+    ]
+    return report
+
+
 @pytest.fixture(autouse=True)
 def _no_settings_from_the_environment(monkeypatch):
     for name in os.environ.keys() - {"LANEWAY_BINARY"}:

@@ -10,6 +10,7 @@ import { inspect } from 'node:util';
 import { trace } from '@opentelemetry/api';
 import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node';
 import { Client, InvalidRequestError, RetryAfter, SignatureError, verifyWebhook } from 'laneway';
+import { startBroker } from 'laneway/testing';
 
 import { connect, createQueue, drain, isSend, startProxy, until, url } from './support.mjs';
 
