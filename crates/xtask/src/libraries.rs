@@ -108,16 +108,25 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     }
     let languages = or_all(&args.language);
     let agents = packages::install(&languages)?;
-    let has_scenarios = args.only != Some(Part::Packages);
+    let is_chosen =
+        |name: &str| args.scenario.is_empty() || args.scenario.iter().any(|chosen| chosen == name);
+    let (healthy, faulty): (Vec<_>, Vec<_>) = SCENARIOS
+        .iter()
+        .copied()
+        .filter(|(name, _)| args.only != Some(Part::Packages) && is_chosen(name))
+        .partition(|(_, scenario)| matches!(scenario, EachQueue(_)));
     let has_packages = args.only != Some(Part::Scenarios) && args.scenario.is_empty();
-    // Both halves mostly wait for leases and delays, and each has its own brokers.
-    side_by_side(
-        has_scenarios.then_some(|| run_scenarios(args, &binary, &agents)),
+    let run = |title, scenarios| run_scenarios(title, scenarios, &args.kind, &binary, &agents);
+    // These spend much of their time waiting for leases and delays, and each has its own brokers.
+    let outcome = side_by_side(
+        Some(|| run("healthy", &healthy)),
         has_packages.then_some(|| packages::check(&languages, &binary)),
-    )
+    );
+    // Faults run alone, because their workers need enough CPU to keep up with the producers.
+    both(outcome, run("faulty", &faulty))
 }
 
-/// Runs the given steps at once, each to its end. The error has the text of each that failed.
+/// Runs the given steps at once, each to its end.
 fn side_by_side(
     first: Option<impl FnOnce() -> Result<()> + Send>,
     second: Option<impl FnOnce() -> Result<()>>,
@@ -126,26 +135,38 @@ fn side_by_side(
         let first = first.map(|step| scope.spawn(step));
         let second = second.map_or(Ok(()), |step| step());
         let first = first.map_or(Ok(()), |thread| thread.join().expect("steps do not panic"));
-        match (first, second) {
-            (Err(first), Err(second)) => bail!("{first:#}\n{second:#}"),
-            (first, second) => first.and(second),
-        }
+        both(first, second)
     })
 }
 
-fn run_scenarios(args: &LibrariesArgs, binary: &Path, agents: &[Agent]) -> Result<()> {
+/// The error has the text of each outcome that failed.
+fn both(first: Result<()>, second: Result<()>) -> Result<()> {
+    match (first, second) {
+        (Err(first), Err(second)) => bail!("{first:#}\n{second:#}"),
+        (first, second) => first.and(second),
+    }
+}
+
+/// Runs the scenarios in turn on a new cluster, which `title` describes.
+fn run_scenarios(
+    title: &str,
+    scenarios: &[(&str, Scenario)],
+    kinds: &[Kind],
+    binary: &Path,
+    agents: &[Agent],
+) -> Result<()> {
+    if scenarios.is_empty() {
+        return Ok(());
+    }
     let started = Instant::now();
-    let folder = crate::broker::scratch("libraries")?;
+    let folder = crate::broker::scratch(&format!("libraries-{title}"))?;
     let mut cluster = Cluster::start(binary, &folder)?;
     let mut failed = Vec::new();
-    for &(name, scenario) in SCENARIOS {
-        if !args.scenario.is_empty() && !args.scenario.iter().any(|chosen| chosen == name) {
-            continue;
-        }
+    for &(name, scenario) in scenarios {
         let started = Instant::now();
         let mut subjects = Vec::new();
         for agent in agents {
-            for kind in or_all(&args.kind) {
+            for kind in or_all(kinds) {
                 subjects.push(Subject::new(name, agent, kind, &cluster.api, &folder));
             }
         }
@@ -176,7 +197,8 @@ fn run_scenarios(args: &LibrariesArgs, binary: &Path, agents: &[Agent]) -> Resul
         folder.display(),
         failed.join(",")
     );
-    say(format_args!("scenarios: ok, {} s", started.elapsed().as_secs()));
+    let seconds = started.elapsed().as_secs();
+    say(format_args!("scenarios on a {title} cluster: ok, {seconds} s"));
     Ok(std::fs::remove_dir_all(folder)?)
 }
 
