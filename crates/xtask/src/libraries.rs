@@ -13,7 +13,7 @@ mod subject;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum};
 
@@ -108,28 +108,65 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     }
     let languages = or_all(&args.language);
     let agents = packages::install(&languages)?;
-    if args.only != Some(Part::Packages) {
-        run_scenarios(args, &binary, &agents)?;
-    }
-    if args.only != Some(Part::Scenarios) && args.scenario.is_empty() {
-        packages::check(&languages, &binary)?;
-    }
-    Ok(())
+    let is_chosen =
+        |name: &str| args.scenario.is_empty() || args.scenario.iter().any(|chosen| chosen == name);
+    let (healthy, faulty): (Vec<_>, Vec<_>) = SCENARIOS
+        .iter()
+        .copied()
+        .filter(|(name, _)| args.only != Some(Part::Packages) && is_chosen(name))
+        .partition(|(_, scenario)| matches!(scenario, EachQueue(_)));
+    let has_packages = args.only != Some(Part::Scenarios) && args.scenario.is_empty();
+    let run = |title, scenarios| run_scenarios(title, scenarios, &args.kind, &binary, &agents);
+    // These spend much of their time waiting for leases and delays, and each has its own brokers.
+    let outcome = side_by_side(
+        Some(|| run("healthy", &healthy)),
+        has_packages.then_some(|| packages::check(&languages, &binary)),
+    );
+    // Faults run alone, because their workers need enough CPU to keep up with the producers.
+    both(outcome, run("faulty", &faulty))
 }
 
-fn run_scenarios(args: &LibrariesArgs, binary: &Path, agents: &[Agent]) -> Result<()> {
+/// Runs the given steps at once, each to its end.
+fn side_by_side(
+    first: Option<impl FnOnce() -> Result<()> + Send>,
+    second: Option<impl FnOnce() -> Result<()>>,
+) -> Result<()> {
+    std::thread::scope(|scope| {
+        let first = first.map(|step| scope.spawn(step));
+        let second = second.map_or(Ok(()), |step| step());
+        let first = first.map_or(Ok(()), |thread| thread.join().expect("steps do not panic"));
+        both(first, second)
+    })
+}
+
+/// The error has the text of each outcome that failed.
+fn both(first: Result<()>, second: Result<()>) -> Result<()> {
+    match (first, second) {
+        (Err(first), Err(second)) => bail!("{first:#}\n{second:#}"),
+        (first, second) => first.and(second),
+    }
+}
+
+/// Runs the scenarios in turn on a new cluster, which `title` describes.
+fn run_scenarios(
+    title: &str,
+    scenarios: &[(&str, Scenario)],
+    kinds: &[Kind],
+    binary: &Path,
+    agents: &[Agent],
+) -> Result<()> {
+    if scenarios.is_empty() {
+        return Ok(());
+    }
     let started = Instant::now();
-    let folder = crate::broker::scratch("libraries")?;
+    let folder = crate::broker::scratch(&format!("libraries-{title}"))?;
     let mut cluster = Cluster::start(binary, &folder)?;
     let mut failed = Vec::new();
-    for &(name, scenario) in SCENARIOS {
-        if !args.scenario.is_empty() && !args.scenario.iter().any(|chosen| chosen == name) {
-            continue;
-        }
+    for &(name, scenario) in scenarios {
         let started = Instant::now();
         let mut subjects = Vec::new();
         for agent in agents {
-            for kind in or_all(&args.kind) {
+            for kind in or_all(kinds) {
                 subjects.push(Subject::new(name, agent, kind, &cluster.api, &folder));
             }
         }
@@ -160,7 +197,8 @@ fn run_scenarios(args: &LibrariesArgs, binary: &Path, agents: &[Agent]) -> Resul
         folder.display(),
         failed.join(",")
     );
-    say(format_args!("scenarios: ok, {} s", started.elapsed().as_secs()));
+    let seconds = started.elapsed().as_secs();
+    say(format_args!("scenarios on a {title} cluster: ok, {seconds} s"));
     Ok(std::fs::remove_dir_all(folder)?)
 }
 

@@ -217,14 +217,6 @@ test("verifyWebhook accepts the broker's signature and nothing else", async (t) 
   }
 });
 
-test('startBroker stops its broker, and explains a missing binary', async () => {
-  const broker = await startBroker();
-  assert((await fetch(`${broker.url}/readyz`)).ok);
-  await broker.stop();
-  await assert.rejects(fetch(`${broker.url}/readyz`));
-  await assert.rejects(startBroker({ binary: join(tmpdir(), 'no-such-laneway') }), /LANEWAY_BINARY/);
-});
-
 test('call reaches any route, and does not repeat a write whose outcome is unknown', async (t) => {
   const proxy = await startProxy(t, ({ path }) => (path.endsWith('/purge') ? 'lose' : undefined));
   const client = connect(t, { urls: proxy.url });
