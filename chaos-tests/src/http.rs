@@ -4,7 +4,6 @@
 //! generator costs as little as it can beside the broker it measures.
 
 use std::future::{Future, poll_fn};
-use std::os::fd::AsFd;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +15,6 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper::{Method, Request, header};
 use hyper_util::rt::TokioIo;
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::net::TcpStream;
 
 /// Header by which the outcome of a write is kept for its repeat.
@@ -225,7 +223,7 @@ async fn connect_in(namespace: Arc<Path>, authority: Arc<str>) -> std::io::Resul
     std::thread::spawn(move || {
         let connect = || {
             let namespace = std::fs::File::open(&namespace)?;
-            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+            crate::platform::enter_network_namespace(&namespace)?;
             let stream = std::net::TcpStream::connect(&*authority)?;
             stream.set_nonblocking(true)?;
             Ok(stream)

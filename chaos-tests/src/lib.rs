@@ -30,6 +30,7 @@ mod load;
 pub mod matrix;
 pub mod messages;
 pub mod peer;
+mod platform;
 pub mod recorder;
 mod relay;
 pub mod scale;

@@ -35,6 +35,7 @@ mod overview;
 mod partial;
 mod path;
 mod placement;
+mod platform;
 mod pop;
 mod producer;
 mod push;

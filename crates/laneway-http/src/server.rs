@@ -10,6 +10,7 @@ pub(crate) mod listener;
 mod metered;
 pub(crate) mod overflow;
 mod partial;
+mod platform;
 mod router;
 mod scope;
 mod slot;

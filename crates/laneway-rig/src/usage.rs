@@ -1,6 +1,6 @@
-//! CPU time, memory and disk writes, from `/proc`.
+//! CPU time, memory and disk writes, from Linux's `/proc`.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 /// `USER_HZ`, the unit of CPU time in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -21,8 +21,9 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Sums over the processes. Fails if one has exited.
+    /// Sums over the processes. Fails if one has exited, and on other systems than Linux.
     pub fn of(pids: impl IntoIterator<Item = u32>) -> Result<Self> {
+        ensure!(cfg!(target_os = "linux"), "measuring processes needs Linux");
         let mut sum = Self::default();
         for pid in pids {
             sum.add(pid)
@@ -60,6 +61,7 @@ fn field(text: &str, key: &str) -> Option<u64> {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 

@@ -22,6 +22,7 @@ mod memory;
 mod otlp;
 mod outbox;
 mod peer_transport;
+mod platform;
 mod reload;
 mod restore;
 pub mod run;

@@ -23,6 +23,7 @@ use self::files::Sockets;
 use self::runtime::Governor;
 use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::otlp::Exporter;
+use crate::platform;
 use crate::reload::Reloader;
 use crate::tyo::TyoListener;
 
@@ -73,6 +74,7 @@ fn fit_sockets(setup: &mut Setup) -> usize {
         files_needed = wanted.files(),
         connections_max = sockets.http + sockets.tyo,
         webhook_requests_max = sockets.webhook_requests,
+        hint = platform::OPEN_FILES_HINT,
         "the open file limit is too low for connections_max: raise it with ulimit -n or LimitNOFILE"
     );
     setup.config.http.connections_max = sockets.http;
@@ -343,11 +345,13 @@ async fn wait_for_failure(node: &Node) -> String {
     }
 }
 
-/// Takes up to `wanted` file descriptors, as many as the hard limit gives. Returns how many there may be; `None` is no limit.
+/// Takes up to `wanted` file descriptors, as many as the system gives. Returns how many there may be; `None` is no limit.
 pub(crate) fn raise_open_files(wanted: u64) -> Option<u64> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(wanted, |maximum| maximum.min(wanted));
+    let cap = platform::open_files_max();
+    let current = current.into_iter().chain(cap).min();
+    let wanted = maximum.into_iter().chain(cap).fold(wanted, u64::min);
     if current.is_none_or(|current| current >= wanted) {
         return current;
     }

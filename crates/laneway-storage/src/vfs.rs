@@ -4,6 +4,7 @@
 //! name after [`Vfs::sync_dir`] of its directory. Nothing else is promised, and the simulated file system takes away
 //! whatever is not promised.
 
+mod platform;
 mod real;
 mod sim;
 
@@ -96,8 +97,8 @@ pub trait VfsFile: Send + Sync + fmt::Debug {
     /// Writes all buffers one after the other from `at` on, without gathering them first.
     fn write_vectored_at(&self, buffers: &[&[u8]], at: u64) -> io::Result<()>;
 
-    /// Makes what was written durable, length included (`fdatasync`). After an error nothing is known about any
-    /// unsynced byte of the file: the caller must stop using it and never try again.
+    /// Makes what was written durable, length included (`fdatasync`, or `F_FULLFSYNC` on macOS). After an error
+    /// nothing is known about any unsynced byte of the file: the caller must stop using it and never try again.
     fn sync_data(&self) -> io::Result<()>;
 
     /// Cuts the file, or lengthens it with zeros.

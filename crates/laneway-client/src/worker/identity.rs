@@ -23,9 +23,9 @@ impl Worker {
     }
 }
 
-/// Empty if neither Linux nor the environment names the host.
+/// Empty if neither the kernel nor the environment names the host.
 fn host_name() -> String {
-    let of_kernel = std::fs::read("/proc/sys/kernel/hostname").ok();
+    let of_kernel = crate::platform::host_name();
     let of_environment = || {
         ["HOSTNAME", "COMPUTERNAME"]
             .into_iter()

@@ -26,7 +26,7 @@ use tracing::{debug, error, warn};
 use super::metered::{LARGE_HEADS_MAX, Metered};
 use super::overflow::Overflow;
 use super::slot::{CONNECTION_BYTES, Slot};
-use super::{dispatch, router};
+use super::{dispatch, platform, router};
 use crate::gateway::{FromOwnAddress, Gateway, OverMemory, OverTls};
 use crate::options::{HttpOptions, HttpSettings};
 
@@ -233,8 +233,7 @@ fn configure(stream: &TcpStream, peer: SocketAddr, options: &HttpOptions) {
     }
     // A client that reads nothing would hold its connection, and the answer, for ever.
     let silence = options.body_read_timeout.max(SILENCE_MIN);
-    let silence_ms = u32::try_from(silence.as_millis()).unwrap_or(u32::MAX);
-    if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(stream, silence_ms) {
+    if let Err(error) = platform::set_send_timeout(stream, silence) {
         debug!(%peer, %error, "cannot set the write timeout");
     }
 }

@@ -1,5 +1,7 @@
 //! The seam to the network: byte streams between nodes.
 
+mod platform;
+
 use std::fmt;
 use std::io;
 use std::time::Duration;
@@ -113,8 +115,7 @@ impl PeerListener for TcpListener {
 
 fn halves(stream: TcpStream) -> io::Result<PeerStream> {
     stream.set_nodelay(true)?;
-    let silence_ms = u32::try_from(SILENCE_MAX.as_millis()).expect("a few seconds");
-    sockopt::set_tcp_user_timeout(&stream, silence_ms)?;
+    platform::set_send_timeout(&stream, SILENCE_MAX)?;
     sockopt::set_socket_keepalive(&stream, true)?;
     sockopt::set_tcp_keepidle(&stream, SILENCE_MAX / 4)?;
     sockopt::set_tcp_keepintvl(&stream, SILENCE_MAX / 4)?;

@@ -7,11 +7,9 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::FallocateFlags;
+use super::{Vfs, VfsFile, VfsLock, platform};
 
-use super::{Vfs, VfsFile, VfsLock};
-
-/// Buffers that one `pwritev` takes (Linux's `IOV_MAX`).
+/// Buffers that one `pwritev` takes (`IOV_MAX` of Linux and macOS).
 const WRITE_BUFFERS_MAX: usize = 1024;
 
 /// Data files hold users' messages, so only the owner has access.
@@ -122,8 +120,7 @@ impl Vfs for RealVfs {
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(path)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        platform::free_bytes(path)
     }
 
     fn make_private(&self, path: &Path, recursive: bool) -> io::Result<()> {
@@ -205,8 +202,7 @@ impl VfsFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // The raw call, not `File::sync_data`: that one repeats after EINTR, which is fine, but stays out of our sight.
-        Ok(rustix::fs::fdatasync(&self.0)?)
+        platform::sync_data(&self.0)
     }
 
     // One page at a time. A larger write is cached as one large folio, and every later write to a part of it then counts as a write of
@@ -227,12 +223,11 @@ impl VfsFile for RealFile {
     }
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
-            Ok(()) => Ok(()),
-            // Some file systems allocate only what is written.
-            Err(rustix::io::Errno::OPNOTSUPP) => self.write_zeros(self.len()?, bytes),
-            Err(error) => Err(error.into()),
+        if platform::allocate(&self.0, bytes)? {
+            return Ok(());
         }
+        // Some file systems allocate only what is written.
+        self.write_zeros(self.len()?, bytes)
     }
 
     fn len(&self) -> io::Result<u64> {
