@@ -1,9 +1,10 @@
 //! The clock seam, and how a leader turns its clocks into the stamps of the log.
 
 mod cluster;
+mod platform;
 
 use std::fmt;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
@@ -37,14 +38,13 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 /// The machine's clocks.
 #[derive(Debug)]
 pub(crate) struct SystemClock {
-    started: Instant,
+    started: platform::Stopwatch,
 }
 
 impl Default for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     fn default() -> Self {
         Self {
-            started: Instant::now(),
+            started: platform::Stopwatch::start(),
         }
     }
 }
