@@ -124,6 +124,9 @@ struct ServeArgs {
     /// /readyz fails while this file exists. `laneway dev --nodes --apply` passes it to its nodes.
     #[arg(long, hide = true)]
     not_ready_while: Option<PathBuf>,
+    /// Does not say that the build is unoptimized. `laneway dev --nodes` passes it so that its cluster says that once.
+    #[arg(long, hide = true)]
+    no_build_notice: bool,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -189,7 +192,20 @@ fn serve(args: ServeArgs, standby: Option<StandbyMode>) -> Result<()> {
     if standby.is_none() {
         standby::refuse_standby_dir(&setup.config.node.data_dir)?;
     }
-    run::run_setup(setup, args.until_input_ends)
+    run::run_and_notify(setup, args.until_input_ends, &|_| {
+        if !args.no_build_notice {
+            log_build_notice();
+        }
+    })
+}
+
+/// Keeps anybody from judging the broker's speed by a debug build. It is no warning, because tests run such builds on purpose.
+fn log_build_notice() {
+    if cfg!(debug_assertions) {
+        tracing::info!(
+            "this broker is unoptimized: for the fast one, use `cargo run --release -- dev` or a package that `cargo xtask dist` builds"
+        );
+    }
 }
 
 fn dev(args: DevArgs, startup: &Startup) -> Result<()> {
@@ -220,7 +236,8 @@ fn dev(args: DevArgs, startup: &Startup) -> Result<()> {
     let mut setup = Setup::from(Config::dev(data, partitions.unwrap_or(0), listen));
     setup.http.not_ready_while = startup.not_ready_while();
     run::run_and_notify(Setup { tyo, ..setup }, false, &|address| {
-        dev::welcome(vec![address], startup)
+        log_build_notice();
+        dev::welcome(vec![address], startup);
     })
 }
 

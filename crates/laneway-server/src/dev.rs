@@ -173,7 +173,7 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, startu
             hangups: watch_hangups()?,
         };
         // The first one here, so that a program that cannot be started is told at once and in order.
-        let running = keeper.start()?;
+        let running = keeper.start(keepers.is_empty())?;
         say(format_args!("{}", running.started()));
         keepers.spawn(keeper.keep(running));
     }
@@ -236,7 +236,8 @@ impl Running {
 }
 
 impl Keeper {
-    fn start(&self) -> Result<Running> {
+    /// Only the cluster's first process may say that the build is unoptimized.
+    fn start(&self, is_first_process: bool) -> Result<Running> {
         let number = self.node.number;
         let log_format = match self.log_format {
             LogFormat::Text => "text",
@@ -258,6 +259,9 @@ impl Keeper {
             // Ctrl-C is for the parent, which then stops each.
             .process_group(0)
             .kill_on_drop(true);
+        if !is_first_process {
+            command.arg("--no-build-notice");
+        }
         if let Some(marker) = &self.not_ready_while {
             command.arg("--not-ready-while").arg(marker);
         }
@@ -308,7 +312,7 @@ impl Keeper {
                     _ = self.hangups.recv() => continue,
                     _ = told(&mut self.phases) => return,
                 }
-                match self.start() {
+                match self.start(false) {
                     Ok(running) => break running,
                     Err(error) => say(format_args!("{error:#}; retrying in {seconds} s")),
                 }
