@@ -17,7 +17,7 @@ use crate::repo::{self, say};
 const PAGES: [&str; 6] = [
     "README.md",
     "docs/message-queues.md",
-    "docs/jobs.md",
+    "docs/job-controls.md",
     "docs/topics.md",
     "docs/state.md",
     "docs/backup.md",

@@ -93,7 +93,7 @@ def reader(tmp_path, laneway_url):
         print(reader.log.read_text())
 
 
-@pytest.mark.parametrize("page", ["tutorial.md", "workflows.md"])
+@pytest.mark.parametrize("page", ["tutorial.md", "jobs.md", "workflows.md"])
 def test_the_page_does_what_it_shows(page, reader):
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
