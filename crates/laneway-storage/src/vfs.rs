@@ -73,7 +73,7 @@ pub trait Vfs: Send + Sync + fmt::Debug + 'static {
         true
     }
 
-    /// A number that nobody can guess (deterministic in simulation). Tells one life of a recycled file from another.
+    /// A random number (deterministic in simulation), such as a WAL segment's salt.
     fn nonce(&self) -> u64;
 
     /// The whole file.

@@ -12,13 +12,13 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use self::Phase::{Background, Build, Clients, Lint, Source, Tests};
+use self::Phase::{Background, Build, Heavy, Light, Lint, Source};
 use self::Program::{Cargo, Check, Xtask};
 use self::output::{StepFailure, run_step};
 use crate::repo::{self, say};
 
 /// The steps of one series run in order. The series run side by side.
-const SERIES: [&[Phase]; 3] = [&[Tests], &[Clients], &[Background, Lint]];
+const SERIES: [&[Phase]; 3] = [&[Heavy], &[Light], &[Background, Lint]];
 
 #[derive(Args, Debug)]
 pub(crate) struct CiArgs {
@@ -40,10 +40,10 @@ enum Phase {
     /// Reads source files only.
     Source,
     Build,
-    /// Depends on real time, and may use the broker's default ports.
-    Tests,
-    /// Depends on real time, and uses free ports only.
-    Clients,
+    /// Depends on real time, and runs several brokers or clusters at once.
+    Heavy,
+    /// Depends on real time, and runs one broker or cluster at a time.
+    Light,
     /// Gives the same result however little CPU it gets.
     Background,
     /// Like `Background`, and needs no binaries.
@@ -157,7 +157,7 @@ impl Step {
     }
 
     fn needs_build(&self) -> bool {
-        matches!(self.phase, Tests | Clients | Background)
+        matches!(self.phase, Heavy | Light | Background)
     }
 
     fn run(&self) -> Result<Report> {

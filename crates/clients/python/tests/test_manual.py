@@ -104,9 +104,20 @@ def test_the_page_does_what_it_shows(page, reader):
             getattr(reader, language)(body)
 
 
-def test_the_readme_bills_each_order(reader, laneway_url):
+def readme_programs():
     blocks = BLOCK.findall((ROOT / "README.md").read_text())
-    [program] = [body for _, language, body in blocks if language == "python"]
+    return [body for _, language, body in blocks if language == "python"]
+
+
+def test_the_readme_prints_the_result_of_its_job(reader):
+    [program, _] = readme_programs()
+    reader.python(f"# job.py\n{program}")
+    reader.sh("python job.py\n")
+    assert reader.printed().splitlines() == ["5", DONE]
+
+
+def test_the_readme_bills_each_order(reader, laneway_url):
+    [_, program] = readme_programs()
     reader.python(f"# bill.py\n{program}")
     reader.sh("python bill.py  # keeps running\n")
     with laneway.Client(laneway_url) as client:

@@ -1,6 +1,6 @@
 //! What `.ci/run` and `cargo xtask release-check` run.
 
-use super::Phase::{Background, Build, Clients, Lint, Source, Tests};
+use super::Phase::{Background, Build, Heavy, Light, Lint, Source};
 use super::Program::{Cargo, Check, Xtask};
 use super::Step;
 
@@ -19,15 +19,15 @@ pub(crate) const CI: &[Step] = &[
     BUILD,
     Step::new(
         "test",
-        Tests,
+        Heavy,
         Cargo("test --workspace --features failpoints,queen-client --no-fail-fast"),
     ),
-    Step::new("walkthrough", Tests, Xtask("walkthrough")),
-    Step::new("clients", Tests, Xtask("clients --nodes 1")),
-    Step::new("deploy", Tests, Xtask("deploy-check")),
-    Step::new("libraries", Clients, Xtask("libraries")),
-    Step::new("dist", Clients, Xtask("dist --check")),
-    Step::new("console", Clients, Xtask("console")),
+    Step::new("libraries", Heavy, Xtask("libraries")),
+    Step::new("walkthrough", Light, Xtask("walkthrough")),
+    Step::new("clients", Light, Xtask("clients --nodes 1")),
+    Step::new("deploy", Light, Xtask("deploy-check")),
+    Step::new("dist", Light, Xtask("dist --check")),
+    Step::new("console", Light, Xtask("console")),
     Step::new(
         "clippy",
         Lint,
@@ -52,9 +52,9 @@ pub(crate) const CI: &[Step] = &[
 /// What a release must pass besides: checks that take long, and seldom find a fault.
 pub(crate) const RELEASE: &[Step] = &[
     BUILD,
-    Step::new("chaos", Tests, Xtask("chaos --smoke")),
-    Step::new("clients", Tests, Xtask("clients")),
-    Step::new("upgrade", Tests, Xtask("upgrade")),
+    Step::new("chaos", Heavy, Xtask("chaos --smoke")),
+    Step::new("clients", Heavy, Xtask("clients")),
+    Step::new("upgrade", Heavy, Xtask("upgrade")),
     Step::new("api", Lint, Xtask("api")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
     Step::new("default-features", Lint, Check("laneway-server")),
