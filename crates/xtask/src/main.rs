@@ -24,6 +24,7 @@ mod libraries;
 mod licenses;
 mod lint_scripts;
 mod mutants;
+mod platforms;
 mod publish;
 mod queen_suites;
 mod release;
@@ -56,6 +57,8 @@ enum Task {
     Upgrade(release::UpgradeArgs),
     /// Checks the licence of every crate that the broker is built from.
     Licenses,
+    /// Type-checks the workspace for macOS on Arm. Needs `micromamba` and `pip`, and installs its tools under `target/`.
+    Platforms,
     /// Builds the wheels, npm packages, archive and Debian package of one platform in `target/dist/`.
     ///
     /// Needs npm, `python3` with `venv`, what `pgo` needs, and on Linux `zig` and `dpkg-deb`. See docs/install.md.
@@ -137,6 +140,7 @@ fn main() -> ExitCode {
         Task::Api => api::check(),
         Task::Upgrade(args) => release::test_upgrade(args),
         Task::Licenses => licenses::check(),
+        Task::Platforms => platforms::check(),
         Task::Dist(args) => dist::run(&args),
         Task::Pgo { out } => dist::pgo::write(&out),
         Task::Advisories(args) => advisories::check(&args),

@@ -6,6 +6,7 @@ mod access;
 mod archive;
 mod backup;
 mod broker;
+mod build_notice;
 mod clients_page;
 mod controls;
 mod ctl;

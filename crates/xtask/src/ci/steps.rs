@@ -58,6 +58,7 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("api", Lint, Xtask("api")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
     Step::new("default-features", Lint, Check("laneway-server")),
+    Step::new("platforms", Lint, Xtask("platforms")),
     // With 100 seeds, it also fails if some kind of fault never occurred.
     simulation("sim", "sim 100 --seed 1 --seconds 30"),
     simulation(
