@@ -1,8 +1,8 @@
 //! Tracks the appends that the WAL has not synced yet, and retries them while the disk is full.
 //!
 //! openraft stops the group after a failed append, because it cannot take back the entries' indexes. But a
-//! full WAL has written nothing and keeps working. So the entries wait here, where readers can find them, and
-//! are retried until there is space. To openraft, that looks like a slow disk.
+//! full WAL keeps none of the entries and goes on working. So they wait here, where readers can find them,
+//! and are retried until there is space. To openraft, that looks like a slow disk.
 //!
 //! **Invariant:** a vote counts as saved only once all earlier entries are durable. openraft takes a
 //! completed write as proof that earlier ones completed, and acknowledges their entries to the leader. Votes
@@ -112,6 +112,7 @@ impl Unsynced {
     }
 
     /// Queues entries for the WAL. `callback` runs once they are durable, or the WAL has failed.
+    /// It is dropped without running if all its entries are truncated while the WAL is full.
     pub(crate) fn append(self: &Arc<Self>, entries: Vec<WalEntry>, callback: IOFlushed<Types>) {
         let _submit = lock(&self.submit_lock);
         let (number, wal_full) = {
@@ -187,7 +188,7 @@ impl Unsynced {
             .map(|entry| entry.index + 1)
     }
 
-    /// Reads from the start of `range` up to `bytes_max`, but at least one entry. Empty if that is not here.
+    /// Reads from the start of `range` until `bytes_max` is reached or passed. Empty if the start is not here.
     pub(crate) fn read(&self, range: &Range<u64>, bytes_max: u64) -> Vec<WalEntry> {
         let state = self.state();
         let mut found: Vec<WalEntry> = Vec::new();

@@ -77,7 +77,7 @@ pub(crate) struct Request {
     pub(super) ask: Ask,
     /// Only with [`Ask::Bundle`].
     pub(super) state: Option<Box<StateAsk>>,
-    /// It is part of a transaction that acks messages, here or in another partition.
+    /// Its transaction acks messages in some partition. That frees memory, so it may exceed the limit.
     pub(super) has_acks: bool,
 }
 
@@ -114,7 +114,7 @@ impl Running {
         }: StateAsk,
         draft: &mut Draft,
     ) -> Plan {
-        // The caller will wait and retry, so this rejection need not enter the log.
+        // A prepared transaction has locked the key. The caller retries, so the rejection is not logged.
         if let Some(key) = self.machine.held_key(&part, draft.stamps) {
             return Plan::Answer(Ok(Reply::State(StateReply::Rejected(Rejection::Held(key)))));
         }
@@ -165,6 +165,7 @@ impl Running {
         parts: &mut [MessagePart],
         now: WallTime,
     ) -> Result<bool, RequestError> {
+        // If the transaction commits here, its FIFO sends must not overtake those of a prepared one.
         let decides = bundle.prepare.is_none_or(|(_, decider)| decider == self.id);
         let must_wait = |part: &MessagePart| {
             self.machine
@@ -192,6 +193,7 @@ impl Running {
     /// Returns the change, unless it deletes a value and so must wait.
     pub(super) fn defer_release(&mut self, change: StoreChange) -> Option<StoreChange> {
         match change {
+            // Each slot's state values are stored as the payloads of one reserved lane.
             StoreChange::HeadMoved { lane, .. } | StoreChange::Unpinned { lane, .. }
                 if lane == value_lane(lane.slot()) =>
             {

@@ -7,7 +7,7 @@ use super::DedupKey;
 const BLOCK_WORDS: usize = 16;
 
 /// Bits set per key.
-const BITS_PER_KEY: usize = 6;
+const PROBES: usize = 6;
 
 const KEYS_PER_BLOCK: u64 = 51;
 
@@ -68,7 +68,7 @@ impl Filter {
         let block = usize::try_from((upper * u128::try_from(blocks).expect("a length fits u128")) >> 64)
             .expect("below the number of blocks");
         let lower = key.0 & u128::from(u64::MAX);
-        let bits = (0..BITS_PER_KEY).map(move |mark| {
+        let bits = (0..PROBES).map(move |mark| {
             let nine = u32::try_from(lower >> (9 * mark) & 0x1ff).expect("masked to nine bits");
             (
                 usize::try_from(nine >> 5).expect("four bits"),

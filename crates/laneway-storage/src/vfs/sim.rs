@@ -1,4 +1,4 @@
-//! A file system in memory that keeps only what was promised, for tests and simulation.
+//! An in-memory file system for tests and simulation. A simulated power loss can drop unsynced data.
 
 mod disk;
 
@@ -40,7 +40,7 @@ pub struct Lost {
 
 /// A file system in memory. Clones share it.
 ///
-/// Every call that changes something is an *operation*, counted from 0, so that a test can crash at each of them.
+/// Every call that writes or syncs is an *operation*, counted from 0, so that a test can crash at each.
 #[derive(Clone, Debug, Default)]
 pub struct SimVfs {
     state: Arc<Mutex<State>>,
@@ -73,7 +73,7 @@ impl SimVfs {
         self.lock().off
     }
 
-    /// Forgets faults that are still to come, and those of space.
+    /// Cancels any scheduled power loss or sync failure, and removes the disk size limit.
     pub fn cancel_faults(&self) {
         let mut state = self.lock();
         state.power_off_at = None;
@@ -81,7 +81,7 @@ impl SimVfs {
         state.disk_bytes = None;
     }
 
-    /// Starts the nonces anew from `seed`, so that two file systems do not give the same ones, of neighbouring seeds neither.
+    /// Reseeds the nonces. The seed is hashed, so that consecutive seeds do not give overlapping sequences.
     pub fn seed_nonces(&self, seed: u64) {
         self.lock().nonces = Coin(seed).next();
     }
@@ -336,7 +336,7 @@ impl Vfs for SimVfs {
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        // Also the removal of a subdirectory: once its name is durably gone, no file in it can come back.
+        // Name changes in `dir` are now durable, as are those in its removed subdirectories.
         let mut unsynced = std::mem::take(&mut state.unsynced);
         unsynced.retain(|change| {
             change
@@ -418,7 +418,7 @@ impl SimFile {
         Ok(state)
     }
 
-    /// The state, this operation counted, and whether the power goes off with it.
+    /// Counts an operation. Returns the locked state, and whether the power fails during this operation.
     fn operation(&self) -> io::Result<(MutexGuard<'_, State>, bool)> {
         let mut state = self.alive()?;
         if !self.writable {

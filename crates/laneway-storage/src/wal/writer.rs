@@ -206,6 +206,7 @@ impl WalWriter {
         Ok(())
     }
 
+    /// `ticket` is the first entry's id in the queue. It tells apart entries queued at the same index.
     fn add_entries(
         &mut self,
         partition: PartitionId,
@@ -252,6 +253,7 @@ impl WalWriter {
         let header = header.at((index.unwrap_or(0), 0, 0));
         self.push(
             RecordHeader {
+                // 1 keeps the entries up to the index, and 0 drops them all.
                 entry_kind: u8::from(index.is_some()),
                 ..header
             },
@@ -366,6 +368,7 @@ impl WalWriter {
             if !log.mark_written(segment, entry) {
                 dropped += 1;
             }
+            // Written entries may leave the cache, so trim it after each partition's entries.
             if let Some(done) = touched
                 .replace(entry.partition)
                 .filter(|&done| done != entry.partition)

@@ -49,7 +49,8 @@ impl Index {
         if runs.find(run.first()) != Some(run) {
             return false;
         }
-        if runs.take(run.first()).1 {
+        let (_, was_last_run) = runs.take(run.first());
+        if was_last_run {
             self.lanes.remove(&lane);
         }
         self.runs -= 1;
@@ -60,7 +61,8 @@ impl Index {
 
 /// Accounting for the runs in the row store.
 impl Index {
-    /// Charges a new row to its file and its lane. `head` is used only if the lane has no row yet.
+    /// Adds a new row to its file's references and live bytes, and to its lane's totals.
+    /// `head` is used only if the lane has no row yet.
     pub(crate) fn charge_row(&mut self, lane: LaneId, run: &Run, head: Offset) {
         self.charge(run.file, run.bytes);
         let spilled = self.spilled.entry(lane).or_insert_with(|| SpilledLane {
@@ -102,6 +104,7 @@ impl Index {
             file.refs = 0;
         }
         self.live_bytes -= freed;
+        // Runs and pins in memory may also refer to the spilled files, so count them again.
         let mut kept: Vec<(FileSlot, u32)> = Vec::new();
         for run in self.lanes.values().flat_map(|runs| runs.from(Offset(0))) {
             if self.file(run.file).spilled {
