@@ -221,6 +221,7 @@ fn dev(args: DevArgs, startup: &Startup) -> Result<()> {
         ..
     } = args;
     let tyo = TyoSetup::dev(tyo_listen, tyo_ack_timeout)?;
+    dev::stop_with_terminal()?;
     if let Some(nodes) = nodes {
         let options = DevNodes {
             data,

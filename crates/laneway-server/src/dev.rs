@@ -27,11 +27,13 @@ pub(crate) use apply::Apply;
 use lines::{Prefix, forward};
 pub(crate) use plan::refuse_data_of_several;
 use plan::{Plan, PlannedNode};
+pub(crate) use terminal::stop_with_terminal;
 
 mod apply;
 mod demo;
 mod lines;
 mod plan;
+mod terminal;
 
 /// Most nodes of a development cluster.
 pub const DEV_NODES_MAX: u16 = 9;

@@ -87,6 +87,14 @@ def test_final_error_says_whether_the_message_may_be_stored(proxy, name):
         assert not unknown.value.retryable
 
 
+def test_an_interrupted_client_says_that_it_waits_and_still_flushes(laneway_url, client, name, caplog):
+    with pytest.raises(KeyboardInterrupt), laneway.Client(laneway_url) as other:
+        other.lane_queue(name).submit(1)
+        raise KeyboardInterrupt
+    assert "press Ctrl-C again" in caplog.text
+    assert client.lane_queue(name).info()["totals"]["total"] == 1
+
+
 def test_full_buffer_waits_in_order_and_closing_flushes(monkeypatch, proxy, client, name):
     monkeypatch.setattr(_producer, "BUFFER_MESSAGES_MAX", 3)
 

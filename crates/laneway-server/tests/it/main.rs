@@ -21,6 +21,8 @@ mod ctl_state;
 mod demo;
 mod deployed;
 mod dev_nodes;
+#[cfg(target_os = "linux")]
+mod dev_terminal;
 mod encryption;
 #[cfg(feature = "failpoints")]
 mod failpoints;

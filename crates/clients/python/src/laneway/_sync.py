@@ -167,6 +167,8 @@ class Client:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        if isinstance(error, KeyboardInterrupt):
+            _log.warning("waiting for unfinished sends and handlers; press Ctrl-C again to quit at once")
         self.close()
 
     def _backend(self) -> tuple[LoopThread, AsyncClient]:
