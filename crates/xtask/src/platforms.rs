@@ -33,6 +33,8 @@ pub(crate) fn check() -> Result<()> {
     run(command(zigbuild)
         .args(["check", "--locked", "--keep-going", "--workspace"])
         .args(["--target", TARGET])
+        // This skips the build script of mimalloc, whose C code needs a header from Apple's SDK.
+        .args(["--config", &format!("target.{TARGET}.mimalloc.rustc-link-lib=[]")])
         .env("PATH", path)
         // `cargo xtask` sets this to the pinned toolchain's cargo.
         .env("CARGO", tools.join("cargo"))
