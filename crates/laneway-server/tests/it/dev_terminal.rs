@@ -10,7 +10,7 @@ use crate::broker::{eventually, laneway};
 
 #[test]
 fn closing_the_terminal_stops_it_and_a_plain_sighup_does_not() {
-    for nodes in ["", "--nodes 2"] {
+    for (nodes, count) in [("", 1), ("--nodes 2", 2)] {
         let dir = tempfile::tempdir().unwrap();
         let program = laneway().get_program().to_owned();
         let line = "echo $$ > pid; exec \"$LANEWAY\" dev";
@@ -36,6 +36,10 @@ fn closing_the_terminal_stops_it_and_a_plain_sighup_does_not() {
             )
         };
         let address = terminal.wait_until("the console", find_address).unwrap();
+        // A node that is still starting does not catch SIGHUP yet.
+        let listening = |terminal: &Process| terminal.output.text().matches("listening").count();
+        let all_listen = |terminal: &Process| (listening(terminal) >= count).then_some(());
+        terminal.wait_until("the nodes", all_listen).unwrap();
 
         let pid = std::fs::read_to_string(dir.path().join("pid")).unwrap();
         kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::HUP).unwrap();
