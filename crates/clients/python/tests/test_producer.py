@@ -87,8 +87,8 @@ def test_final_error_says_whether_the_message_may_be_stored(proxy, name):
         assert not unknown.value.retryable
 
 
-def test_an_interrupted_client_says_that_it_waits_and_still_flushes(laneway_url, client, name, caplog):
-    with pytest.raises(KeyboardInterrupt), laneway.Client(laneway_url) as other:
+def test_an_interrupted_client_says_that_it_waits_and_still_flushes(url, client, name, caplog):
+    with pytest.raises(KeyboardInterrupt), laneway.Client(url) as other:
         other.lane_queue(name).submit(1)
         raise KeyboardInterrupt
     assert "press Ctrl-C again" in caplog.text
