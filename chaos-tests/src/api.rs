@@ -1,5 +1,5 @@
-//! The part of Queen's HTTP contract that the tools speak: request texts and answer shapes, written from the contract and not
-//! from the broker's own types, so that a mistake there is seen here.
+//! The part of Queen's HTTP contract that the tools speak: request texts and answer shapes, written from the
+//! contract and not from the broker's own types, so that a mistake there is seen here.
 
 use std::fmt::Write;
 

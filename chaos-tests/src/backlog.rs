@@ -1,4 +1,5 @@
-//! A backlog of unread messages, a stuck lane and very many lanes: what they cost in disk, memory and restart time.
+//! A backlog of unread messages, a stuck lane and very many lanes: what they cost in disk, memory and restart
+//! time.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Takes a backup under load while a leader is killed, restores it to one node and to five, and checks both histories.
+//! Takes a backup under load while a leader is killed, restores it to one node and to five, and checks both
+//! histories.
 
 mod history;
 mod redrive;

@@ -1,8 +1,8 @@
 //! One node of several believes in a wrong time of day: leases, delays and the times of messages stay right.
 //!
-//! Under the load of [`crate::kill9`], a node is started with a clock that is off, by libfaketime; its monotonic clock is
-//! left alone, as no machine's jumps. Then a lease and a delay are timed while that node follows, while it leads, while it
-//! dies, and after its death. This process's own clock is the true one.
+//! Under the load of [`crate::kill9`], a node is started with a clock that is off, by libfaketime; its
+//! monotonic clock is left alone, as no machine's jumps. Then a lease and a delay are timed while that node
+//! follows, while it leads, while it dies, and after its death. This process's own clock is the true one.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -110,7 +110,8 @@ const WRONG: [Wrong; 3] = [
 enum Begin {
     /// It was when the cluster was founded; its node is the founder.
     Founding,
-    /// All nodes are killed and started again, this one with a wrong clock: no leader is left whose stamps could be followed.
+    /// All nodes are killed and started again, this one with a wrong clock: no leader is left whose stamps
+    /// could be followed.
     AllRestart,
     /// Only the node itself is started again.
     OneRestarts,
@@ -244,9 +245,11 @@ impl Run {
         self.nodes.kill(&self.nodes.all())
     }
 
-    /// Sees to it that the node has that clock, times everything in each of its places, and starts it again with the true one.
+    /// Sees to it that the node has that clock, times everything in each of its places, and starts it again
+    /// with the true one.
     async fn round(&mut self, wrong: Wrong, odd: u16, begin: Begin) -> anyhow::Result<()> {
-        // One whose lead would go to another node after some seconds: it has led for no longer than it is watched.
+        // One whose lead would go to another node after some seconds: it has led for no longer than it is
+        // watched.
         let partition = odd % PARTITIONS;
         let all = self.nodes.all();
         let logs: Vec<_> = all

@@ -1,7 +1,8 @@
 //! Faults against several nodes under load; [`Fault`] lists them.
 //!
-//! The load is one of the workloads, spread over all nodes. Beside it probes measure the time from each fault to the next
-//! acked push. At the end everything is drained, the replicas' digests are compared, and the history is judged.
+//! The load is one of the workloads, spread over all nodes. Beside it probes measure the time from each fault
+//! to the next acked push. At the end everything is drained, the replicas' digests are compared, and the
+//! history is judged.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -125,7 +126,8 @@ impl Length {
     }
 }
 
-/// Runs load and faults, drains, compares, judges. Errors: the run itself could not be done (which fails it as well).
+/// Runs load and faults, drains, compares, judges. Errors: the run itself could not be done (which fails it
+/// as well).
 pub async fn run(options: &Options) -> anyhow::Result<Report> {
     let delay = SchedulingDelay::start();
     let mut run = Run::start(options).await?;

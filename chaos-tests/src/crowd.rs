@@ -1,4 +1,5 @@
-//! Very many of everything: pops that wait, queues with their lanes, and one lane that holds more than all others together.
+//! Very many of everything: pops that wait, queues with their lanes, and one lane that holds more than all
+//! others together.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -56,7 +57,8 @@ pub struct Options {
     pub dir: PathBuf,
 }
 
-/// Measures one after the other, each with nodes of its own. True: what must hold whatever the machine, holds.
+/// Measures one after the other, each with nodes of its own. True: what must hold whatever the machine,
+/// holds.
 pub async fn run(options: &Options) -> anyhow::Result<bool> {
     let waiting = with_nodes(options, "waiting", waiting_pops).await?;
     with_nodes(options, "wide", many_queues).await?;

@@ -1,8 +1,9 @@
 //! A responder for unit tests of the tools: answers what a closure says, with no state of its own.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -38,7 +39,7 @@ impl FakeBroker {
             while let Ok((stream, _)) = listener.accept().await {
                 counted.fetch_add(1, Ordering::Relaxed);
                 let task = tokio::spawn(serve(stream, Arc::clone(&respond)));
-                kept.lock().unwrap_or_else(PoisonError::into_inner).push(task);
+                kept.lock().push(task);
             }
         });
         Self {
@@ -57,12 +58,7 @@ impl FakeBroker {
     }
 
     pub(crate) fn drop_connections(&self) {
-        for task in self
-            .tasks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .drain(..)
-        {
+        for task in self.tasks.lock().drain(..) {
             task.abort();
         }
     }

@@ -43,7 +43,8 @@ pub(crate) trait Scenario: Debug + Default {
         KILLS
     }
 
-    /// What the phase that starts now must achieve to mean something, however slow the machine is. Each kill starts a phase.
+    /// What the phase that starts now must achieve to mean something, however slow the machine is. Each kill
+    /// starts a phase.
     fn goals(&self, kills: u32) -> Vec<Goal<'_>>;
 }
 
@@ -73,7 +74,8 @@ impl<S: Scenario> Run<S> {
 
 /// Runs in the empty folder `dir`. Any violation is an error. The seed chooses the faults.
 ///
-/// Node 1 runs `older` if that is given, which keeps the cluster at its feature level, as in a rolling upgrade.
+/// Node 1 runs `older` if that is given, which keeps the cluster at its feature level, as in a rolling
+/// upgrade.
 pub(crate) async fn run<S: Scenario>(
     binary: &Path,
     older: Option<&Path>,

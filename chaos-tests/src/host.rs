@@ -1,8 +1,9 @@
 //! Where nodes run: on loopback, or each on a host of its own that is made for it on this machine.
 //!
-//! A made host is a network namespace with one cable to a bridge, and a file system of its own in a file. Making them needs
-//! root and a few programs; [`tools`] says what is missing. All of it goes when it is dropped, and what a killed run has left behind goes
-//! at the start of the next one: names begin with the run's own mark, and only such are touched.
+//! A made host is a network namespace with one cable to a bridge, and a file system of its own in a file.
+//! Making them needs root and a few programs; [`tools`] says what is missing. All of it goes when it is
+//! dropped, and what a killed run has left behind goes at the start of the next one: names begin with the
+//! run's own mark, and only such are touched.
 
 use std::process::{Command, Stdio};
 
@@ -25,7 +26,8 @@ pub enum Hosts {
     Own,
 }
 
-/// Runs a program to its end and gives what it printed. Errors: it cannot be started or failed, with what it said.
+/// Runs a program to its end and gives what it printed. Errors: it cannot be started or failed, with what it
+/// said.
 pub(crate) fn run(program: &str, words: &[&str]) -> anyhow::Result<String> {
     let shown = || format!("{program} {}", words.join(" "));
     let output = Command::new(program)

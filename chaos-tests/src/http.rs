@@ -1,7 +1,7 @@
 //! One keep-alive HTTP/1.1 connection, used by one task at a time.
 //!
-//! The task that waits for an answer also drives the connection: no task of its own, no wake-ups between tasks, so that the
-//! generator costs as little as it can beside the broker it measures.
+//! The task that waits for an answer also drives the connection: no task of its own, no wake-ups between
+//! tasks, so that the generator costs as little as it can beside the broker it measures.
 
 use std::future::{Future, poll_fn};
 use std::path::Path;
@@ -217,7 +217,8 @@ impl Connection {
     }
 }
 
-/// A thread of its own enters the namespace and connects: a socket belongs to the namespace that it was made in.
+/// A thread of its own enters the namespace and connects: a socket belongs to the namespace that it was made
+/// in.
 async fn connect_in(namespace: Arc<Path>, authority: Arc<str>) -> std::io::Result<TcpStream> {
     let (connected, waiting) = tokio::sync::oneshot::channel::<std::io::Result<std::net::TcpStream>>();
     std::thread::spawn(move || {
@@ -294,7 +295,8 @@ mod tests {
             asked.elapsed() < DEADLINE,
             "a closed connection answers nothing, and at once"
         );
-        // Either the close was seen before sending (a new connection) or the request got no answer: never a hang.
+        // Either the close was seen before sending (a new connection) or the request got no answer: never a
+        // hang.
         match answer {
             Ok(answer) => assert_eq!(&answer.body[..], b"POST /x?y=1"),
             Err(error) => assert!(matches!(error, CallError::Broken(_))),

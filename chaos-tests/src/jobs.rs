@@ -1,4 +1,5 @@
-//! Checks schedules, limits, unique keys and sending later on three nodes, while leaders are killed and every partition is split.
+//! Checks schedules, limits, unique keys and sending later on three nodes, while leaders are killed and every
+//! partition is split.
 
 mod later;
 mod limits;

@@ -1,4 +1,5 @@
-//! What each node applied: taken from the nodes at the end of a run, kept beside its history, read again for the judge.
+//! What each node applied: taken from the nodes at the end of a run, kept beside its history, read again for
+//! the judge.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -20,8 +21,8 @@ const FILE_END: &str = ".jsonl";
 /// Longest wait for one partition's journal, all of it.
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// Asks a node for the journal of each partition, and writes it beside the history in `dir`. A node that keeps none, or is
-/// too old to be asked, leaves none. Errors: a journal is there, but did not come whole.
+/// Asks a node for the journal of each partition, and writes it beside the history in `dir`. A node that
+/// keeps none, or is too old to be asked, leaves none. Errors: a journal is there, but did not come whole.
 pub async fn take(connection: &mut Connection, node: u16, dir: &Path) -> anyhow::Result<()> {
     take_first(connection, node, PARTITIONS, dir).await
 }

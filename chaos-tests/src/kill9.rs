@@ -1,4 +1,5 @@
-//! `kill -9` under load, again and again; then everything is drained and the history of all clients is judged.
+//! `kill -9` under load, again and again; then everything is drained and the history of all clients is
+//! judged.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Leases over changes of leadership: a live one survives its leader's death, and none lasts much longer than it should.
+//! Leases over changes of leadership: a live one survives its leader's death, and none lasts much longer than
+//! it should.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,14 +1,15 @@
 //! Laneway under fault and under load: real processes, killed, measured and judged.
 //!
-//! The commands of the binary `chaos`: [`kill9`] kills a broker in mid-work and judges the history of its clients with the
-//! oracle of `laneway-sim`; [`cluster`] does that and more to several nodes; [`leases`] watches leases over changes of
-//! leadership; [`clock`] gives one node a wrong time of day; [`backlog`] weighs the disk, memory and restart time of large backlogs;
-//! [`soak`] looks for elections that nothing called for; [`messages`] runs message queues while leaders are killed, and
-//! [`state`] does the same for KV, locks and timers, [`jobs`] for job controls, [`topics`] for topics and [`workflows`] for workflows.
+//! The commands of the binary `chaos`: [`kill9`] kills a broker in mid-work and judges the history of its
+//! clients with the oracle of `laneway-sim`; [`cluster`] does that and more to several nodes; [`leases`]
+//! watches leases over changes of leadership; [`clock`] gives one node a wrong time of day; [`backlog`]
+//! weighs the disk, memory and restart time of large backlogs; [`soak`] looks for elections that nothing
+//! called for; [`messages`] runs message queues while leaders are killed, and [`state`] does the same for KV,
+//! locks and timers, [`jobs`] for job controls, [`topics`] for topics and [`workflows`] for workflows.
 //!
-//! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the directory it was
-//! given, and ends only processes that it started. Requests and answers are written from the wire contract and share no
-//! type with the broker.
+//! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the
+//! directory it was given, and ends only processes that it started. Requests and answers are written from the
+//! wire contract and share no type with the broker.
 
 pub mod api;
 pub mod backlog;

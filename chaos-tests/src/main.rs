@@ -1,4 +1,5 @@
-//! The command line. Exit codes: 0 all checks passed, 1 one failed or the run could not be done, 2 wrong usage.
+//! The command line. Exit codes: 0 all checks passed, 1 one failed or the run could not be done, 2 wrong
+//! usage.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -32,7 +33,8 @@ struct Cli {
 enum Command {
     /// Kills a broker under load, drains it, judges the history of its clients.
     Kill9(Kill9Args),
-    /// Does a fault to several nodes under load again and again, drains them, compares their states, judges the history.
+    /// Does a fault to several nodes under load again and again, drains them, compares their states, judges
+    /// the history.
     Cluster(ClusterArgs),
     /// Runs faults against workloads, on hosts made for the nodes or on loopback, and prints a table.
     Matrix(MatrixCommand),
@@ -48,7 +50,8 @@ enum Command {
     Workflows(WorkflowsArgs),
     /// Watches leases over deaths and changes of leaders.
     LeaseOverFailover(LeaseArgs),
-    /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs libfaketime.
+    /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs
+    /// libfaketime.
     Clock(ClockArgs),
     /// Puts full load on several nodes and counts elections: there must be none.
     Soak(SoakArgs),
@@ -56,13 +59,16 @@ enum Command {
     Backlog(BacklogArgs),
     /// Measures very many waiting pops, very many queues, and one large lane beside many small ones.
     Crowd(CrowdArgs),
-    /// Adds, replaces and removes nodes and splits partitions under load from all delivery models, with kills in each phase.
+    /// Adds, replaces and removes nodes and splits partitions under load from all delivery models, with kills
+    /// in each phase.
     Scale(ScaleArgs),
-    /// Upgrades three nodes from --from-binary one at a time under the same load, rolls back, upgrades again and finalizes.
+    /// Upgrades three nodes from --from-binary one at a time under the same load, rolls back, upgrades again
+    /// and finalizes.
     Upgrade(ScaleArgs),
     /// Measures how long a split pauses a partition with many lanes.
     SplitPause(SplitPauseArgs),
-    /// Takes a backup under load while a leader is killed, restores it to one node and to five, and checks the histories.
+    /// Takes a backup under load while a leader is killed, restores it to one node and to five, and checks
+    /// the histories.
     Backup {
         #[command(flatten)]
         common: Common,
@@ -81,7 +87,8 @@ struct Common {
     /// The `laneway` binary, a release build.
     #[arg(long, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Where data, logs and histories go: a new folder below it, removed after success. Must be on the disk in question.
+    /// Where data, logs and histories go: a new folder below it, removed after success. Must be on the disk
+    /// in question.
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
     /// Keep that folder also after success.
@@ -125,7 +132,8 @@ impl std::fmt::Display for RunArgs {
 
 #[derive(Clone, Copy, Debug, Args)]
 struct JournalArgs {
-    /// Keep no journals: for loads whose journals would not fit the disk or the memory, and for brokers that cannot.
+    /// Keep no journals: for loads whose journals would not fit the disk or the memory, and for brokers that
+    /// cannot.
     #[arg(long)]
     no_journal: bool,
 }

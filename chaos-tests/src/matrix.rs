@@ -63,8 +63,8 @@ pub fn pairs(faults: &[Fault], workloads: &[Workload], every_pair: bool) -> Vec<
     in_turn.collect()
 }
 
-/// Runs every pair, also after one failed, and prints the table; false when one failed. A run that was stopped by a signal ends
-/// with what was printed by then.
+/// Runs every pair, also after one failed, and prints the table; false when one failed. A run that was
+/// stopped by a signal ends with what was printed by then.
 pub async fn run(options: &Options) -> anyhow::Result<bool> {
     ensure!(!options.pairs.is_empty(), "there is nothing to run");
     let mut lines = Vec::new();

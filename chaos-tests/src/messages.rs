@@ -135,7 +135,8 @@ pub async fn run(
     nodes.kill(&nodes.all())
 }
 
-/// Kills and restarts the leader of a random partition or of the catalog until `stop` is set. Returns the kill times.
+/// Kills and restarts the leader of a random partition or of the catalog until `stop` is set. Returns the
+/// kill times.
 async fn kill_leaders(
     nodes: &mut Nodes,
     recorder: &Recorder,

@@ -64,8 +64,8 @@ impl Peer {
         Ok(())
     }
 
-    /// Pushes new messages; all of them must be stored. What is refused for overload is sent again, with what was stored
-    /// beside it: only then may messages be found stored before.
+    /// Pushes new messages; all of them must be stored. What is refused for overload is sent again, with what
+    /// was stored beside it: only then may messages be found stored before.
     pub async fn push(&mut self, body: PushBody) -> anyhow::Result<()> {
         let (items, overloaded) = (body.items(), self.overloaded);
         let body = body.finish();

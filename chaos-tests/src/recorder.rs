@@ -3,10 +3,10 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use laneway_sim::oracle::history::{DigestSeen, Note, Operation, Outcome, QueueFacts, Record};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Breaches of the wire contract kept word for word; more are only counted.
 const FAULTS_KEPT_MAX: usize = 20;
@@ -157,7 +157,7 @@ impl Recorder {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

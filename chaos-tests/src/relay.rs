@@ -1,13 +1,16 @@
-//! Relays between nodes, in this process: one for each ordered pair, at whose address the one finds the other.
+//! Relays between nodes, in this process: one for each ordered pair, at whose address the one finds the
+//! other.
 //!
-//! They do to a connection's bytes what a bad network does to packets and the kernel's filter cannot: hold them up, let few
-//! through, and deliver those of a broken connection after those of the next. Bytes of one connection keep their order, as TCP promises.
+//! They do to a connection's bytes what a bad network does to packets and the kernel's filter cannot: hold
+//! them up, let few through, and deliver those of a broken connection after those of the next. Bytes of one
+//! connection keep their order, as TCP promises.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use rand::Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -80,7 +83,7 @@ impl Relays {
     pub(crate) fn set(&self, weather: impl Fn(u16, u16) -> Option<Weather>) {
         for ((from, to), relay) in &self.of_pair {
             if let Some(weather) = weather(*from, *to) {
-                *relay.weather.lock().unwrap_or_else(PoisonError::into_inner) = weather;
+                *relay.weather.lock() = weather;
             }
         }
     }
@@ -151,10 +154,7 @@ async fn break_in_time(weather: Arc<Mutex<Weather>>, broken: Arc<tokio::sync::No
     const LOOK: Duration = Duration::from_millis(100);
     loop {
         tokio::time::sleep(LOOK).await;
-        let within = weather
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .breaks_within;
+        let within = weather.lock().breaks_within;
         if let Some(within) = within {
             let after = rand::rng().random_range(Duration::ZERO..=within);
             tokio::time::sleep(after).await;
@@ -183,7 +183,7 @@ async fn carry(
                 () = &mut breaks => return,
             };
             let Ok(length @ 1..) = read else { return };
-            let now = *weather.lock().unwrap_or_else(PoisonError::into_inner);
+            let now = *weather.lock();
             last_due = due(now, last_due, length);
             if held.send((last_due, room[..length].to_vec())).await.is_err() {
                 return;

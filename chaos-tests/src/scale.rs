@@ -1,4 +1,5 @@
-//! Scales a cluster out and in again, or upgrades it, while lane queues, message queues, webhooks and tyo-mq are under load.
+//! Scales a cluster out and in again, or upgrades it, while lane queues, message queues, webhooks and tyo-mq
+//! are under load.
 
 mod ledger;
 mod operator;

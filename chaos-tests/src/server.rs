@@ -32,8 +32,8 @@ pub struct ServerOptions {
     pub listen: String,
     /// Where clients reach it: `host:port`.
     pub authority: Arc<str>,
-    /// Words before the binary's: what puts the process where it is to run. It must end in an `exec`, so that the process id
-    /// is the broker's.
+    /// Words before the binary's: what puts the process where it is to run. It must end in an `exec`, so that
+    /// the process id is the broker's.
     pub launcher: Vec<String>,
     /// Which settings.
     pub settings: Settings,
@@ -59,8 +59,8 @@ pub struct Member {
 pub enum Settings {
     /// `laneway dev`: every default.
     Default,
-    /// `laneway serve` with storage bounds so small that a few seconds of load recycle WAL segments, write and compact backlog
-    /// files, write dedup files and page payload locations out.
+    /// `laneway serve` with storage bounds so small that a few seconds of load recycle WAL segments, write
+    /// and compact backlog files, write dedup files and page payload locations out.
     TightStorage,
 }
 
@@ -128,7 +128,8 @@ impl ServerOptions {
         Ok((1..).zip(own).map(member).collect())
     }
 
-    /// Writes the two configuration files beside the log; gives the node's. Not beside the data: that disk may be full.
+    /// Writes the two configuration files beside the log; gives the node's. Not beside the data: that disk
+    /// may be full.
     pub(crate) fn write_config(&self) -> anyhow::Result<PathBuf> {
         let node = self.log.with_extension("toml");
         let cluster = self.log.with_extension("cluster.toml");
@@ -208,7 +209,8 @@ impl Server {
         })
     }
 
-    /// Waits until `/readyz` says 200, up to `within` from now; gives the time since the start of the process.
+    /// Waits until `/readyz` says 200, up to `within` from now; gives the time since the start of the
+    /// process.
     pub async fn ready(&mut self, within: Duration) -> anyhow::Result<Duration> {
         let asked = Instant::now();
         let mut connection = Connection::new(Arc::clone(&self.authority));

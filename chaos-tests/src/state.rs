@@ -1,4 +1,5 @@
-//! Checks KV, locks, transactions and timers on three nodes, while leaders are killed and every partition is split.
+//! Checks KV, locks, transactions and timers on three nodes, while leaders are killed and every partition is
+//! split.
 
 mod kv;
 mod lock;

@@ -1,4 +1,5 @@
-//! Checks a standard and a FIFO topic with ten queues each on three nodes, while leaders are killed and every partition is split.
+//! Checks a standard and a FIFO topic with ten queues each on three nodes, while leaders are killed and every
+//! partition is split.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,8 @@
-//! Checks workflows of 50 jobs and a join on three nodes, while leaders, workers and creators are killed and every partition is split.
+//! Checks workflows of 50 jobs and a join on three nodes, while leaders, workers and creators are killed and
+//! every partition is split.
 //!
-//! A killed client is one that drops its connection or abandons its lease, which is all that the broker can see of a kill.
+//! A killed client is one that drops its connection or abandons its lease, which is all that the broker can
+//! see of a kill.
 
 mod ledger;
 mod worker;

@@ -1,4 +1,5 @@
-//! Stops a build for an unsupported system with one sentence. The compiler would bury it under errors about missing calls.
+//! Stops a build for an unsupported system with one sentence. The compiler would bury it under errors about
+//! missing calls.
 
 use std::env;
 use std::io::{self, Write};

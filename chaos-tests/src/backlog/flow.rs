@@ -1,10 +1,11 @@
 //! Pushes numbered messages into lanes and takes them out again, each exactly once and in order.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -198,7 +199,7 @@ impl Shared {
 
     /// Every message must be the next one of its lane.
     fn check(&self, popped: &PopAnswer) -> anyhow::Result<()> {
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         for message in &popped.messages {
             let (number, _) = read_sized_payload(message.data.get()).context("payload of nobody")?;
             let lane = usize::try_from(number % self.traffic.lanes)?;

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use crate::disk::DiskUse;
@@ -18,8 +19,8 @@ pub(super) const PAYLOAD_BYTES: u64 = 256;
 /// Transaction id of each message: the text of a UUID.
 pub(super) const ID_BYTES: u64 = 36;
 
-/// One dedup row: a 16-byte key, an 8-byte offset, an 8-byte stamp. Rows outlive their message until the window ends,
-/// which is later than any run.
+/// One dedup row: a 16-byte key, an 8-byte offset, an 8-byte stamp. Rows outlive their message until the
+/// window ends, which is later than any run.
 const DEDUP_ROW_BYTES: u64 = 32;
 
 /// Data counts as live so long after it was settled: a second of retention, then a pass of the maintenance.
@@ -202,8 +203,8 @@ impl State {
     }
 }
 
-fn lock(state: &Mutex<State>) -> std::sync::MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &Mutex<State>) -> parking_lot::MutexGuard<'_, State> {
+    state.lock()
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! Joins the histories of the source and the restored cluster, as if the source had crashed during the backup.
+//! Joins the histories of the source and the restored cluster, as if the source had crashed during the
+//! backup.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use laneway_sim::oracle::history::{History, Op, Operation, Outcome, Reply};
 
-/// Responses from before the backup began must all hold. So must later ones that name a log position within the backup.
-/// Other requests in its time window get an unknown outcome, and those after it are dropped.
+/// Responses from before the backup began must all hold. So must later ones that name a log position within
+/// the backup. Other requests in its time window get an unknown outcome, and those after it are dropped.
 pub(super) fn as_of_backup(
     mut history: History,
     window: &Range<u64>,

@@ -1,6 +1,7 @@
 //! Messages of a queue with a delay, and how long theirs took.
 //!
-//! What is done here is not part of the history: the oracle knows no delays, and would miss what a pop does not yet find.
+//! What is done here is not part of the history: the oracle knows no delays, and would miss what a pop does
+//! not yet find.
 
 use std::time::{Duration, Instant};
 

@@ -38,8 +38,8 @@ pub fn find(named: Option<&Path>) -> anyhow::Result<PathBuf> {
     )
 }
 
-/// Environment of a process whose time of day is off by so much, as libfaketime writes it (`+1h`). Its monotonic clock is
-/// left alone.
+/// Environment of a process whose time of day is off by so much, as libfaketime writes it (`+1h`). Its
+/// monotonic clock is left alone.
 pub(crate) fn environment(library: &Path, offset: &str) -> Vec<(String, String)> {
     let library = library.display().to_string();
     let pairs = [
@@ -53,7 +53,8 @@ pub(crate) fn environment(library: &Path, offset: &str) -> Vec<(String, String)>
     own.into()
 }
 
-/// The same, with the offset read from a file: when that changes, so does the clock of the running process, within a second.
+/// The same, with the offset read from a file: when that changes, so does the clock of the running process,
+/// within a second.
 pub(crate) fn environment_from(library: &Path, file: &Path) -> Vec<(String, String)> {
     let mut environment = environment(library, "");
     environment.retain(|(key, _)| key != "FAKETIME");
@@ -62,7 +63,8 @@ pub(crate) fn environment_from(library: &Path, file: &Path) -> Vec<(String, Stri
     environment
 }
 
-/// What the library leaves behind for a process that was killed; removed when this is dropped, after the process's end.
+/// What the library leaves behind for a process that was killed; removed when this is dropped, after the
+/// process's end.
 #[derive(Debug)]
 pub(crate) struct Leftovers {
     process: u32,

@@ -13,7 +13,8 @@ use crate::stats::{millis, say};
 /// A node that is ready and finds no damage for so long has found none, or none that matters.
 const SETTLED: Duration = Duration::from_secs(6);
 
-/// A node that has found damage ends within this: it gives its leads away first, and waits until the others are whole.
+/// A node that has found damage ends within this: it gives its leads away first, and waits until the others
+/// are whole.
 const CONDEMNED_MAX: Duration = Duration::from_secs(60);
 
 /// What its log says then.
@@ -42,7 +43,8 @@ impl Run {
         self.nodes.remove_damaged(victim)
     }
 
-    /// Starts a node with damaged data as often as it ends by itself; when it refuses for good, it gets an empty directory.
+    /// Starts a node with damaged data as often as it ends by itself; when it refuses for good, it gets an
+    /// empty directory.
     pub(super) async fn start_until_well(&mut self, victim: u16) -> anyhow::Result<()> {
         let started = Instant::now();
         for _ in 0..STARTS_MAX {

@@ -9,7 +9,8 @@ use super::Run;
 use super::nodes::Nodes;
 use crate::host::tracer::Syncs;
 
-/// Left free where a disk is low: below the mark from which pushes are refused, and enough for everything else.
+/// Left free where a disk is low: below the mark from which pushes are refused, and enough for everything
+/// else.
 const LOW_BYTES: u64 = 200 << 20;
 
 /// A node whose log cannot be written ends within this.

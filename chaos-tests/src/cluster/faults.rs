@@ -94,7 +94,8 @@ impl Run {
         all[self.rng.random_range(0..all.len())]
     }
 
-    /// Does something to the nodes under probes of these partitions at nodes `at`, and waits until each partition has acked a push.
+    /// Does something to the nodes under probes of these partitions at nodes `at`, and waits until each
+    /// partition has acked a push.
     pub(super) async fn measure(
         &mut self,
         partitions: &[u16],
@@ -374,8 +375,8 @@ impl Run {
         Ok(())
     }
 
-    /// Kills leaders of partitions, catalog included, until `node` has led each once. Survivors stand for election in an order of
-    /// their own, in which it may never be the first: then it is handed the lead.
+    /// Kills leaders of partitions, catalog included, until `node` has led each once. Survivors stand for
+    /// election in an order of their own, in which it may never be the first: then it is handed the lead.
     pub(super) async fn make_lead(&mut self, node: u16) -> anyhow::Result<()> {
         const KILLS_MAX: u32 = 60;
         const KILLS_IN_VAIN_MAX: u32 = 4;

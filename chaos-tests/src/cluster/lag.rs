@@ -7,7 +7,8 @@ use crate::cluster::faults::CATCH_UP_MAX;
 use crate::stats::{millis, say};
 
 impl Run {
-    /// Kills a follower, pushes much, starts it; kills it `kills` times while it catches up; then lets it lead every group.
+    /// Kills a follower, pushes much, starts it; kills it `kills` times while it catches up; then lets it
+    /// lead every group.
     pub(super) async fn lag(&mut self, mib: u32, kills: u32) -> anyhow::Result<()> {
         let victim = self.least_leading().await;
         self.begins(&[victim]);

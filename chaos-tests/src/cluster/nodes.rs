@@ -496,7 +496,8 @@ impl Nodes {
         panics.sum()
     }
 
-    /// Lines of the nodes' logs that a healthy broker never writes: panics and errors. All are counted, the first given.
+    /// Lines of the nodes' logs that a healthy broker never writes: panics and errors. All are counted, the
+    /// first given.
     pub(crate) fn bad_log_lines(&self, shown_max: usize) -> (usize, Vec<String>) {
         let (mut count, mut shown) = (0, Vec::new());
         for slot in &self.slots {

@@ -16,7 +16,8 @@ use crate::workload::setup::Fleet;
 /// A probe waits so long for one push, then tries the next: a node that stopped never answers.
 const PROBE_DEADLINE: Duration = Duration::from_millis(100);
 
-/// How long the two probes of a partition over a node wait for an answer. A node that is slow answers only to the second one.
+/// How long the two probes of a partition over a node wait for an answer. A node that is slow answers only to
+/// the second one.
 const PATIENCE: [Duration; 2] = [PROBE_DEADLINE, GAP_MAX];
 
 /// Between two pushes of a probe.
@@ -53,8 +54,8 @@ pub(crate) struct Lanes {
 }
 
 impl Lanes {
-    /// Pushes a message to each lane; the last of the queue's groups settles it: a pop tells a lane's id, and that its partition.
-    /// Nothing else may use the group meanwhile.
+    /// Pushes a message to each lane; the last of the queue's groups settles it: a pop tells a lane's id, and
+    /// that its partition. Nothing else may use the group meanwhile.
     pub(crate) async fn find(client: &mut Client, plan: &QueuePlan) -> anyhow::Result<Self> {
         let group = plan.groups.last().expect("every queue of the load has a group");
         let names: Vec<String> = (0..plan.lanes).map(lane_name).collect();
@@ -159,7 +160,8 @@ impl Armed {
         Self { probes }
     }
 
-    /// Pushes until each partition has acked one; gives the time since the fault, `None` where that took too long.
+    /// Pushes until each partition has acked one; gives the time since the fault, `None` where that took too
+    /// long.
     pub(crate) async fn gaps(self, fault: Instant) -> BTreeMap<u16, Option<Duration>> {
         let mut gaps: BTreeMap<u16, Option<Duration>> = BTreeMap::new();
         let mut acked: BTreeMap<u16, watch::Sender<bool>> = BTreeMap::new();

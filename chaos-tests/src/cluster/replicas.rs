@@ -36,7 +36,8 @@ pub(crate) async fn sample(nodes: &Nodes, recorder: &Recorder) -> Vec<DigestSeen
     seen
 }
 
-/// Waits until all nodes showed the same digest of every group at the same applied index. Errors: what differs.
+/// Waits until all nodes showed the same digest of every group at the same applied index. Errors: what
+/// differs.
 pub(crate) async fn converge(nodes: &Nodes, recorder: &Recorder) -> Result<Duration, String> {
     converge_on(nodes, recorder, nodes.all().len()).await
 }

@@ -292,7 +292,8 @@ impl Fault {
         (self.row().place == Place::Own).then_some(Hosts::Own)
     }
 
-    /// Whether no node loses anything that it wrote. Where one does, a journal, which is never synced, may have gaps on all nodes.
+    /// Whether no node loses anything that it wrote. Where one does, a journal, which is never synced, may
+    /// have gaps on all nodes.
     pub fn keeps_data(self) -> bool {
         match self {
             Self::KillLeader

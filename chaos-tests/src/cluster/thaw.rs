@@ -1,4 +1,5 @@
-//! What a frozen leader is asked as it thaws: things that have changed while it slept, one lane of each partition that it led.
+//! What a frozen leader is asked as it thaws: things that have changed while it slept, one lane of each
+//! partition that it led.
 //!
 //! Every question and answer is part of the history; the oracle knows what is stale.
 
@@ -88,7 +89,8 @@ impl Thawed {
         target
     }
 
-    /// Asks the thawing node four things at once. Gives the numbers of successes, refusals and unknown outcomes.
+    /// Asks the thawing node four things at once. Gives the numbers of successes, refusals and unknown
+    /// outcomes.
     pub(super) fn ask(mut self, fleet: &mut Fleet) -> impl Future<Output = [u32; 3]> + Send + use<> {
         let [mut popper, mut acker, mut pusher, mut lister] = [(); 4].map(|()| fleet.client_at(self.victim));
         async move {

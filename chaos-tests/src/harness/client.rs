@@ -49,7 +49,8 @@ impl Client {
         self.retry(call).await
     }
 
-    /// Resends the messages to the queue or topic at `path` until it has taken them all. Returns their results.
+    /// Resends the messages to the queue or topic at `path` until it has taken them all. Returns their
+    /// results.
     pub(crate) async fn store(&mut self, path: &str, messages: &[Value]) -> Result<Vec<Value>> {
         let (path, body) = (format!("{path}/messages"), json!({"messages": messages}));
         let started = Instant::now();

@@ -107,7 +107,8 @@ impl<'a, S: Scenario> Queue<'a, S> {
         wait_for("an empty queue", is_empty).await
     }
 
-    /// The first delivery of each stored message, with its arrival. A message that was stored twice has two sequence numbers.
+    /// The first delivery of each stored message, with its arrival. A message that was stored twice has two
+    /// sequence numbers.
     pub(crate) fn first_deliveries(&self) -> Vec<(Value, OffsetDateTime)> {
         let (mut seen, mut firsts) = (BTreeSet::new(), Vec::new());
         for receive in self.receives.borrow().iter() {

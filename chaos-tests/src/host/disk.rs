@@ -75,8 +75,8 @@ impl Disk {
         Ok(())
     }
 
-    /// The moment at which the power goes: nothing that is not synced by now is kept. Whoever uses the disk gets errors from now on;
-    /// [`Self::power_on`] must follow once nobody does.
+    /// The moment at which the power goes: nothing that is not synced by now is kept. Whoever uses the disk
+    /// gets errors from now on; [`Self::power_on`] must follow once nobody does.
     pub(crate) fn power_off(&self) -> anyhow::Result<()> {
         let at = self.mounted_at.display().to_string();
         let program = IOCTL_PROGRAMS.iter().find(|name| has_program(name));
@@ -177,8 +177,8 @@ impl Disk {
         Ok(())
     }
 
-    /// The kernel gives the file system up and lets nobody write any more, as after an error of the disk. [`Self::power_on`]
-    /// ends it.
+    /// The kernel gives the file system up and lets nobody write any more, as after an error of the disk.
+    /// [`Self::power_on`] ends it.
     pub(crate) fn turn_read_only(&self) -> anyhow::Result<()> {
         let at = self.mounted_at.display().to_string();
         run("mount", &["-o", "remount,abort", &at])?;

@@ -1,4 +1,5 @@
-//! A process held by the cgroup freezer: unlike after SIGSTOP, nobody is told, and not even SIGKILL reaches it.
+//! A process held by the cgroup freezer: unlike after SIGSTOP, nobody is told, and not even SIGKILL reaches
+//! it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

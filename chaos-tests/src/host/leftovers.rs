@@ -1,4 +1,5 @@
-//! What runs have made, so that it can be removed: by themselves at their end, by the next run if they were killed.
+//! What runs have made, so that it can be removed: by themselves at their end, by the next run if they were
+//! killed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -142,7 +143,8 @@ fn start_of(process: u32) -> Option<String> {
     started_in(&stat)
 }
 
-/// Field 22 of `/proc/ID/stat`, unless field 3 says that it is dead; counted after the name, which may hold spaces.
+/// Field 22 of `/proc/ID/stat`, unless field 3 says that it is dead; counted after the name, which may hold
+/// spaces.
 fn started_in(stat: &str) -> Option<String> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace();

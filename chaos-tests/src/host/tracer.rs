@@ -1,4 +1,5 @@
-//! strace on a node: its syncs of files take long, or fail. Every system call gets slower meanwhile, as on a machine that is ill.
+//! strace on a node: its syncs of files take long, or fail. Every system call gets slower meanwhile, as on a
+//! machine that is ill.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};

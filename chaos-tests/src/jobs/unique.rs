@@ -14,7 +14,8 @@ use crate::stats::say;
 
 const SENDERS: usize = 100;
 
-/// Nothing is received until the end, because a send with an unknown outcome could rightly take a key that an ack has freed.
+/// Nothing is received until the end, because a send with an unknown outcome could rightly take a key that an
+/// ack has freed.
 pub(super) async fn run(run: &Run) -> Result<()> {
     let queue = Queue::create(run, "unique", json!({})).await?;
     let message = |key: usize| [json!({"body": key.to_string(), "uniqueKey": key.to_string()})];

@@ -1,4 +1,5 @@
-//! The command line of the matrix: which faults, which workloads, where, and what of that this machine can do.
+//! The command line of the matrix: which faults, which workloads, where, and what of that this machine can
+//! do.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,7 +16,8 @@ use crate::server::Settings;
 use crate::stats::say;
 use crate::workload::named::Workload;
 
-/// Faults of `--smoke`: what kills, stops, delays and damages without any rights, then what needs hosts of their own.
+/// Faults of `--smoke`: what kills, stops, delays and damages without any rights, then what needs hosts of
+/// their own.
 const SMOKE: [Fault; 10] = [
     Fault::KillLeader,
     Fault::KillAll,
@@ -62,7 +64,8 @@ pub struct MatrixArgs {
     /// Run the nodes with default storage settings, instead of tiny WAL segments and frequent checkpoints.
     #[arg(long)]
     roomy_storage: bool,
-    /// A few faults, a small run of `messages`, and `state`; without root or what else hosts need, those that loopback can.
+    /// A few faults, a small run of `messages`, and `state`; without root or what else hosts need, those that
+    /// loopback can.
     #[arg(long, conflicts_with_all = ["faults", "workloads", "every_pair", "minutes", "hosts"])]
     smoke: bool,
     /// Say what there is and what it needs, and run nothing.

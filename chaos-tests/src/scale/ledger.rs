@@ -2,10 +2,10 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::stats::say;
 
@@ -19,10 +19,11 @@ pub(super) struct Ledger(Mutex<Vec<u64>>);
 
 impl Ledger {
     pub(super) fn arrivals(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
-    /// Sends 0, 1, 2 and so on until `done`, repeating each until it is confirmed. Then waits for all to arrive.
+    /// Sends 0, 1, 2 and so on until `done`, repeating each until it is confirmed. Then waits for all to
+    /// arrive.
     pub(super) async fn check(
         &self,
         name: &str,

@@ -1,4 +1,5 @@
-//! A tyo-mq producer, and a consumer with a durable, acknowledged subscription. Both use Engine.IO long polling.
+//! A tyo-mq producer, and a consumer with a durable, acknowledged subscription. Both use Engine.IO long
+//! polling.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

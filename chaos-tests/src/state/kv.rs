@@ -135,7 +135,8 @@ impl State {
     }
 }
 
-/// Just-in-time linearization: follows every possible order, and at each response drops those that lack its operation.
+/// Just-in-time linearization: follows every possible order, and at each response drops those that lack its
+/// operation.
 fn check(mut history: Vec<Operation>) -> Result<()> {
     // A put with an unknown outcome was applied if its value was seen. Otherwise nothing depends on it.
     let seen: BTreeMap<_, _> = history

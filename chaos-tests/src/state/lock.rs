@@ -1,4 +1,5 @@
-//! A lock has one holder at a time, its tokens fence old holders, and guarded transactions do not starve renewals.
+//! A lock has one holder at a time, its tokens fence old holders, and guarded transactions do not starve
+//! renewals.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -139,7 +140,8 @@ impl Contender {
         Ok(result)
     }
 
-    /// Pushes its last token under that token's guard, also after it has lost the lock. One lane puts all commits in order.
+    /// Pushes its last token under that token's guard, also after it has lost the lock. One lane puts all
+    /// commits in order.
     async fn transact(&self, run: &Run) -> Result<()> {
         let mut client = run.client();
         while !run.is_ending.get() {

@@ -1,4 +1,5 @@
-//! Transactions that ack an order, move its amount between two keys and push a receipt take effect exactly once.
+//! Transactions that ack an order, move its amount between two keys and push a receipt take effect exactly
+//! once.
 
 use std::time::Duration;
 
@@ -88,7 +89,8 @@ async fn work(run: &Run) -> Result<()> {
     }
 }
 
-/// Returns how many snapshots it read. One that conflicts with transfers for too long is rejected, which is allowed.
+/// Returns how many snapshots it read. One that conflicts with transfers for too long is rejected, which is
+/// allowed.
 async fn audit(run: &Run) -> Result<usize> {
     let (mut client, mut audits) = (run.client(), 0);
     while !run.is_ending.get() {

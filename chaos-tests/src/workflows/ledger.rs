@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-/// The jobs of a workflow have numbers: first the parts, then the job that adds them if there is one, then the join.
+/// The jobs of a workflow have numbers: first the parts, then the job that adds them if there is one, then
+/// the join.
 pub(super) const PARTS: u64 = 50;
 pub(super) const PAGER: u64 = PARTS;
 pub(super) const JOIN: u64 = PARTS + 1;
@@ -50,7 +51,8 @@ struct Job {
 pub(super) struct Ledger(BTreeMap<(u64, u64), Job>);
 
 impl Ledger {
-    /// Fails if the delivery shows that its step started twice or early. Returns the receipt of an earlier attempt.
+    /// Fails if the delivery shows that its step started twice or early. Returns the receipt of an earlier
+    /// attempt.
     pub(super) fn deliver(&mut self, delivery: &Delivery) -> Result<Option<Value>> {
         let job = self
             .0
@@ -85,7 +87,8 @@ impl Ledger {
         }
     }
 
-    /// Checks that a workflow has one record for each job, with the result of the first ack of its last attempt.
+    /// Checks that a workflow has one record for each job, with the result of the first ack of its last
+    /// attempt.
     pub(super) fn check_records(&self, flow: u64, records: &[Value]) -> Result<()> {
         let jobs = self.0.range((flow, 0)..=(flow, JOIN));
         let (delivered, recorded) = (jobs.clone().count(), records.len());

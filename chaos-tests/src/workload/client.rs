@@ -1,6 +1,7 @@
 //! One client's HTTP connections to the nodes.
 //!
-//! It asks any node, and another one when it cannot connect; a node that broke off or kept silent is left alone for a while.
+//! It asks any node, and another one when it cannot connect; a node that broke off or kept silent is left
+//! alone for a while.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -214,8 +215,8 @@ impl HttpBroker {
         Err(last)
     }
 
-    /// Parses a successful response and converts it. `convert` returns `None` for a breach of the wire contract, which fails
-    /// the run and leaves the outcome unknown.
+    /// Parses a successful response and converts it. `convert` returns `None` for a breach of the wire
+    /// contract, which fails the run and leaves the outcome unknown.
     pub(super) fn read<T: DeserializeOwned, U>(
         &self,
         verb: &str,

@@ -127,8 +127,8 @@ impl Fleet {
         .context("clients did not end")
     }
 
-    /// Drains all groups, each with a client of its own, then lists the dead letters and looks for leaks. `patience` is how
-    /// often each drain may meet a failure.
+    /// Drains all groups, each with a client of its own, then lists the dead letters and looks for leaks.
+    /// `patience` is how often each drain may meet a failure.
     pub(crate) async fn drain_all(&mut self, patience: u32) -> anyhow::Result<()> {
         let nodes: Vec<_> = self.shared.nodes.iter().map(|address| address.node).collect();
         self.drain(&nodes, patience).await

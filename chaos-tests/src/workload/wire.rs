@@ -1,4 +1,5 @@
-//! Conversions between the workload's types and the HTTP contract. `None` means that a response breaks the contract.
+//! Conversions between the workload's types and the HTTP contract. `None` means that a response breaks the
+//! contract.
 
 use bytes::Bytes;
 use laneway_sim::oracle::history::{
@@ -10,7 +11,8 @@ use serde_json::json;
 use crate::api::{self, QUEUE_MODE_GROUP, path_segment};
 use crate::payload::{is_poison, payload_hash};
 
-/// What the machine says of an item. Any other text says that its target was refused, or may have been carried out.
+/// What the machine says of an item. Any other text says that its target was refused, or may have been
+/// carried out.
 const VERDICTS: [&str; 5] = [
     "invalid or expired lease",
     "transaction is unresolvable, already committed, or acknowledgment is stale",

@@ -14,8 +14,8 @@ use chaos_tests::{cluster, kill9};
 use laneway_sim::oracle;
 use laneway_sim::oracle::history::{History, Op, Operation, Outcome, Popped, Reply};
 
-/// The broker's binary in the target folder of this test: a test of another package has no `CARGO_BIN_EXE`. A test run of the
-/// whole workspace has just built it; else it is built now.
+/// The broker's binary in the target folder of this test: a test of another package has no `CARGO_BIN_EXE`. A
+/// test run of the whole workspace has just built it; else it is built now.
 fn laneway() -> PathBuf {
     let own = std::env::current_exe().expect("a test knows its own path");
     let profile = own.ancestors().nth(2).expect("<target>/<profile>/deps/<test>");
@@ -115,7 +115,8 @@ async fn three_nodes_lose_nothing_when_a_leader_is_killed() {
     );
 }
 
-/// What passed must not pass any more once a stored message was never delivered, or a lease given out a second time.
+/// What passed must not pass any more once a stored message was never delivered, or a lease given out a
+/// second time.
 fn assert_tampering_is_found(path: &Path) {
     let file = File::open(path).expect("a run writes its history");
     let history = History::read(BufReader::new(file)).expect("a history was written");

@@ -1,5 +1,5 @@
-//! The task that ships a serving cluster's log. It runs on every node: the catalog's leader archives, the others copy its report,
-//! and all watch for a promotion.
+//! The task that ships a serving cluster's log. It runs on every node: the catalog's leader archives, the
+//! others copy its report, and all watch for a promotion.
 //!
 //! The archive is the only record of progress, so a new leader continues from what it finds there.
 
@@ -26,8 +26,8 @@ use crate::{ArchiveSettings, Chain, Error, Head};
 /// A check for a promotion that takes longer counts as failed. A starting node waits this long for it.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After this many failed uses of the store in a row, the leader makes way for a node that can use it. The others give up
-/// after one, so that an outage of the whole store moves no leadership.
+/// After this many failed uses of the store in a row, the leader makes way for a node that can use it. The
+/// others give up after one, so that an outage of the whole store moves no leadership.
 const LEADER_FAILURES_MAX: u32 = 3;
 
 /// How often a node that does not archive copies the report.
@@ -62,7 +62,8 @@ enum Failure {
 }
 
 impl Archiver {
-    /// Returns once the node may serve: it is fenced if the archive shows a promotion, and serves if the archive is unreachable.
+    /// Returns once the node may serve: it is fenced if the archive shows a promotion, and serves if the
+    /// archive is unreachable.
     pub async fn start(node: Node, chain: Chain, settings: &ArchiveSettings, is_authenticated: bool) -> Self {
         let context = Arc::new(Context {
             node,
@@ -136,7 +137,8 @@ impl Context {
         Ok(())
     }
 
-    /// A directory that is not mounted looks empty. A new archive there would fill the node's own disk, and hide a promotion.
+    /// A directory that is not mounted looks empty. A new archive there would fill the node's own disk, and
+    /// hide a promotion.
     fn check_not_missing(&self, head: &Head) -> Result<(), Error> {
         let url = &self.settings.url;
         if head.number() == 0 && self.node.archive().has_archived_at(url) {
@@ -147,7 +149,8 @@ impl Context {
         Ok(())
     }
 
-    /// Notes in the catalog that the directory holds this cluster's archive. A bucket that looks empty is empty.
+    /// Notes in the catalog that the directory holds this cluster's archive. A bucket that looks empty is
+    /// empty.
     async fn remember_directory(&self, head: &Head) -> Result<(), RequestError> {
         let (archive, url) = (self.node.archive(), &self.settings.url);
         let scheme = url.trim().split_once("://").map(|(scheme, _)| scheme);

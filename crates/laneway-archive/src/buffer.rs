@@ -1,7 +1,8 @@
 //! Memory for one object, which goes back to the system when it is dropped.
 //!
-//! An object is filled on one thread and dropped on another. mimalloc keeps such a block until the first thread has made a
-//! hundred more large allocations, so a stream of objects would pile up hundreds of megabytes.
+//! An object is filled on one thread and dropped on another. mimalloc keeps such a block until the first
+//! thread has made a hundred more large allocations, so a stream of objects would pile up hundreds of
+//! megabytes.
 
 use std::ops::DerefMut;
 use std::{fmt, io};

@@ -66,7 +66,8 @@ impl Head {
         Some((record, record.base()?))
     }
 
-    /// Set if the newest record is damaged. [`Self::record`] is then a placeholder, and there is no point or base to continue.
+    /// Set if the newest record is damaged. [`Self::record`] is then a placeholder, and there is no point or
+    /// base to continue.
     pub fn damage(&self) -> Option<&Error> {
         self.damage.as_ref()
     }
@@ -133,7 +134,8 @@ impl Chain {
         Ok(true)
     }
 
-    /// A head with the owner and links of the last readable record, so that the next record links past the damaged one.
+    /// A head with the owner and links of the last readable record, so that the next record links past the
+    /// damaged one.
     async fn damaged_head(&self, number: u64, damage: Error) -> Result<Head, Error> {
         let Some(readable) = self.at_or_before(number, &mut None).await? else {
             return Err(damage);

@@ -70,7 +70,8 @@ impl EntryReader {
         self.reader.read_ahead(bytes);
     }
 
-    /// The next entries of some group, or `None` once the point is complete. After an error, start again with a new reader.
+    /// The next entries of some group, or `None` once the point is complete. After an error, start again with
+    /// a new reader.
     pub async fn next(&mut self) -> Result<Option<(PartitionId, Vec<WalEntry>)>, Error> {
         if !self.has_more().await? {
             return match self

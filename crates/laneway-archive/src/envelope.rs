@@ -5,9 +5,10 @@
 //! encrypted:  "LWar" ‖ u8 version ‖ 1 ‖ 8 bytes key id ‖ 32 bytes salt ‖ AES-256-GCM(zstd(content)) ‖ u64 checksum
 //! ```
 //!
-//! The checksum is the xxh3 of all before it, seeded with the xxh3 of the object's name. Every version keeps it, so that damage
-//! is told apart from a wrong key and from a newer format. Each object has its own key, derived from the salt with HKDF-SHA256.
-//! The name is the associated data, so an object cannot stand in for another.
+//! The checksum is the xxh3 of all before it, seeded with the xxh3 of the object's name. Every version keeps
+//! it, so that damage is told apart from a wrong key and from a newer format. Each object has its own key,
+//! derived from the salt with HKDF-SHA256. The name is the associated data, so an object cannot stand in for
+//! another.
 
 use bytes::Bytes;
 use ring::aead::Aad;

@@ -1,7 +1,8 @@
 //! The archive's key, and the ways in which a file can spell it.
 //!
-//! Release 0.4 derived the key from the bytes of a UTF-16 file, or from a key together with its comment. So one secret has
-//! several cipher keys. All of them decrypt, and an archive is continued with the one that it already uses.
+//! Release 0.4 derived the key from the bytes of a UTF-16 file, or from a key together with its comment. So
+//! one secret has several cipher keys. All of them decrypt, and an archive is continued with the one that it
+//! already uses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -40,8 +41,8 @@ impl fmt::Debug for Key {
 }
 
 impl Key {
-    /// Takes a key file's content. Text is the same key in UTF-8 and UTF-16, whatever white space surrounds it. A key of
-    /// hexadecimal digits may also have comments.
+    /// Takes a key file's content. Text is the same key in UTF-8 and UTF-16, whatever white space surrounds
+    /// it. A key of hexadecimal digits may also have comments.
     pub fn new(content: &[u8]) -> Result<Self, Error> {
         let literal = match std::str::from_utf8(content) {
             Ok(text) => text.trim_start_matches('\u{feff}').trim().as_bytes(),
@@ -58,7 +59,8 @@ impl Key {
             .map(secret_in)
             .map(spellings_of)
             .unwrap_or_default();
-        // A new archive gets the key that 0.4 derives from this file, unless no other copy of the secret could open it then.
+        // A new archive gets the key that 0.4 derives from this file, unless no other copy of the secret
+        // could open it then.
         let active = spellings.iter().position(|spelling| spelling == literal);
         if active.is_none() {
             spellings.push(literal.to_vec());
@@ -102,7 +104,8 @@ impl CipherKey {
     }
 }
 
-/// Any other text may hold `#` as part of the secret, so only 64 hexadecimal digits are told from their comments.
+/// Any other text may hold `#` as part of the secret, so only 64 hexadecimal digits are told from their
+/// comments.
 fn secret_in(text: &str) -> &str {
     let lines = text.split(['\r', '\n']);
     let lines = lines.map(|line| line.split_once('#').map_or(line, |(before, _)| before).trim());

@@ -8,8 +8,10 @@
 //! ```
 //!
 //! **Invariants**
-//! * Every object is created conditionally and never changed. Of two writers of a record, one wins and the other reads it.
-//! * Data is uploaded before the record that names it, and deleted after it. So whatever is listed can be restored.
+//! * Every object is created conditionally and never changed. Of two writers of a record, one wins and the
+//!   other reads it.
+//! * Data is uploaded before the record that names it, and deleted after it. So whatever is listed can be
+//!   restored.
 //! * The store is the only record of progress.
 //!
 //! This crate serves `laneway-server`. Its items may change in any release.

@@ -25,7 +25,8 @@ pub(crate) fn record_number(name: &str) -> Option<u64> {
 pub(crate) struct Upload {
     /// [`POINTS`] or [`BASES`].
     pub(crate) prefix: &'static str,
-    /// When it began: the head's number for a point, and the time for a base. This tells when it can no longer be recorded.
+    /// When it began: the head's number for a point, and the time for a base. This tells when it can no
+    /// longer be recorded.
     pub(crate) start: u64,
     pub(crate) cluster: u64,
     pub(crate) id: u64,

@@ -30,7 +30,8 @@ impl Chain {
         self
     }
 
-    /// Waits minutes for a store that is overloaded or has stopped responding. For long reads, which would lose their progress.
+    /// Waits minutes for a store that is overloaded or has stopped responding. For long reads, which would
+    /// lose their progress.
     #[must_use]
     pub fn patient(&self) -> Self {
         let mut chain = self.clone();

@@ -80,7 +80,8 @@ impl Chain {
         }
     }
 
-    /// The plan that comes as close to `plan` as one can through an older base of its series. `None` if there is no such base.
+    /// The plan that comes as close to `plan` as one can through an older base of its series. `None` if there
+    /// is no such base.
     pub(crate) async fn plan_without_base(&self, plan: &Plan) -> Result<Option<Plan>, Error> {
         let mut index = self.index().await?;
         index.spans.retain_mut(|span| {
@@ -162,7 +163,8 @@ impl Chain {
         ))
     }
 
-    /// Finds the newest readable point at or before `at` by bisection, and an unreadable record that may be a better one.
+    /// Finds the newest readable point at or before `at` by bisection, and an unreadable record that may be a
+    /// better one.
     async fn search(
         &self,
         first: u64,

@@ -17,7 +17,8 @@ pub(crate) struct ReadAhead {
     points: Points,
     last: u64,
     queue: VecDeque<OpenPoint>,
-    /// What follows the queue, once that is known. An error waits here until the good points before it are consumed.
+    /// What follows the queue, once that is known. An error waits here until the good points before it are
+    /// consumed.
     end: Option<Result<(), Error>>,
 }
 

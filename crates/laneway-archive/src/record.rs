@@ -43,7 +43,8 @@ pub enum Body {
     },
 }
 
-/// The log entries between two moments. Indexes are in the order of a backup: the partitions, then the catalog.
+/// The log entries between two moments. Indexes are in the order of a backup: the partitions, then the
+/// catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
     /// The same for all points and bases between two gaps.

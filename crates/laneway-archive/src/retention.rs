@@ -1,7 +1,7 @@
 //! Deletes what is older than `retain`, and uploads that were never recorded.
 //!
-//! The order is: bases' records, then the other records, then the data that no record names. A base's record is what makes
-//! times restorable, so a pass that is killed at any step leaves no listed time incomplete.
+//! The order is: bases' records, then the other records, then the data that no record names. A base's record
+//! is what makes times restorable, so a pass that is killed at any step leaves no listed time incomplete.
 
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ impl Retention {
         }
     }
 
-    /// One pass, with a bounded amount of work. It deletes nothing while a record that it needs is unreadable.
+    /// One pass, with a bounded amount of work. It deletes nothing while a record that it needs is
+    /// unreadable.
     pub async fn run(&mut self, now: WallTime) -> Result<(), Error> {
         // The head comes first: the index must have every base that was recorded up to it.
         let head = self.chain.head().await?;
@@ -166,7 +167,8 @@ impl Retention {
     }
 }
 
-/// The first record to keep, so that every time from `horizon` on stays restorable, and the newest in any case.
+/// The first record to keep, so that every time from `horizon` on stays restorable, and the newest in any
+/// case.
 fn floor(head: &Head, index: &Index, horizon: WallTime) -> u64 {
     let horizon = horizon.min(index.newest().unwrap_or_default());
     let spans = index.spans.iter().filter(|span| span.to() >= horizon);

@@ -75,7 +75,8 @@ impl ArchiveSettings {
         })
     }
 
-    /// Like the other checks, its error describes a valid value. It does not quote this one, which may hold a password.
+    /// Like the other checks, its error describes a valid value. It does not quote this one, which may hold a
+    /// password.
     pub fn check_url(url: &str) -> Result<(), &'static str> {
         locate(url).map(drop)
     }

@@ -1,6 +1,7 @@
 //! A standby restores the newest point, keeps applying new ones, and can be promoted to a new cluster.
 //!
-//! One task, the [`Runner`], owns the data directory. Requests reach it through a [`Standby`], and interrupt its downloads.
+//! One task, the [`Runner`], owns the data directory. Requests reach it through a [`Standby`], and interrupt
+//! its downloads.
 
 mod follow;
 mod promote;
@@ -59,7 +60,8 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Takes the data directory, and checks the settings against its data. Returns `None` if it is ready to serve.
+    /// Takes the data directory, and checks the settings against its data. Returns `None` if it is ready to
+    /// serve.
     pub async fn open(
         chain: Chain,
         target: Target,
@@ -148,7 +150,8 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Runs until a promotion or a stop, and then releases the data directory. Dropping the future is as safe as a crash.
+    /// Runs until a promotion or a stop, and then releases the data directory. Dropping the future is as safe
+    /// as a crash.
     ///
     /// Fails if the settings do not fit the archive. If nothing was loaded yet, it leaves no data.
     pub async fn run(mut self) -> Result<Ended, RestoreError> {

@@ -28,12 +28,14 @@ pub enum Created {
 /// Objects by name. Reads and lists must reflect every write that has completed.
 #[async_trait]
 pub trait Store: fmt::Debug + Send + Sync + 'static {
-    /// Stores the object durably and as a whole, unless the name exists. After an error it may or may not be stored.
+    /// Stores the object durably and as a whole, unless the name exists. After an error it may or may not be
+    /// stored.
     async fn create(&self, name: &str, object: Bytes) -> Result<Created, Error>;
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, Error>;
 
-    /// The first `limit` names that start with `prefix` and sort after `after`. There are fewer only at the end.
+    /// The first `limit` names that start with `prefix` and sort after `after`. There are fewer only at the
+    /// end.
     async fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>, Error>;
 
     /// Succeeds also if the name does not exist.

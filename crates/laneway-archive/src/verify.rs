@@ -30,9 +30,11 @@ struct Watched<R> {
 }
 
 impl Chain {
-    /// Checks every checksum, and that no index is missing. It uses a thread, so it is not for the simulation.
+    /// Checks every checksum, and that no index is missing. It uses a thread, so it is not for the
+    /// simulation.
     ///
-    /// A damaged base is an error even if an older one stands in for it. The last good point is then the plan's own.
+    /// A damaged base is an error even if an older one stands in for it. The last good point is then the
+    /// plan's own.
     pub async fn verify(&self, plan: &Plan) -> Result<Verified, Error> {
         match self.verify_base(plan).await {
             Ok(()) => self.verify_points(plan).await,

@@ -1,10 +1,11 @@
 //! What a workload needs of a broker, and the messages that it sends.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use rand::distr::{Alphanumeric, SampleString};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -93,10 +94,7 @@ impl Tally {
     pub(crate) fn received(&self, payload: &[u8]) -> Result<()> {
         let stamp = str::from_utf8(payload.get(..STAMP_DIGITS).context("a payload is truncated")?)?;
         let latency = (*EPOCH + Duration::from_micros(stamp.parse()?)).elapsed();
-        self.latencies_ms
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(latency.as_secs_f64() * 1e3);
+        self.latencies_ms.lock().push(latency.as_secs_f64() * 1e3);
         Ok(())
     }
 
@@ -106,6 +104,6 @@ impl Tally {
     }
 
     pub(crate) fn take_latencies_ms(&self) -> Vec<f64> {
-        std::mem::take(&mut self.latencies_ms.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.latencies_ms.lock())
     }
 }

@@ -24,7 +24,8 @@ pub(crate) struct Cluster {
     dev: Option<DevCluster>,
     /// The nodes, unless `dev` started them.
     nodes: Vec<Process>,
-    /// Whether `nodes` get time to exit, which is when an instrumented binary writes its profile. Otherwise they are killed.
+    /// Whether `nodes` get time to exit, which is when an instrumented binary writes its profile. Otherwise
+    /// they are killed.
     stops_gracefully: bool,
     dir: TempDir,
 }

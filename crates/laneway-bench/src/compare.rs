@@ -1,4 +1,5 @@
-//! Laneway beside NATS and RabbitMQ, each through its client library, with and without a delay between the nodes.
+//! Laneway beside NATS and RabbitMQ, each through its client library, with and without a delay between the
+//! nodes.
 
 mod chart;
 mod nats;
@@ -32,7 +33,8 @@ pub(crate) struct Options {
     /// The NATS binary.
     #[arg(long, default_value = "nats-server")]
     nats_server: PathBuf,
-    /// The path of RabbitMQ's start script. The default is that of Debian's package. `epmd` must be on the PATH.
+    /// The path of RabbitMQ's start script. The default is that of Debian's package. `epmd` must be on the
+    /// PATH.
     #[arg(long, default_value = "/usr/lib/rabbitmq/bin/rabbitmq-server")]
     rabbitmq_server: PathBuf,
     /// The round trips between the nodes, in milliseconds. Each gets its own tables.

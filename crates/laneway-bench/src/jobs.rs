@@ -35,7 +35,8 @@ const BURST: Duration = Duration::from_secs(2);
 pub(crate) async fn run(args: &Args, messages: u32) -> Result<String> {
     let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
     let queues = MessageQueues(client);
-    // The backlog of `overtake` fills the caches, which would otherwise count as a cost of scheduled messages.
+    // The backlog of `overtake` fills the caches, which would otherwise count as a cost of scheduled
+    // messages.
     Ok(HEADER.to_owned()
         + &rates(&queues, 2 * args.window()).await?
         + &overtake(&queues, messages).await?

@@ -1,7 +1,7 @@
 //! Lane queues over HTTP. The client uses hyper directly, because it shares its cores with the nodes.
 
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::net::TcpStream;
@@ -76,7 +77,7 @@ impl Laneway {
     /// The error of a rejected request downcasts to its [`StatusCode`].
     pub(crate) async fn call(&self, client: usize, method: &str, path: &str, body: String) -> Result<Bytes> {
         let node = client % self.addresses.len();
-        let idle = || self.idle[node].lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = || self.idle[node].lock();
         let pooled = idle().pop().filter(|sender| !sender.is_closed());
         let mut sender = match pooled {
             Some(sender) => sender,

@@ -1,10 +1,11 @@
 //! Lane queues through the producer and the worker of `laneway-client`.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Result;
 use laneway_client::{Client, Cluster, Failure, Message, NewMessage, Producer};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -34,7 +35,7 @@ impl Library {
     }
 
     fn producer(&self, queue: &str) -> Producer {
-        let mut producers = self.producers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut producers = self.producers.lock();
         let start = || self.cluster.lane_queue(queue).producer();
         producers.entry(queue.to_owned()).or_insert_with(start).clone()
     }

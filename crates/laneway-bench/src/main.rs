@@ -35,7 +35,8 @@ struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `archive`, `compare`, `failover`, `jobs`, `messages`, `nodes`, `partitions`, `single`, `tls` and `topics`, which report the median.
+    /// Rounds of `archive`, `compare`, `failover`, `jobs`, `messages`, `nodes`, `partitions`, `single`, `tls`
+    /// and `topics`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -47,7 +48,8 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Benchmark {
-    /// Throughput, latency and memory beside NATS JetStream and RabbitMQ (three replicas, synced), in alternating rounds.
+    /// Throughput, latency and memory beside NATS JetStream and RabbitMQ (three replicas, synced), in
+    /// alternating rounds.
     #[cfg(feature = "compare")]
     Compare(compare::Options),
     /// The workloads of `compare` on a message queue (`/v1`) and on a lane queue.
@@ -56,7 +58,8 @@ enum Benchmark {
     Single,
     /// The load for a profile-guided build. It reports no figures, and tolerates some failures.
     Train,
-    /// The capacity of nine nodes over that of three, over HTTP and through the Rust library. Clients, lanes and partitions grow with the nodes.
+    /// The capacity of nine nodes over that of three, over HTTP and through the Rust library. Clients, lanes
+    /// and partitions grow with the nodes.
     Nodes,
     /// The slowest push while a node is killed, and while it hangs.
     Failover,
@@ -69,19 +72,22 @@ enum Benchmark {
     },
     /// Memory and disk writes per lane and per stored message.
     Sizing,
-    /// Memory, idle CPU and lateness with many pending timers, and the cost of KV operations as the keys grow tenfold.
+    /// Memory, idle CPU and lateness with many pending timers, and the cost of KV operations as the keys grow
+    /// tenfold.
     State {
         /// Pending timers. KV is measured with a twentieth and with half as many keys.
         #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
         timers: u32,
     },
-    /// The share of a rate limit that is reached, the delay of an urgent message, and the cost of scheduled messages.
+    /// The share of a rate limit that is reached, the delay of an urgent message, and the cost of scheduled
+    /// messages.
     Jobs {
         /// The backlog that urgent messages overtake, and the number of scheduled messages.
         #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
         messages: u32,
     },
-    /// Fan-out to 10 queues against direct sends, and the CPU that 1,000 subscriptions cost when they do not match.
+    /// Fan-out to 10 queues against direct sends, and the CPU that 1,000 subscriptions cost when they do not
+    /// match.
     Topics {
         /// Messages per round, in batches of 10. The other measurements use a fifth to twice as many.
         #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u32).range(100..=1_000_000))]
@@ -92,7 +98,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(8_000..))]
         messages: u64,
     },
-    /// Throughput with and without the archive, memory with its store down, a standby under load, and the time of a promotion.
+    /// Throughput with and without the archive, memory with its store down, a standby under load, and the
+    /// time of a promotion.
     Archive(archive::Options),
     /// Pushes at twice the sustainable rate, then at half of it.
     Overload,

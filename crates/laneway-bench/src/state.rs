@@ -125,7 +125,8 @@ async fn load(
     Ok(())
 }
 
-/// Has one timer fall due every millisecond. Returns how many ms after its `deliverAt` each was created, and arrived.
+/// Has one timer fall due every millisecond. Returns how many ms after its `deliverAt` each was created, and
+/// arrived.
 async fn lateness(client: &Laneway, numbers: Range<u32>) -> Result<[Vec<f64>; 2]> {
     let (start, received) = (Instant::now(), RefCell::new(HashMap::new()));
     // The calls do not wait for each other, so that a slow one cannot lower the rate.

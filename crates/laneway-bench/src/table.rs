@@ -1,4 +1,5 @@
-//! Runs the standard workloads and compares their results. Each round gives its own ratios, so that slow phases of the machine affect all sides.
+//! Runs the standard workloads and compares their results. Each round gives its own ratios, so that slow
+//! phases of the machine affect all sides.
 
 use anyhow::{Context, Result};
 

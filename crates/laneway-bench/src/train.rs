@@ -25,7 +25,8 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
     training.finish()
 }
 
-/// A busy build machine fails some requests. That ends a workload early, and what it ran until then is still in the profile.
+/// A busy build machine fails some requests. That ends a workload early, and what it ran until then is still
+/// in the profile.
 #[derive(Default)]
 struct Training {
     completed: usize,

@@ -1,7 +1,7 @@
 //! A producer and a consumer that go on while nodes die: whoever gets no answer asks the next node again.
 //!
-//! `cargo run --example flow` against `laneway dev --nodes 3`, or with the addresses of other nodes as arguments. Kill nodes
-//! while it runs.
+//! `cargo run --example flow` against `laneway dev --nodes 3`, or with the addresses of other nodes as
+//! arguments. Kill nodes while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -34,7 +34,8 @@ struct AnyNode {
 }
 
 impl AnyNode {
-    /// Asks until a node answers. Every attempt carries the same request id, so that what was done is not done again.
+    /// Asks until a node answers. Every attempt carries the same request id, so that what was done is not
+    /// done again.
     async fn ask<T>(
         &mut self,
         id: &str,

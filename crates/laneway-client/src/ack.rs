@@ -43,7 +43,8 @@ impl Ack {
 }
 
 impl Client {
-    /// Acknowledges messages; one result for each, in order. A refused item is a result with `success: false`, not an error.
+    /// Acknowledges messages; one result for each, in order. A refused item is a result with
+    /// `success: false`, not an error.
     pub async fn ack(&self, acks: &[Ack]) -> Result<Vec<AckResult<'static>>, ClientError> {
         let items = acks.iter().map(|ack| AckItem {
             transaction_id: Text::from(ack.transaction_id.as_str()),

@@ -11,7 +11,8 @@ impl Client {
         self.get("/admin/v1/archive").await
     }
 
-    /// Asks for a new base, and returns before it is uploaded. The status has `base_requested` until then. Safe to retry.
+    /// Asks for a new base, and returns before it is uploaded. The status has `base_requested` until then.
+    /// Safe to retry.
     pub async fn request_base(&self, request: &BaseRequest) -> Result<ArchiveStatus, ClientError> {
         self.post("/admin/v1/archive/base", request).await
     }
@@ -33,7 +34,8 @@ impl Client {
         self.get("/admin/v1/standby").await
     }
 
-    /// Makes a standby the serving cluster, or reports what that would lose. Repeat it to continue an interrupted promotion.
+    /// Makes a standby the serving cluster, or reports what that would lose. Repeat it to continue an
+    /// interrupted promotion.
     ///
     /// It waits until the standby has caught up: see [`Client::with_answer_wait`].
     pub async fn promote_standby(&self, request: &PromoteRequest) -> Result<PromoteResponse, ClientError> {

@@ -19,8 +19,8 @@ impl Client {
         self.download_backup("/admin/v1/backup").await
     }
 
-    /// Like [`Client::backup`], listed as `backup-<id>` among the cluster's operations. Retry with the same id: once the backup
-    /// was cancelled, that gets status 409.
+    /// Like [`Client::backup`], listed as `backup-<id>` among the cluster's operations. Retry with the same
+    /// id: once the backup was cancelled, that gets status 409.
     pub async fn backup_with_id(&self, id: u32) -> Result<BackupDownload, ClientError> {
         self.download_backup(&format!("/admin/v1/backup?id={id}")).await
     }

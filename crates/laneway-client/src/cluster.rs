@@ -7,11 +7,13 @@ use crate::{Client, ClientError};
 /// A change of the cluster. Each is idempotent: a repeat finds nothing left to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterChange {
-    /// The node gets a replica of every group and becomes a voter of each. It must be in the cluster file, and run.
+    /// The node gets a replica of every group and becomes a voter of each. It must be in the cluster file,
+    /// and run.
     AddNode(u16),
     /// The node is taken out of every group.
     RemoveNode(u16),
-    /// The node becomes the leader of a group, named as in [`laneway_wire::ClusterGroup::partition`]; of all when `None`.
+    /// The node becomes the leader of a group, named as in [`laneway_wire::ClusterGroup::partition`]; of all
+    /// when `None`.
     TransferLeader(Option<String>, u16),
 }
 
@@ -21,8 +23,8 @@ impl Client {
         self.get("/admin/v1/cluster").await
     }
 
-    /// Confirms a large jump of the system clock of `node`, which must be the node that this client calls. Retention then
-    /// deletes what is too old by that clock.
+    /// Confirms a large jump of the system clock of `node`, which must be the node that this client calls.
+    /// Retention then deletes what is too old by that clock.
     pub async fn confirm_clock(&self, node: u16) -> Result<ClusterChangeResponse, ClientError> {
         let body = ClusterChangeRequest {
             change: Text::from("confirm_clock"),

@@ -10,7 +10,8 @@ impl Client {
         self.get("/api/v1/cluster/operations").await
     }
 
-    /// Cancels the operation with this id, and returns it as it was before. A refusal with status 404 if it is not running.
+    /// Cancels the operation with this id, and returns it as it was before. A refusal with status 404 if it
+    /// is not running.
     pub async fn cancel_cluster_operation(&self, id: &str) -> Result<ClusterOperation, ClientError> {
         let mut request = CancelRequest::default();
         id.clone_into(&mut request.id);

@@ -5,7 +5,8 @@ use laneway_wire::{ConfigureRequest, ConfigureResponse};
 use crate::{Client, ClientError};
 
 impl Client {
-    /// Creates or changes a queue. Options that are absent return to their defaults, unless `mode` is `merge`.
+    /// Creates or changes a queue. Options that are absent return to their defaults, unless `mode` is
+    /// `merge`.
     pub async fn configure(
         &self,
         request: &ConfigureRequest<'_>,

@@ -67,7 +67,8 @@ impl Client {
             .await
     }
 
-    /// The broker stores a retry delay of 0 like none at all, for which workers back off. So the client remembers it.
+    /// The broker stores a retry delay of 0 like none at all, for which workers back off. So the client
+    /// remembers it.
     async fn patch_controls<T: DeserializeOwned>(
         &self,
         queue: &str,

@@ -11,8 +11,8 @@ use crate::{Client, ClientError};
 /// A task first counts its dead letters, which reads a whole dead-letter queue.
 const COUNT_WAIT: Duration = Duration::from_secs(600);
 
-/// In these methods, `queue` names a lane queue, a message queue, its dead-letter queue, or a tyo-mq realm. `kind` is `lane`,
-/// `message` or `realm`, and is needed only if queues of several kinds have that name.
+/// In these methods, `queue` names a lane queue, a message queue, its dead-letter queue, or a tyo-mq realm.
+/// `kind` is `lane`, `message` or `realm`, and is needed only if queues of several kinds have that name.
 impl Client {
     /// Starts a bulk replay or discard, which runs on the broker.
     pub async fn start_bulk_task(

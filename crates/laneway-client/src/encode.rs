@@ -1,4 +1,5 @@
-//! Encodes the user's values as JSON. `serde_json` would write NaN and the infinities as `null`, so those fail here.
+//! Encodes the user's values as JSON. `serde_json` would write NaN and the infinities as `null`, so those
+//! fail here.
 
 use serde::ser::{self, Error as _};
 use serde::{Serialize, Serializer};

@@ -20,8 +20,8 @@ impl Cluster {
 }
 
 impl Queue {
-    /// Sends or pushes items in the API's JSON, and returns a result for each. After a transient failure the next call goes
-    /// to another node.
+    /// Sends or pushes items in the API's JSON, and returns a result for each. After a transient failure the
+    /// next call goes to another node.
     #[doc(hidden)]
     pub async fn send_encoded(
         &self,

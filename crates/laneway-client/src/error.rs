@@ -9,7 +9,8 @@ pub enum ClientError {
         /// As given.
         url: String,
     },
-    /// A name in the path is `.` or `..`, which no path can hold: it would mean another queue or lane. Nothing was sent.
+    /// A name in the path is `.` or `..`, which no path can hold: it would mean another queue or lane.
+    /// Nothing was sent.
     #[error("a queue or lane called {name:?} cannot be named in a path; nothing was sent")]
     DotName {
         /// The name.
@@ -80,8 +81,8 @@ impl ClientError {
 }
 
 impl Refusal {
-    /// The call may or may not have been carried out: `outcome_unknown`, `timeout`, and every 5xx that does not say that nothing
-    /// was done.
+    /// The call may or may not have been carried out: `outcome_unknown`, `timeout`, and every 5xx that does
+    /// not say that nothing was done.
     pub fn outcome_unknown(&self) -> bool {
         self.status >= 500
             && !matches!(

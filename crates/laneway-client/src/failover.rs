@@ -20,7 +20,8 @@ const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a send or transaction is retried. By default the broker remembers a push's request id for 144 s.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a node that did not respond, or serves no clients, gets no requests, unless no other node is left.
+/// How long a node that did not respond, or serves no clients, gets no requests, unless no other node is
+/// left.
 const AVOID_MS: u64 = 15_000;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -63,7 +64,8 @@ impl Cluster {
         })
     }
 
-    /// Reads `LANEWAY_URL` (comma-separated, by default `http://127.0.0.1:6632`), `LANEWAY_TOKEN` and `LANEWAY_CA_FILE`.
+    /// Reads `LANEWAY_URL` (comma-separated, by default `http://127.0.0.1:6632`), `LANEWAY_TOKEN` and
+    /// `LANEWAY_CA_FILE`.
     pub fn from_env() -> Result<Self, LanewayError> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         let read = |path: String| {
@@ -91,8 +93,8 @@ impl Cluster {
         self
     }
 
-    /// Runs a call of [`Client`], and after a transient failure repeats it on the next node, for up to a minute.
-    /// At a quota or a full disk it fails at once.
+    /// Runs a call of [`Client`], and after a transient failure repeats it on the next node, for up to a
+    /// minute. At a quota or a full disk it fails at once.
     ///
     /// The call must be safe to repeat, as reads and the creation of a queue are.
     pub async fn request<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, LanewayError>
@@ -149,7 +151,8 @@ impl Cluster {
             .unwrap_or(first)
     }
 
-    /// Runs `call` once on `node`. After a transient failure, requests that prefer no node go to the next one.
+    /// Runs `call` once on `node`. After a transient failure, requests that prefer no node go to the next
+    /// one.
     pub(crate) async fn attempt<T, E, F>(
         &self,
         node: usize,
@@ -179,7 +182,8 @@ impl Cluster {
         result
     }
 
-    /// Repeats `call` until it succeeds, fails for good or `deadline` has passed. `failed` is the error of an earlier attempt.
+    /// Repeats `call` until it succeeds, fails for good or `deadline` has passed. `failed` is the error of an
+    /// earlier attempt.
     ///
     /// Only a call without a deadline, such as a worker's, waits at a quota.
     pub(crate) async fn retry<T, E, F>(

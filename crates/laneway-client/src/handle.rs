@@ -21,12 +21,14 @@ pub(crate) enum Kind {
 }
 
 impl Cluster {
-    /// The lane queue with this name. The first send creates it, or fails with `wrong_queue_kind` if a message queue has the name.
+    /// The lane queue with this name. The first send creates it, or fails with `wrong_queue_kind` if a
+    /// message queue has the name.
     pub fn lane_queue(&self, name: &str) -> Queue {
         self.queue(Kind::Lane, name)
     }
 
-    /// The message queue with this name. Create it with [`Client::create_message_queue`](crate::Client::create_message_queue).
+    /// The message queue with this name. Create it with
+    /// [`Client::create_message_queue`](crate::Client::create_message_queue).
     pub fn message_queue(&self, name: &str) -> Queue {
         self.queue(Kind::Message, name)
     }

@@ -13,8 +13,8 @@ pub struct JournalDump {
 }
 
 impl Client {
-    /// What the node's replica of `partition` applied, from index `from` on, if the node keeps a journal. Needs an admin.
-    /// The wait for answers is that for each piece.
+    /// What the node's replica of `partition` applied, from index `from` on, if the node keeps a journal.
+    /// Needs an admin. The wait for answers is that for each piece.
     pub async fn journal(&self, partition: u16, from: u64) -> Result<JournalDump, ClientError> {
         let path = format!("/admin/v1/journal?partition={partition}&from={from}");
         let response = self.get_stream(&path).await?;

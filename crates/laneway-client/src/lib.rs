@@ -1,11 +1,11 @@
-//! Rust client of Laneway. A [`Cluster`] names queues, whose [`Producer`] and [`Worker`] batch, retry and fail over.
-//! A [`NamedJob`] has typed arguments and a result, and a [`Workflow`] joins such jobs.
-//! A cluster also gives handles for [`Kv`], a [`Lock`] and [`Timers`].
-//! Below them, [`Client`] has one method for each verb of the HTTP API, with the bodies of `laneway-wire` and typed errors.
+//! Rust client of Laneway. A [`Cluster`] names queues, whose [`Producer`] and [`Worker`] batch, retry and
+//! fail over. A [`NamedJob`] has typed arguments and a result, and a [`Workflow`] joins such jobs. A cluster
+//! also gives handles for [`Kv`], a [`Lock`] and [`Timers`]. Below them, [`Client`] has one method for each
+//! verb of the HTTP API, with the bodies of `laneway-wire` and typed errors.
 //!
-//! **Invariants.** A [`Client`] retries nothing: only the caller knows whether a repeat is wanted. A call that may or may not have
-//! been carried out fails with an error whose [`ClientError::outcome_unknown`] is true; repeating it with the same request id
-//! ([`Client::with_request_id`]) is then safe.
+//! **Invariants.** A [`Client`] retries nothing: only the caller knows whether a repeat is wanted. A call
+//! that may or may not have been carried out fails with an error whose [`ClientError::outcome_unknown`] is
+//! true; repeating it with the same request id ([`Client::with_request_id`]) is then safe.
 
 mod access;
 mod ack;

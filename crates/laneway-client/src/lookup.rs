@@ -8,7 +8,8 @@ use crate::path::{push_query, push_segment};
 use crate::{Client, ClientError, Cluster, LanewayError, Queue};
 
 impl Client {
-    /// Finds a message in any queue, or in one queue and its dead-letter queue. `kind` is `lane` or `message`.
+    /// Finds a message in any queue, or in one queue and its dead-letter queue. `kind` is `lane` or
+    /// `message`.
     ///
     /// Fails with `message_not_found` if nothing is known of it. Needs feature level 4.
     pub async fn find_message(
@@ -29,8 +30,8 @@ impl Client {
 }
 
 impl Cluster {
-    /// What has happened to the message with this id, whichever queue it is in. `None` if nothing is known of it,
-    /// as after its ack in a message queue.
+    /// What has happened to the message with this id, whichever queue it is in. `None` if nothing is known of
+    /// it, as after its ack in a message queue.
     pub async fn find_message(&self, id: &str) -> Result<Option<FoundMessage>, LanewayError> {
         self.find_in(id, None, None).await
     }

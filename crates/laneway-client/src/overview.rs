@@ -37,7 +37,8 @@ impl Client {
         self.all_offsets(&path, |page: QueueReports| page.queues).await
     }
 
-    /// The last hour of a queue or realm. `kind` is `lane`, `message` or `realm`, and is needed if several have the name.
+    /// The last hour of a queue or realm. `kind` is `lane`, `message` or `realm`, and is needed if several
+    /// have the name.
     pub async fn queue_history(&self, kind: Option<&str>, queue: &str) -> Result<QueueHistory, ClientError> {
         let mut path = String::from("/v1/overview/history");
         push_query(&mut path, "kind", kind.unwrap_or_default());
@@ -45,7 +46,8 @@ impl Client {
         self.get(&path).await
     }
 
-    /// The live workers of a queue or realm. `kind` is as for [`Self::queue_history`]. Needs a broker of version 0.4.
+    /// The live workers of a queue or realm. `kind` is as for [`Self::queue_history`]. Needs a broker of
+    /// version 0.4.
     pub async fn queue_workers(&self, kind: Option<&str>, queue: &str) -> Result<QueueWorkers, ClientError> {
         let mut path = String::from("/v1/overview/workers");
         push_query(&mut path, "kind", kind.unwrap_or_default());

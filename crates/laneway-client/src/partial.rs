@@ -32,7 +32,8 @@ impl MissingPartitions {
 }
 
 impl Client {
-    /// The same client, whose listings give what is known while partitions are down, and add those to `missing`.
+    /// The same client, whose listings give what is known while partitions are down, and add those to
+    /// `missing`.
     ///
     /// Without it such a listing fails with status 503, so that it cannot be taken for a complete one.
     #[must_use]

@@ -32,7 +32,8 @@ const UNIX_TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ProducerOptions {
-    /// The size of all messages that are not stored yet. Each counts as at least 1 KiB. The default is 64 MiB.
+    /// The size of all messages that are not stored yet. Each counts as at least 1 KiB. The default is 64
+    /// MiB.
     pub buffer_bytes: u32,
     /// How long a send is retried. The default, which is also the maximum, is 60 s.
     pub delivery_timeout: Duration,
@@ -93,7 +94,8 @@ pub(crate) struct SendMessage<'a> {
 }
 
 impl NewMessage {
-    /// A message whose payload is `value` as JSON. It fails for NaN and the infinities, which JSON cannot hold.
+    /// A message whose payload is `value` as JSON. It fails for NaN and the infinities, which JSON cannot
+    /// hold.
     pub fn json(value: &(impl Serialize + ?Sized)) -> Result<Self, LanewayError> {
         Ok(Self::raw(to_json(value)?))
     }
@@ -137,7 +139,8 @@ impl NewMessage {
         self
     }
 
-    /// Sets the time of the first delivery, instead of a delay. A past time means now. Only message queues can.
+    /// Sets the time of the first delivery, instead of a delay. A past time means now. Only message queues
+    /// can.
     #[must_use]
     pub fn deliver_at(mut self, time: SystemTime) -> Self {
         let time = time.clamp(UNIX_EPOCH, UNIX_EPOCH + UNIX_TIME_MAX);
@@ -152,28 +155,32 @@ impl NewMessage {
         self
     }
 
-    /// Makes this a duplicate while a message with the same key is waiting or in flight in the standard queue.
+    /// Makes this a duplicate while a message with the same key is waiting or in flight in the standard
+    /// queue.
     #[must_use]
     pub fn unique_key(mut self, key: impl Into<String>) -> Self {
         self.controls.unique_key = Some(key.into());
         self
     }
 
-    /// Says whether a duplicate of a [`Self::unique_key`] is ignored, which is the default, or replaces the waiting message.
+    /// Says whether a duplicate of a [`Self::unique_key`] is ignored, which is the default, or replaces the
+    /// waiting message.
     #[must_use]
     pub fn on_duplicate(mut self, action: OnDuplicate) -> Self {
         self.controls.on_duplicate = Some(action);
         self
     }
 
-    /// Lets the message expire this long after it is due, in whole seconds, rounded up. Only message queues can.
+    /// Lets the message expire this long after it is due, in whole seconds, rounded up. Only message queues
+    /// can.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.controls.ttl = Some(crate::handle::whole_seconds(ttl));
         self
     }
 
-    /// Makes it a job, whose record lasts this long after its end: a minute to 30 days. Only message queues can.
+    /// Makes it a job, whose record lasts this long after its end: a minute to 30 days. Only message queues
+    /// can.
     #[must_use]
     pub fn keep(mut self, keep: Duration) -> Self {
         self.controls.keep = Some(crate::handle::whole_seconds(keep));
@@ -252,7 +259,8 @@ pub struct Sent {
     pub offset: u64,
     /// The broker already had a message with this dedup id, content or unique key, and `id` is that one's.
     pub duplicate: bool,
-    /// With [`NewMessage::keep`], the id for [`Cluster::job`](crate::Cluster::job). A duplicate of a plain message has none.
+    /// With [`NewMessage::keep`], the id for [`Cluster::job`](crate::Cluster::job). A duplicate of a plain
+    /// message has none.
     pub job_id: Option<String>,
 }
 
@@ -289,7 +297,8 @@ impl Queue {
 }
 
 impl Producer {
-    /// Sends a message and returns when it is durable. Dropping the future does not withdraw a buffered message.
+    /// Sends a message and returns when it is durable. Dropping the future does not withdraw a buffered
+    /// message.
     pub async fn send(&self, message: NewMessage) -> Result<Sent, LanewayError> {
         self.enqueue(message).await?.await
     }

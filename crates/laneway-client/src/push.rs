@@ -49,8 +49,8 @@ impl Push {
 }
 
 impl Client {
-    /// Pushes messages; one result for each, in order. Items of one (queue, lane) are stored together or not at all. Durable
-    /// when it returns.
+    /// Pushes messages; one result for each, in order. Items of one (queue, lane) are stored together or not
+    /// at all. Durable when it returns.
     pub async fn push(&self, messages: &[Push]) -> Result<Vec<PushResult<'static>>, ClientError> {
         let items = messages.iter().map(|message| PushItem {
             queue: Text::from(message.queue.as_str()),

@@ -56,7 +56,8 @@ impl Client {
         self.dead_letters_in(query, &DeadLetterScope::default()).await
     }
 
-    /// Lists the dead letters within `scope`, newest first. A cluster below feature level 3 ignores the scope.
+    /// Lists the dead letters within `scope`, newest first. A cluster below feature level 3 ignores the
+    /// scope.
     pub async fn dead_letters_in(
         &self,
         query: &DeadLetterQuery,
@@ -87,8 +88,8 @@ impl Client {
         self.get(&path).await
     }
 
-    /// Puts a dead letter back at its lane's tail and removes its row, in one step, or pushes it to another lane or with another payload first; a refusal
-    /// with status 404 when there is no such row.
+    /// Puts a dead letter back at its lane's tail and removes its row, in one step, or pushes it to another
+    /// lane or with another payload first; a refusal with status 404 when there is no such row.
     pub async fn replay(
         &self,
         dead_letter: &DeadLetter,
@@ -97,7 +98,8 @@ impl Client {
         self.post(&replay_path(dead_letter), to).await
     }
 
-    /// Like [`Self::replay`], and can deliver the message to the failed group alone. A node of release 0.2 ignores that option.
+    /// Like [`Self::replay`], and can deliver the message to the failed group alone. A node of release 0.2
+    /// ignores that option.
     pub async fn replay_with(
         &self,
         dead_letter: &DeadLetter,
@@ -115,7 +117,8 @@ impl Client {
         self.delete(&message_path(lane_id, transaction_id)).await
     }
 
-    /// Deletes the dead letters of a queue, or of one group on it. After an error some may be gone; a repeat deletes the rest.
+    /// Deletes the dead letters of a queue, or of one group on it. After an error some may be gone; a repeat
+    /// deletes the rest.
     pub async fn purge_dead_letters(
         &self,
         queue: &str,

@@ -1,4 +1,5 @@
-//! The state store: KV, locks and timers. The hidden methods of [`Client`] here serve the handles and `laneway ctl`.
+//! The state store: KV, locks and timers. The hidden methods of [`Client`] here serve the handles and
+//! `laneway ctl`.
 
 pub(crate) mod kv;
 pub(crate) mod lock;

@@ -10,7 +10,8 @@ impl Client {
         self.get("/readyz").await
     }
 
-    /// Whether the node can do its share, even if some partitions are down; a refusal with status 503 when it cannot.
+    /// Whether the node can do its share, even if some partitions are down; a refusal with status 503 when it
+    /// cannot.
     pub async fn node_ready(&self) -> Result<ReadyResponse, ClientError> {
         self.get("/readyz/node").await
     }

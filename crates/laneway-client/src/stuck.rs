@@ -49,7 +49,8 @@ impl StuckQuery {
 
 /// Names the head of a lane or FIFO group, or a single message.
 ///
-/// With `offset` or `message_id`, an action fails with 409 instead of reaching another message, so it is safe to retry.
+/// With `offset` or `message_id`, an action fails with 409 instead of reaching another message, so it is safe
+/// to retry.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct LaneTarget {
@@ -169,7 +170,8 @@ impl Client {
         self.post(&target.path(route), &Map::new()).await
     }
 
-    /// Deletes one message for all consumers. In a lane queue the lane's earlier messages go too, which needs `with_earlier`.
+    /// Deletes one message for all consumers. In a lane queue the lane's earlier messages go too, which needs
+    /// `with_earlier`.
     pub async fn delete_message(
         &self,
         target: &LaneTarget,

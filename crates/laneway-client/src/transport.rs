@@ -39,7 +39,8 @@ pub struct Client {
     answer_wait: Duration,
     /// Set if listings may be partial.
     pub(crate) missing: Option<MissingPartitions>,
-    /// Set for the requests of a `Cluster`, which must not create a lane queue with the name of a message queue.
+    /// Set for the requests of a `Cluster`, which must not create a lane queue with the name of a message
+    /// queue.
     pub(crate) checks_kind: bool,
     /// Set for the receives of a worker.
     pub(crate) wants_hints: bool,
@@ -60,7 +61,8 @@ impl std::fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client of the node at `base`, such as `http://127.0.0.1:6632` or `localhost:6632`. Connects with the first call.
+    /// A client of the node at `base`, such as `http://127.0.0.1:6632` or `localhost:6632`. Connects with the
+    /// first call.
     pub fn new(base: &str) -> Result<Self, ClientError> {
         let bad = || ClientError::BadUrl { url: base.to_owned() };
         let mut trimmed = base.trim().trim_end_matches('/').to_owned();
@@ -91,7 +93,8 @@ impl Client {
         })
     }
 
-    /// Trusts the CA certificates in `pem` instead of the system's. Returns `None` if there are none, or one is invalid.
+    /// Trusts the CA certificates in `pem` instead of the system's. Returns `None` if there are none, or one
+    /// is invalid.
     pub fn with_ca_certificates(mut self, pem: &str) -> Option<Self> {
         let lines: Vec<_> = pem
             .lines()
@@ -118,16 +121,17 @@ impl Client {
         self
     }
 
-    /// The same client, acting in `project`. For admins of the default project. A broker of version 0.2 ignores it, which
-    /// [`Client::me`] shows.
+    /// The same client, acting in `project`. For admins of the default project. A broker of version 0.2
+    /// ignores it, which [`Client::me`] shows.
     #[must_use]
     pub fn with_project(mut self, project: &str) -> Self {
         self.project = Some(project.into());
         self
     }
 
-    /// The same client, its calls named by `id` (1 to 64 visible ASCII bytes): the broker keeps the outcome for a while, and a
-    /// repeat with the same id gets it instead of being carried out again. Use a new id for each new call.
+    /// The same client, its calls named by `id` (1 to 64 visible ASCII bytes): the broker keeps the outcome
+    /// for a while, and a repeat with the same id gets it instead of being carried out again. Use a new id
+    /// for each new call.
     #[must_use]
     pub fn with_request_id(&self, id: &str) -> Self {
         Self {

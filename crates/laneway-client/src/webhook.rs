@@ -4,7 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ring::hmac;
 
-/// Whether `header`, the request's `Laneway-Signature`, signs `body` with `secret` and is within `tolerance` of now.
+/// Whether `header`, the request's `Laneway-Signature`, signs `body` with `secret` and is within `tolerance`
+/// of now.
 ///
 /// Pass the body's bytes as they arrived. Five minutes is a usual tolerance.
 #[must_use]

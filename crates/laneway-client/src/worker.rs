@@ -1,7 +1,7 @@
 //! Handling messages: concurrency, order per lane, prefetch, lease renewal and shutdown.
 //!
-//! `schedule` decides which requests to make, and `protocol` makes them. The messages of one response that belong to one
-//! lane or FIFO group form a run, which `run` handles in order and settles.
+//! `schedule` decides which requests to make, and `protocol` makes them. The messages of one response that
+//! belong to one lane or FIFO group form a run, which `run` handles in order and settles.
 
 mod details;
 mod identity;
@@ -95,29 +95,31 @@ impl Worker {
         self
     }
 
-    /// Sets how many messages the worker receives beyond its concurrency, from 0 to 10,000. The broker counts them as
-    /// running. By default the number adapts to the handler's speed, and is 0 if the queue's controls would be affected.
+    /// Sets how many messages the worker receives beyond its concurrency, from 0 to 10,000. The broker counts
+    /// them as running. By default the number adapts to the handler's speed, and is 0 if the queue's controls
+    /// would be affected.
     pub fn prefetch(mut self, messages: usize) -> Self {
         self.prefetch = Some(messages);
         self
     }
 
-    /// Sets how long the messages of a worker that has died stay leased, from 1 s to 12 h. The default is 30 s.
-    /// It overrides the queue's setting. Leases are renewed, so a handler may take longer.
+    /// Sets how long the messages of a worker that has died stay leased, from 1 s to 12 h. The default is 30
+    /// s. It overrides the queue's setting. Leases are renewed, so a handler may take longer.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease_seconds = whole_seconds(lease);
         self
     }
 
-    /// Sets the delay after a first failure, for a queue that sets none. It doubles with each attempt, up to a minute, and
-    /// has jitter. The default is 1 s, or 0 if this program has set the lane queue's `retry_backoff_ms` to 0.
+    /// Sets the delay after a first failure, for a queue that sets none. It doubles with each attempt, up to
+    /// a minute, and has jitter. The default is 1 s, or 0 if this program has set the lane queue's
+    /// `retry_backoff_ms` to 0.
     pub fn retry_delay(mut self, delay: Duration) -> Self {
         self.retry_delay = Some(delay);
         self
     }
 
-    /// Cancels a handler and fails its message after this time, unless it has begun to commit a transaction. By default
-    /// there is no limit.
+    /// Cancels a handler and fails its message after this time, unless it has begun to commit a transaction.
+    /// By default there is no limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
@@ -136,7 +138,8 @@ impl Worker {
         self
     }
 
-    /// Like [`Self::run`], and stops on SIGTERM or SIGINT. These signals no longer end the process afterwards.
+    /// Like [`Self::run`], and stops on SIGTERM or SIGINT. These signals no longer end the process
+    /// afterwards.
     pub async fn work<F>(
         self,
         handler: impl Fn(Message) -> F + Send + Sync + 'static,
@@ -147,12 +150,12 @@ impl Worker {
         self.run(handler, stop_signal()?).await
     }
 
-    /// Handles messages until `stop` resolves. It then lets running handlers finish, and returns the other messages without
-    /// using an attempt.
+    /// Handles messages until `stop` resolves. It then lets running handlers finish, and returns the other
+    /// messages without using an attempt.
     ///
-    /// `Ok` from the handler acknowledges the message, and a [`Failure`] or a panic fails it. The handler's future is dropped
-    /// if its lease is lost. Transient errors are retried for ever. Any other, such as a revoked key, cancels the handlers
-    /// and is returned.
+    /// `Ok` from the handler acknowledges the message, and a [`Failure`] or a panic fails it. The handler's
+    /// future is dropped if its lease is lost. Transient errors are retried for ever. Any other, such as a
+    /// revoked key, cancels the handlers and is returned.
     pub async fn run<F>(
         self,
         handler: impl Fn(Message) -> F + Send + Sync + 'static,

@@ -93,8 +93,8 @@ fn read(response: Option<ApiResponse>) -> Result<Value, Failure> {
         .map_err(|error| failure(500, &error.to_string()))
 }
 
-/// Payloads, KV values, topic filters and the results and progress of jobs stay JSON text, because parsing would round their
-/// numbers and reject deep nesting.
+/// Payloads, KV values, topic filters and the results and progress of jobs stay JSON text, because parsing
+/// would round their numbers and reject deep nesting.
 fn convert(raw: &RawValue) -> serde_json::Result<Value> {
     let text = raw.get();
     match text.as_bytes().first() {

@@ -1,7 +1,8 @@
-//! The web console: a static page whose script fetches views, which are rendered here from the public HTTP API.
+//! The web console: a static page whose script fetches views, which are rendered here from the public HTTP
+//! API.
 //!
-//! **Invariants.** The crate depends on no other Laneway crate, so a view shows only what the API gives its user. Rendering
-//! only reads; the browser sends changes straight to the API. Templates escape every value.
+//! **Invariants.** The crate depends on no other Laneway crate, so a view shows only what the API gives its
+//! user. Rendering only reads; the browser sends changes straight to the API. Templates escape every value.
 
 mod api;
 mod chart;

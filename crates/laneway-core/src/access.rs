@@ -9,7 +9,8 @@ use crate::time::WallTime;
 /// API keys in a cluster.
 pub const API_KEYS_MAX: usize = 10_000;
 
-/// Audit events kept of each action in each project. Before [`AccessCommand::LimitPerProject`], of each [`AuditClass`].
+/// Audit events kept of each action in each project. Before [`AccessCommand::LimitPerProject`], of each
+/// [`AuditClass`].
 pub const AUDIT_EVENTS_MAX: u64 = 10_000;
 
 /// Audit events kept of all projects together.
@@ -20,7 +21,8 @@ pub(crate) const AUDIT_EVENTS_TOTAL_MAX: u64 = 200_000;
 pub struct ApiKeyId(pub u64);
 
 impl ApiKeyId {
-    /// The admin key of `laneway init`. It can be created only as a cluster's first key, so revoking it is final.
+    /// The admin key of `laneway init`. It can be created only as a cluster's first key, so revoking it is
+    /// final.
     pub const INITIAL: Self = Self(0xad00_0000_0000_0001);
 
     /// Parses 16 hexadecimal digits.

@@ -1,10 +1,11 @@
-//! The machine of the catalog: which queues and consumer groups there are, in one order for the whole cluster.
+//! The machine of the catalog: which queues and consumer groups there are, in one order for the whole
+//! cluster.
 //!
 //! Every change takes the next [`CatalogVersion`]; partitions take the changes in that order, as
 //! [`CatalogMachine::changes_since`] lists them.
 //!
-//! **Invariants.** A name has at most one live queue. A queue's id is the version at its birth, so it is never reused.
-//! Each queue, group and tombstone has a version of its own.
+//! **Invariants.** A name has at most one live queue. A queue's id is the version at its birth, so it is
+//! never reused. Each queue, group and tombstone has a version of its own.
 
 mod access;
 mod checkpoint;
@@ -73,7 +74,8 @@ pub enum CatalogCommand {
         name: String,
         /// The options.
         patch: SettingsPatch,
-        /// Kept options keep the stored value; else, and for a name that was not listed, they get the default.
+        /// Kept options keep the stored value; else, and for a name that was not listed, they get the
+        /// default.
         merge: bool,
     },
     /// 3
@@ -81,7 +83,8 @@ pub enum CatalogCommand {
         /// The queue's name.
         name: String,
     },
-    /// 4: registers a consumer group, making the queue unlisted if it is unknown. The first registration wins.
+    /// 4: registers a consumer group, making the queue unlisted if it is unknown. The first registration
+    /// wins.
     RegisterGroup {
         /// The queue's name.
         queue: String,
@@ -97,14 +100,16 @@ pub enum CatalogCommand {
     },
     /// 6: only the stamps matter.
     Tick,
-    /// 7: forgets a consumer group of one queue, with its cursors. Found in old logs; see [`GroupCommand::Delete`].
+    /// 7: forgets a consumer group of one queue, with its cursors. Found in old logs; see
+    /// [`GroupCommand::Delete`].
     DeleteGroup {
         /// The queue's name.
         queue: String,
         /// The group's name.
         group: String,
     },
-    /// 8: changes where a consumer group of one queue starts: in lanes yet to come, and when it is to begin anew.
+    /// 8: changes where a consumer group of one queue starts: in lanes yet to come, and when it is to begin
+    /// anew.
     SetGroupStart {
         /// The queue's name.
         queue: String,
@@ -170,7 +175,8 @@ impl CatalogCommand {
         }
     }
 
-    /// It makes what is missing and leaves what is there, so it may be sent again when nobody heard what became of it.
+    /// It makes what is missing and leaves what is there, so it may be sent again when nobody heard what
+    /// became of it.
     pub fn only_adds(&self) -> bool {
         matches!(
             self,
@@ -233,7 +239,8 @@ pub enum CatalogRefusal {
     GroupsFull,
 }
 
-/// A change, as partitions take it. Rows are as they are now: a later change of the same row replaces an earlier one.
+/// A change, as partitions take it. Rows are as they are now: a later change of the same row replaces an
+/// earlier one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatalogChange {
     /// A queue was made or changed.
@@ -468,13 +475,15 @@ impl CatalogMachine {
         changes.take(changes_max).collect()
     }
 
-    /// Tombstones that a [`CatalogCommand::ForgetTombstones`] up to `version` would drop: (incarnation, version of its deletion).
+    /// Tombstones that a [`CatalogCommand::ForgetTombstones`] up to `version` would drop: (incarnation,
+    /// version of its deletion).
     pub fn tombstones_up_to(&self, version: CatalogVersion) -> Vec<(QueueId, CatalogVersion)> {
         let all = self.tables.tombstones.iter().map(|(id, row)| (*id, row.version));
         all.filter(|(_, deleted)| *deleted <= version).collect()
     }
 
-    /// Versions of deletions of groups that a [`CatalogCommand::ForgetTombstones`] up to `version` would drop.
+    /// Versions of deletions of groups that a [`CatalogCommand::ForgetTombstones`] up to `version` would
+    /// drop.
     pub fn group_tombstones_up_to(&self, version: CatalogVersion) -> Vec<CatalogVersion> {
         let all = self.tables.group_tombstones.range(..=version);
         all.map(|(deleted, _)| *deleted).collect()
@@ -525,8 +534,9 @@ impl CatalogMachine {
         CatalogReply::Queue { row, changed: true }
     }
 
-    /// Deletes the oldest queue that was only asked for and never held anything. For another one of that kind it must be of some age:
-    /// pops that wait on more names than there is room for would drive each other out without end.
+    /// Deletes the oldest queue that was only asked for and never held anything. For another one of that kind
+    /// it must be of some age: pops that wait on more names than there is room for would drive each other out
+    /// without end.
     fn make_room(&mut self, listed: bool) -> bool {
         let now = self.stamps().wall;
         let unlisted = || self.tables.queues.values().filter(|row| !row.listed);

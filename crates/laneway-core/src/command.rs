@@ -1,4 +1,5 @@
-//! What goes into a partition's log. Commands are plans of one leader's term; see the crate docs for who decides what.
+//! What goes into a partition's log. Commands are plans of one leader's term; see the crate docs for who
+//! decides what.
 
 mod nack;
 pub(crate) mod recovery;
@@ -27,8 +28,8 @@ pub struct Entry {
     pub blob: Bytes,
 }
 
-/// A command. Each variant has a number of its own ([`Command::tag`]) that is never reused. Its derived form is that of a
-/// [`crate::journal::Record`]; the log has a form of its own.
+/// A command. Each variant has a number of its own ([`Command::tag`]) that is never reused. Its derived form
+/// is that of a [`crate::journal::Record`]; the log has a form of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// 1
@@ -176,7 +177,8 @@ impl Command {
 
 /// Tells repeats of a request from new ones, so that they get the first one's answer.
 ///
-/// The machine keeps the answer to one with an id, as a client's own has. A gateway's has none at first ([`RequestKey::of_gateway`]).
+/// The machine keeps the answer to one with an id, as a client's own has. A gateway's has none at first
+/// ([`RequestKey::of_gateway`]).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestKey {
     /// Header `x-laneway-request-id`, 1 to 64 bytes; empty in a gateway's.
@@ -193,8 +195,8 @@ impl RequestKey {
 
     /// Of a push that a gateway may send again by itself when a leader falls silent; `random` names it.
     ///
-    /// There is one for every push, so the machine keeps nothing for it: where its messages are is remembered beside their
-    /// transaction ids, and a repeat's plan names their places ([`PushItem::StoredBefore`]).
+    /// There is one for every push, so the machine keeps nothing for it: where its messages are is remembered
+    /// beside their transaction ids, and a repeat's plan names their places ([`PushItem::StoredBefore`]).
     #[must_use]
     pub fn of_gateway(random: (u32, u64)) -> Self {
         Self {
@@ -204,8 +206,9 @@ impl RequestKey {
         }
     }
 
-    /// The same, and the machine keeps the answer, as it does for a client's: for a push that stores some of its items while others are duplicates. Which
-    /// these are, and of what, could not be told again once their transaction ids are stored anew.
+    /// The same, and the machine keeps the answer, as it does for a client's: for a push that stores some of
+    /// its items while others are duplicates. Which these are, and of what, could not be told again once
+    /// their transaction ids are stored anew.
     #[must_use]
     pub fn with_answer_kept(self) -> Self {
         if self.keeps_answer() {
@@ -262,7 +265,8 @@ pub struct Push {
 pub enum PushItem {
     /// Append it at the tail.
     Store,
-    /// Its transaction id is that of a stored message, or of one stored by an earlier entry or command of the log.
+    /// Its transaction id is that of a stored message, or of one stored by an earlier entry or command of the
+    /// log.
     DuplicateOf {
         /// That message's offset.
         offset: Offset,
@@ -409,8 +413,8 @@ pub struct RegisterGroup {
     pub queue: QueueRow,
     /// The registration; its version is the catalog change that this is.
     pub group: GroupRow,
-    /// For [`crate::settings::GroupStart::At`]: the first offset at or after that time, for each lane where it is not 0.
-    /// Resolved by the leader; every message pushed later in the log is compared by its stamp.
+    /// For [`crate::settings::GroupStart::At`]: the first offset at or after that time, for each lane where
+    /// it is not 0. Resolved by the leader; every message pushed later in the log is compared by its stamp.
     pub starts: Vec<(LaneId, Offset)>,
 }
 
@@ -450,8 +454,9 @@ pub struct ReclaimLanes {
     pub lanes: Vec<LaneId>,
 }
 
-/// Moves a group's cursor on purpose, either way, on one lane or on all lanes of a queue. Leases on them end, uncharged, and
-/// retry budgets start anew. A seek of all lanes also ends the wait of a group whose start is still to come.
+/// Moves a group's cursor on purpose, either way, on one lane or on all lanes of a queue. Leases on them end,
+/// uncharged, and retry budgets start anew. A seek of all lanes also ends the wait of a group whose start is
+/// still to come.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seek {
     /// For kept answers.
@@ -471,28 +476,29 @@ pub struct Seek {
 pub enum SeekTo {
     /// The tail of each lane, at the seek's place in the log.
     Tail,
-    /// The first message pushed at or after a time, resolved by the leader: its offset, for each lane where it is not 0. Capped
-    /// at the tail.
+    /// The first message pushed at or after a time, resolved by the leader: its offset, for each lane where
+    /// it is not 0. Capped at the tail.
     Offsets(Vec<(LaneId, Offset)>),
 }
 
-/// Acks and pushes that take effect together or not at all, as far as they concern one partition. As a command of its own it
-/// is a whole transaction.
+/// Acks and pushes that take effect together or not at all, as far as they concern one partition. As a
+/// command of its own it is a whole transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Bundle {
     /// Leases that must live.
     pub leases: Vec<LeaseId>,
     /// At most one per (lane, group), without request keys.
     pub acks: Vec<Ack>,
-    /// At most one per lane, without request keys. None of their items may be a duplicate of a stored message.
+    /// At most one per lane, without request keys. None of their items may be a duplicate of a stored
+    /// message.
     pub pushes: Vec<Push>,
 }
 
-/// First step of a transaction over several partitions, in each of them: checks its part and holds what that rests on, so that
-/// it can be carried out whatever comes in between.
+/// First step of a transaction over several partitions, in each of them: checks its part and holds what that
+/// rests on, so that it can be carried out whatever comes in between.
 ///
-/// The lowest partition *decides*. It prepares before the others do and finishes before them, so a transaction that it has never
-/// heard of, or no longer knows, is not committed and never will be.
+/// The lowest partition *decides*. It prepares before the others do and finishes before them, so a
+/// transaction that it has never heard of, or no longer knows, is not committed and never will be.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrepareBundle {
     /// Minted for each attempt.

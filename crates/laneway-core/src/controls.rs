@@ -93,7 +93,8 @@ pub enum ControlCommand {
     History(HistoryCommand),
 }
 
-/// Dead-letters a message that exceeded the expiry limit. The leader proposes it, because the transaction id is on disk.
+/// Dead-letters a message that exceeded the expiry limit. The leader proposes it, because the transaction id
+/// is on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterExpired {
     pub lane: LaneId,
@@ -120,14 +121,16 @@ pub struct LastNack {
     pub at: WallTime,
 }
 
-/// Recorded only in queues with an expiry limit, and, with a count of 0, to isolate a message before it parks.
+/// Recorded only in queues with an expiry limit, and, with a count of 0, to isolate a message before it
+/// parks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Expiries {
     /// The first unsettled message.
     pub offset: Offset,
     /// Expired leases that started there.
     pub count: u32,
-    /// End of the expired batch. Its messages are delivered one at a time, to find the one that crashes the worker.
+    /// End of the expired batch. Its messages are delivered one at a time, to find the one that crashes the
+    /// worker.
     pub batch_end: Offset,
     /// The limit is exceeded: nothing is delivered until the message is dead-lettered.
     pub exhausted: bool,

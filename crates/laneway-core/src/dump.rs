@@ -7,8 +7,8 @@ use crate::reply::DeadLetter;
 use crate::settings::{GroupRow, QueueRow};
 use crate::time::{LeaseTime, Stamps};
 
-/// Everything of a machine that a client can observe, at its last stamps. Rows of deleted queues are left out, and so
-/// is whatever only speeds things up (ready index, rows waiting for a sweep).
+/// Everything of a machine that a client can observe, at its last stamps. Rows of deleted queues are left
+/// out, and so is whatever only speeds things up (ready index, rows waiting for a sweep).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDump {
     /// Stamps of the last entry.

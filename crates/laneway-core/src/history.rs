@@ -1,6 +1,8 @@
-//! The recent failures of a message, in either kind of queue. These types are stored, and need feature level 4.
+//! The recent failures of a message, in either kind of queue. These types are stored, and need feature
+//! level 4.
 //!
-//! A partition records nothing until its log has a [`HistoryCommand::Enable`], so replicas of 0.3 stay equal to it.
+//! A partition records nothing until its log has a [`HistoryCommand::Enable`], so replicas of 0.3 stay equal
+//! to it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,7 +24,8 @@ pub const STACK_BYTES_MAX: usize = 4_096;
 /// The histories of one queue in one partition. Beyond this, those that changed longest ago are dropped.
 pub const HISTORIES_BYTES_MAX: usize = 4 << 20;
 
-/// What a history and each of its failures count beside their text. `apply` depends on these, so they never change.
+/// What a history and each of its failures count beside their text. `apply` depends on these, so they never
+/// change.
 const HISTORY_BYTES: usize = 256;
 const FAILURE_BYTES: usize = 128;
 
@@ -136,8 +139,8 @@ impl HistoryKey {
 pub enum HistoryCommand {
     /// From here on the partition records failures.
     Enable,
-    /// Comes before a nack, as a command of its own, so that the leader can reject it alone when memory is short.
-    /// It does nothing unless the delivery is in flight.
+    /// Comes before a nack, as a command of its own, so that the leader can reject it alone when memory is
+    /// short. It does nothing unless the delivery is in flight.
     Describe(Attempt, Details),
 }
 

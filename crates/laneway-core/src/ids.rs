@@ -66,7 +66,8 @@ impl fmt::Display for QueueId {
 pub struct Slot(pub u16);
 
 impl Slot {
-    /// The slot of a lane: `xxh3-64(incarnation, little-endian ‖ lane name) mod 1024`. Golden-tested: it never changes.
+    /// The slot of a lane: `xxh3-64(incarnation, little-endian ‖ lane name) mod 1024`. Golden-tested: it
+    /// never changes.
     pub fn of(queue: QueueId, lane_name: &str) -> Self {
         let mut hash = Xxh3::new();
         hash.update(&queue.0.to_le_bytes());
@@ -75,7 +76,8 @@ impl Slot {
     }
 }
 
-/// An ordered sequence inside a queue: `slot << 24 | sequence`. Never reused. Shown in decimal as Queen's `partitionId`.
+/// An ordered sequence inside a queue: `slot << 24 | sequence`. Never reused. Shown in decimal as Queen's
+/// `partitionId`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LaneId(pub u64);
 
@@ -147,7 +149,8 @@ impl fmt::Display for Offset {
 pub struct LeaseId(pub u128);
 
 impl LeaseId {
-    /// UUIDv7: 48 bits of milliseconds, the partition in `rand_a` and the first 4 bits of `rand_b`, 58 random bits.
+    /// UUIDv7: 48 bits of milliseconds, the partition in `rand_a` and the first 4 bits of `rand_b`, 58 random
+    /// bits.
     pub fn new(wall: WallTime, partition: PartitionId, random: u64) -> Self {
         let millis = u128::from(wall.0 / 1000) & 0xffff_ffff_ffff;
         let partition = u128::from(partition.0);
@@ -267,7 +270,8 @@ impl fmt::Display for BundleId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CatalogVersion(pub u64);
 
-/// The lower-case hyphenated text of a UUID, held in place: one is written for each message that is pushed or delivered.
+/// The lower-case hyphenated text of a UUID, held in place: one is written for each message that is pushed or
+/// delivered.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct UuidText([u8; UUID_TEXT_BYTES]);
 

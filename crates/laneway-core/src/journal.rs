@@ -1,6 +1,8 @@
-//! What a replica applied, told for judges: positions in the log, and records of entries with the answers that they got.
+//! What a replica applied, told for judges: positions in the log, and records of entries with the answers
+//! that they got.
 //!
-//! Plain data of a debugging aid; no machine reads it. The JSON form of a [`Record`] is what a dump consists of.
+//! Plain data of a debugging aid; no machine reads it. The JSON form of a [`Record`] is what a dump consists
+//! of.
 
 use std::fmt;
 use std::str::FromStr;
@@ -123,8 +125,8 @@ pub struct Stored {
 
 /// What a journal holds: the first line of a dump.
 ///
-/// Records come in the order in which they were written. After a restart the entries behind the checkpoint are applied and
-/// written again, so an index may come twice; it then must be the same record.
+/// Records come in the order in which they were written. After a restart the entries behind the checkpoint
+/// are applied and written again, so an index may come twice; it then must be the same record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The partition.
@@ -139,13 +141,15 @@ pub struct Summary {
     pub last_index: Option<u64>,
     /// Records, those that come twice counted twice.
     pub records: u64,
-    /// How often the replica was opened: starts of the process, of the replica after a fault, and after a snapshot.
+    /// How often the replica was opened: starts of the process, of the replica after a fault, and after a
+    /// snapshot.
     pub opened: u64,
     /// How often the last bytes before the next opening were torn and are left out.
     pub torn: u64,
     /// No more is written: the journal is as large as it may be, or its disk failed.
     pub stopped: bool,
-    /// Indexes that are missing, `[first, last]` each, the first [`GAPS_MAX`] of them: what a snapshot stood for, or what was torn.
+    /// Indexes that are missing, `[first, last]` each, the first [`GAPS_MAX`] of them: what a snapshot stood
+    /// for, or what was torn.
     pub gaps: Vec<(u64, u64)>,
 }
 

@@ -1,6 +1,7 @@
 //! Estimates of the memory that a machine takes, and that a command would add.
 //!
-//! They are not replicated, and `apply` never reads them. The leader uses them to reject a command before it is proposed.
+//! They are not replicated, and `apply` never reads them. The leader uses them to reject a command before it
+//! is proposed.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -19,7 +20,8 @@ const EDIT_BYTES_MAX: u64 = 128;
 pub enum Growth {
     /// It frees or moves data, delivers it, or is an operator's action. It is never rejected.
     None,
-    /// It is part of a transaction that acks, which frees memory, perhaps in another partition. It may go furthest above the limit.
+    /// It is part of a transaction that acks, which frees memory, perhaps in another partition. It may go
+    /// furthest above the limit.
     Draining(u64),
     /// It edits what exists or finishes accepted work, so it may use the reserve above the limit.
     Urgent(u64),
@@ -189,7 +191,8 @@ pub(crate) fn row_bytes<T: Hash>(row: Option<&T>) -> u64 {
     row.map_or(0, |row| ROW_BYTES + content_bytes(row).max(count(size_of::<T>())))
 }
 
-/// The size of a value with all that it points to. A derived `Hash` visits every field, so a new field is counted too.
+/// The size of a value with all that it points to. A derived `Hash` visits every field, so a new field is
+/// counted too.
 pub(crate) fn content_bytes<T: Hash + ?Sized>(value: &T) -> u64 {
     let mut counter = ByteCounter(0);
     value.hash(&mut counter);

@@ -1,7 +1,7 @@
 //! Data of message queues, whose messages are received and settled one by one.
 //!
-//! The machines that use it are `partition::messages` and `catalog::messages`. Every serializable type here is stored:
-//! structs never gain a field, and enums only gain variants at the end.
+//! The machines that use it are `partition::messages` and `catalog::messages`. Every serializable type here
+//! is stored: structs never gain a field, and enums only gain variants at the end.
 
 mod catalog;
 mod command;
@@ -34,6 +34,6 @@ pub const VISIBILITY_SECONDS_MAX: u32 = 43_200;
 /// Messages in one send, receive or settle.
 pub const BATCH_MESSAGES_MAX: u32 = 100;
 
-/// Messages with a [`Delivery`] record, per queue and partition. At this limit the queue rejects delayed sends, stops
-/// delivering unread messages and accepts no dead letters.
+/// Messages with a [`Delivery`] record, per queue and partition. At this limit the queue rejects delayed
+/// sends, stops delivering unread messages and accepts no dead letters.
 pub const TRACKED_MESSAGES_MAX: u64 = 2_000_000;

@@ -1,7 +1,7 @@
 //! Parking, and an operator's actions on the message at the head of a lane.
 //!
-//! In a queue that parks, a message that spends its retries stays at the head, and its lane stops for that consumer group.
-//! Lane queues and FIFO queues share these types. They are stored, and need feature level 3.
+//! In a queue that parks, a message that spends its retries stays at the head, and its lane stops for that
+//! consumer group. Lane queues and FIFO queues share these types. They are stored, and need feature level 3.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,8 @@ use crate::time::WallTime;
 /// The largest corrected payload, before encryption.
 pub const CORRECTION_BYTES_MAX: usize = 1 << 20;
 
-/// Corrected payloads stay in memory until they are settled. This limits them per partition and kind of queue.
+/// Corrected payloads stay in memory until they are settled. This limits them per partition and kind of
+/// queue.
 pub const CORRECTIONS_BYTES_MAX: u64 = 32 << 20;
 
 /// Whether a lane queue parks, as the catalog stores it.
@@ -23,8 +24,8 @@ pub struct ParkingRow {
     pub version: CatalogVersion,
 }
 
-/// Exists from the moment that a lane parks until its consumer has caught up. Retention spares the lane's unsettled
-/// messages for that long, or a resumed lane would lose its backlog at once.
+/// Exists from the moment that a lane parks until its consumer has caught up. Retention spares the lane's
+/// unsettled messages for that long, or a resumed lane would lose its backlog at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Parking {
     /// `None` once the lane has resumed.
@@ -104,7 +105,8 @@ pub struct Intervention {
     pub group: String,
     /// The group's first unsettled message, as the proposer saw it. Nothing is done if that has changed.
     pub first: Offset,
-    /// The message to act on. It is `first`, except in a conflating group, where it supersedes the earlier ones.
+    /// The message to act on. It is `first`, except in a conflating group, where it supersedes the earlier
+    /// ones.
     pub offset: Offset,
     pub action: LaneAction,
 }

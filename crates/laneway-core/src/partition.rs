@@ -3,9 +3,10 @@
 //! An entry of the log is applied as [`PartitionMachine::begin_entry`] with its stamps, then
 //! [`PartitionMachine::apply`] for each command.
 //!
-//! **Invariants.** `head <= tail` and `cursor <= tail`; at most one lease per (lane, group); a lane stands in the ready
-//! order of a group exactly if it has no lease and something deliverable at the last stamps, but for what one entry's
-//! share of expiry and ripening ([`Limits::expire_max`]) has left over; neither stamp ever goes back.
+//! **Invariants.** `head <= tail` and `cursor <= tail`; at most one lease per (lane, group); a lane stands in
+//! the ready order of a group exactly if it has no lease and something deliverable at the last stamps, but
+//! for what one entry's share of expiry and ripening ([`Limits::expire_max`]) has left over; neither stamp
+//! ever goes back.
 
 mod ack;
 mod addressed;
@@ -131,11 +132,12 @@ impl PartitionMachine {
         }
     }
 
-    /// Head of an entry: takes its stamps, then lets leases lapse, held-back lanes ripen and old kept answers go.
+    /// Head of an entry: takes its stamps, then lets leases lapse, held-back lanes ripen and old kept answers
+    /// go.
     ///
-    /// Lease time becomes max(last, given), wall time max(last + 1 µs, given). At most [`Limits::expire_max`] leases
-    /// lapse and as many (lane, group) ripen; the rest waits for the next entry, though a lapsed lease is dead for
-    /// every decision. Returns hints for the leader.
+    /// Lease time becomes max(last, given), wall time max(last + 1 µs, given). At most [`Limits::expire_max`]
+    /// leases lapse and as many (lane, group) ripen; the rest waits for the next entry, though a lapsed lease
+    /// is dead for every decision. Returns hints for the leader.
     pub fn begin_entry(&mut self, stamps: Stamps) -> Vec<Effect> {
         // This keeps the set of rows to weigh small, also if nobody asks for the sum.
         self.measure_memory();

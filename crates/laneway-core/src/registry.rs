@@ -1,4 +1,5 @@
-//! Small replicated key-value tables in the catalog. Protocol adapters keep their metadata there, in their own format.
+//! Small replicated key-value tables in the catalog. Protocol adapters keep their metadata there, in their
+//! own format.
 
 #[doc(hidden)]
 pub mod tables;

@@ -149,7 +149,8 @@ pub enum BundleEnd {
     Committed(Option<Bundled>),
     /// Dropped.
     Aborted,
-    /// Not known here. In the partition that decides this means: not committed, or committed and finished everywhere.
+    /// Not known here. In the partition that decides this means: not committed, or committed and finished
+    /// everywhere.
     Unknown,
 }
 
@@ -211,7 +212,8 @@ pub struct Acked {
 pub enum AckedItem {
     /// Accepted.
     Done,
-    /// Accepted, and the target filed its head in the dead-letter store; only on failed and dead-letter items.
+    /// Accepted, and the target filed its head in the dead-letter store; only on failed and dead-letter
+    /// items.
     DeadLettered,
     /// Completed, but settled before: a success without effect.
     Noop,

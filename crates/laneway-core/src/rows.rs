@@ -1,7 +1,8 @@
 //! Rows of a partition's checkpoint: the whole state of the machine, keyed.
 //!
-//! The machine keeps its state as exactly these rows; everything else in it is derived from them. The encodings are
-//! frozen: variants are numbered by their order here, and both they and fields are only ever appended.
+//! The machine keeps its state as exactly these rows; everything else in it is derived from them. The
+//! encodings are frozen: variants are numbered by their order here, and both they and fields are only ever
+//! appended.
 
 use std::collections::VecDeque;
 

@@ -11,7 +11,8 @@ pub const QUEUE_MODE_GROUP: &str = "__QUEUE_MODE__";
 /// First character of the names of queues that the broker keeps for itself. No client can send it.
 pub const HIDDEN_QUEUE: char = '\u{1}';
 
-/// Every option of Queen's `configure`. Units stand in the names; see the wire contract §2.5 for what is enforced.
+/// Every option of Queen's `configure`. Units stand in the names; see the wire contract §2.5 for what is
+/// enforced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct QueueSettings {
     /// For discovery pops.
@@ -86,7 +87,8 @@ impl QueueSettings {
         }
     }
 
-    /// What the first push to `queue_name` gives: a lease of 60 s, namespace and task from the name's dot parts.
+    /// What the first push to `queue_name` gives: a lease of 60 s, namespace and task from the name's dot
+    /// parts.
     pub fn implicit(queue_name: &str) -> Self {
         let mut parts = queue_name.split('.');
         let namespace = parts.next().unwrap_or_default().to_owned();

@@ -1,7 +1,8 @@
 //! Which partition owns each slot.
 //!
-//! The table follows from two numbers: the partitions that the cluster was created with, and those it has now. It starts
-//! as slot modulo count. Each further partition takes every second slot of the largest one. Stored data depends on this rule.
+//! The table follows from two numbers: the partitions that the cluster was created with, and those it has
+//! now. It starts as slot modulo count. Each further partition takes every second slot of the largest one.
+//! Stored data depends on this rule.
 
 use std::cmp::Reverse;
 

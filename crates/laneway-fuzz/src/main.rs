@@ -1,4 +1,5 @@
-//! The libFuzzer entry point. `cargo xtask fuzz` names the target in `FUZZ_TARGET` and the working corpus in `FUZZ_CORPUS`.
+//! The libFuzzer entry point. `cargo xtask fuzz` names the target in `FUZZ_TARGET` and the working corpus in
+//! `FUZZ_CORPUS`.
 #![no_main]
 
 use std::path::PathBuf;

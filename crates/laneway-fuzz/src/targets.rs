@@ -141,7 +141,8 @@ fn entry(input: &[u8]) {
     );
 }
 
-/// The first line is a filter policy. The rest is a message's body, and the value of an attribute of each type.
+/// The first line is a filter policy. The rest is a message's body, and the value of an attribute of each
+/// type.
 fn filter(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let (policy, body) = text.split_once('\n').unwrap_or((&text, ""));

@@ -2,12 +2,13 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, Validation, decode};
+use parking_lot::RwLock;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -90,7 +91,8 @@ impl Auth {
         Self::from_key_file(key, rules).ok()
     }
 
-    /// Accepts tokens signed by the keys in `text`: public keys (PEM, base64 DER, JWK or JWKS), or an HMAC secret.
+    /// Accepts tokens signed by the keys in `text`: public keys (PEM, base64 DER, JWK or JWKS), or an HMAC
+    /// secret.
     pub fn from_key_file(text: &str, rules: &TokenRules) -> Result<Self, KeyFileError> {
         let auth = Self::without_keys(rules);
         auth.set_keys(keys::parse_file(text)?);
@@ -142,11 +144,7 @@ impl Auth {
     /// Makes requests with an unknown key wait for the next fetch, until the result is dropped.
     pub fn key_waiters(&self) -> KeyWaiters {
         let (sender, receiver) = mpsc::channel(KEY_WAITERS_MAX);
-        *self
-            .shared
-            .waiters
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.shared.waiters.write() = Some(sender);
         KeyWaiters(receiver)
     }
 
@@ -170,12 +168,7 @@ impl Auth {
 
     async fn wait_for_fetch(&self) {
         let (done, fetched) = oneshot::channel();
-        let waiters = self
-            .shared
-            .waiters
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let waiters = self.shared.waiters.read().clone();
         if waiters.is_some_and(|waiters| waiters.try_send(done).is_ok()) {
             self.shared.missed.notify_one();
             let _ = tokio::time::timeout(KEY_WAIT_MAX, fetched).await;
@@ -187,11 +180,11 @@ impl Auth {
             let validation = self.rules.validation(key.algorithms.clone());
             (key, validation)
         });
-        *self.shared.keys.write().unwrap_or_else(PoisonError::into_inner) = keys.collect();
+        *self.shared.keys.write() = keys.collect();
     }
 
     fn keys(&self) -> Arc<[(Key, Validation)]> {
-        Arc::clone(&self.shared.keys.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.shared.keys.read())
     }
 }
 
@@ -200,7 +193,8 @@ impl Auth {
 pub struct KeyWaiters(mpsc::Receiver<oneshot::Sender<()>>);
 
 impl KeyWaiters {
-    /// Runs `fetch`, then wakes the requests that were waiting when it began. Later ones may need a newer key set.
+    /// Runs `fetch`, then wakes the requests that were waiting when it began. Later ones may need a newer key
+    /// set.
     pub async fn wake_after<T>(&mut self, fetch: impl Future<Output = T>) -> T {
         let waiting: Vec<_> = std::iter::from_fn(|| self.0.try_recv().ok())
             .take(KEY_WAITERS_MAX)

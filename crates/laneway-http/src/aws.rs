@@ -1,4 +1,5 @@
-//! Serves a request for one of Amazon's services: checks its signature, and runs its action in the SQS or the SNS adapter.
+//! Serves a request for one of Amazon's services: checks its signature, and runs its action in the SQS or the
+//! SNS adapter.
 
 use std::time::SystemTime;
 
@@ -74,7 +75,8 @@ impl Exchange<'_> {
             discard(&parts.headers, body).await;
             return Err(Code::ServiceUnavailable.with(format!("superseded: {}", fence.error())));
         }
-        // The token in a SubscribeURL is its only credential. Without a body, the query alone names the action.
+        // The token in a SubscribeURL is its only credential. Without a body, the query alone names the
+        // action.
         if parts.method == Method::GET
             && form::find(&[query(&parts)], "Action") == Some(b"ConfirmSubscription")
         {

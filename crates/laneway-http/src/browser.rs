@@ -1,4 +1,5 @@
-//! Keeps web pages from using a visitor's browser to reach the node: cross-site request forgery and DNS rebinding.
+//! Keeps web pages from using a visitor's browser to reach the node: cross-site request forgery and DNS
+//! rebinding.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -24,8 +25,8 @@ impl Origin {
 pub(crate) fn check(headers: &HeaderMap, changes_state: bool, allowed: &[Origin]) -> Result<(), ApiError> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let (origin, site) = (text("origin"), text("sec-fetch-site"));
-    // A browser's GET over plain HTTP has neither header. Every browser's user agent contains "Gecko", whereas "Mozilla" would
-    // also match PowerShell, and `Sec-Fetch-Mode` Node's fetch.
+    // A browser's GET over plain HTTP has neither header. Every browser's user agent contains "Gecko",
+    // whereas "Mozilla" would also match PowerShell, and `Sec-Fetch-Mode` Node's fetch.
     if origin.is_none() && site.is_none() && !text("user-agent").is_some_and(|agent| agent.contains("Gecko"))
     {
         return Ok(());
@@ -63,7 +64,8 @@ fn is_served_by(page: &Url, host: &str) -> bool {
     Url::parse(&format!("{}://{host}", page.scheme())).is_ok_and(|own| own.origin() == page.origin())
 }
 
-/// Whether an attacker's DNS server cannot have pointed this name here. `X-Forwarded-Host` proves nothing: a page can set it.
+/// Whether an attacker's DNS server cannot have pointed this name here. `X-Forwarded-Host` proves nothing: a
+/// page can set it.
 fn is_trusted_host(host: &str, allowed: &[Origin]) -> bool {
     Url::parse(&format!("http://{host}")).is_ok_and(|url| match url.host() {
         Some(Host::Domain(name)) => {

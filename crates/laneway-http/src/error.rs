@@ -224,7 +224,8 @@ impl ApiError {
         }
     }
 
-    /// The same failure in the body of the state store's routes, unless it already has a reason. `code` is that of a 400.
+    /// The same failure in the body of the state store's routes, unless it already has a reason. `code` is
+    /// that of a 400.
     pub(crate) fn with_reason(self, code: &'static str, reason: &'static str) -> Self {
         if matches!(self.shape, Shape::Reason(_)) {
             return self;

@@ -1,6 +1,7 @@
 //! A page of metrics, gathered for one scrape and encoded by `prometheus-client`.
 //!
-//! The library writes OpenMetrics. Laneway serves text format 0.0.4, which differs in the two places noted below.
+//! The library writes OpenMetrics. Laneway serves text format 0.0.4, which differs in the two places noted
+//! below.
 
 use std::fmt;
 

@@ -53,7 +53,8 @@ fn shown(failure: history::Failure) -> Failure {
     shown
 }
 
-/// Stores the class and stack trace of each receipt's failure. The nack that follows reports a bad queue or receipt.
+/// Stores the class and stack trace of each receipt's failure. The nack that follows reports a bad queue or
+/// receipt.
 pub(crate) async fn describe_nacks(
     gateway: &Gateway,
     queue: &QueueRef,

@@ -39,9 +39,11 @@ pub const FUZZ_ROUTES: [&str; 18] = [
     "trace",
 ];
 
-/// Runs one of the readers of [`FUZZ_ROUTES`] (`route` modulo their number) on `bytes`. It never panics, whatever they are.
+/// Runs one of the readers of [`FUZZ_ROUTES`] (`route` modulo their number) on `bytes`. It never panics,
+/// whatever they are.
 ///
-/// `route` also selects one of the `/v1/queues` parsers, which gets the same bytes. So do all parsers of SQS, of SNS and of the state store.
+/// `route` also selects one of the `/v1/queues` parsers, which gets the same bytes. So do all parsers of SQS,
+/// of SNS and of the state store.
 pub fn fuzz_body(route: u8, bytes: &[u8]) {
     let body = json::or_empty_object(Bytes::copy_from_slice(bytes));
     let text = String::from_utf8_lossy(bytes);

@@ -53,7 +53,8 @@ impl OverMemory {
     }
 }
 
-/// State of the gateway, and in a handler the authenticated caller and whether to omit bursts for it. Cheap to clone.
+/// State of the gateway, and in a handler the authenticated caller and whether to omit bursts for it. Cheap
+/// to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Gateway(Arc<Shared>, Option<Principal>, bool);
 
@@ -133,7 +134,8 @@ impl Gateway {
         *self.closing.borrow()
     }
 
-    /// Resolves when a long poll must stop waiting: the server shuts down, the cluster is fenced, or the caller's key is revoked. Cancel safe.
+    /// Resolves when a long poll must stop waiting: the server shuts down, the cluster is fenced, or the
+    /// caller's key is revoked. Cancel safe.
     pub(crate) async fn closing(&self) {
         let mut closing = self.closing.clone();
         let mut fence = self.node.archive().watch_fence();

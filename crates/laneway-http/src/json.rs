@@ -47,7 +47,8 @@ pub(crate) fn raw(text: &[u8]) -> Option<Box<RawValue>> {
     serde_json::from_slice(text).ok()
 }
 
-/// The body without a byte order mark, or `{}` when it says nothing: clients send either for a request without parameters.
+/// The body without a byte order mark, or `{}` when it says nothing: clients send either for a request
+/// without parameters.
 pub(crate) fn or_empty_object(mut body: Bytes) -> Bytes {
     if let Some(rest) = body.strip_prefix("\u{feff}".as_bytes()) {
         body = body.slice_ref(rest);
@@ -144,7 +145,8 @@ fn offset_of(text: &str, line: usize, column: usize) -> usize {
     (start + column).min(text.len())
 }
 
-/// The path of the value that ends at (or holds) byte `end`, such as `items[3].queue`. Best effort on a bad document.
+/// The path of the value that ends at (or holds) byte `end`, such as `items[3].queue`. Best effort on a bad
+/// document.
 fn path_at(text: &str, end: usize) -> String {
     let bytes = text.as_bytes();
     let mut path = Path::default();
@@ -153,7 +155,8 @@ fn path_at(text: &str, end: usize) -> String {
         match bytes[at] {
             b'{' => path.enter(Step::Key(0, 0)),
             b'[' => path.enter(Step::Index(0)),
-            // A complaint about an object or array as a whole is raised at its end: stay in its parent's step.
+            // A complaint about an object or array as a whole is raised at its end: stay in its parent's
+            // step.
             b'}' | b']' => path.leave(),
             b',' => path.next(),
             b':' => path.in_key = false,

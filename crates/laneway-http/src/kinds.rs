@@ -1,6 +1,7 @@
 //! Keeps Queen's routes from creating a twin: a lane queue with the name of a message queue.
 //!
-//! Only requests with [`CHECK_KIND_HEADER`] are checked, because Queen's clients expect every name to be free.
+//! Only requests with [`CHECK_KIND_HEADER`] are checked, because Queen's clients expect every name to be
+//! free.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

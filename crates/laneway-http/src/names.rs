@@ -75,7 +75,8 @@ pub(crate) fn check_name(what: &str, name: &str) -> Result<(), ApiError> {
 
 /// A queue with a lane or group, or the longer of both: control characters and the bound of the contract.
 ///
-/// The name of queue mode counts as a group of every queue, so that a queue that can be pushed to can be popped from.
+/// The name of queue mode counts as a group of every queue, so that a queue that can be pushed to can be
+/// popped from.
 pub(crate) fn check_names(queue: &str, lane: Option<&str>, group: Option<&str>) -> Result<(), ApiError> {
     check_name("queue", queue)?;
     check_name("partition", lane.unwrap_or_default())?;

@@ -19,16 +19,20 @@ use crate::browser::Origin;
 pub struct HttpOptions {
     /// Bytes of one request body; a larger one is refused with 413. Default 64 MiB.
     pub body_bytes_max: usize,
-    /// Bytes of all request bodies held at one time; beyond it requests are refused with 429. Default 512 MiB.
+    /// Bytes of all request bodies held at one time; beyond it requests are refused with 429. Default 512
+    /// MiB.
     pub bodies_bytes_max: usize,
-    /// Open connections; on further ones, probes and scrapes are served, and other requests wait for 3 s. Default 10 000.
+    /// Open connections; on further ones, probes and scrapes are served, and other requests wait for 3 s.
+    /// Default 10 000.
     pub connections_max: usize,
-    /// A connection that sends no complete request head for so long is closed, idle ones too. It should be longer than
-    /// the time for which clients keep idle connections (90 s for the published ones). Default 120 s.
+    /// A connection that sends no complete request head for so long is closed, idle ones too. It should be
+    /// longer than the time for which clients keep idle connections (90 s for the published ones). Default
+    /// 120 s.
     pub head_read_timeout: Duration,
     /// A request whose body makes no progress for so long is refused with 408. Default 30 s.
     pub body_read_timeout: Duration,
-    /// How long running requests may take to finish at shutdown; waiting pops are answered at once. Default 10 s.
+    /// How long running requests may take to finish at shutdown; waiting pops are answered at once. Default
+    /// 10 s.
     pub shutdown_timeout: Duration,
     /// Where a consumer group starts when its first pop does not say. Default: at its registration (`new`).
     pub group_start_default: GroupStart,

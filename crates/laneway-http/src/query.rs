@@ -1,5 +1,5 @@
-//! Query strings: `+` is a space, unknown parameters are ignored, an empty value counts as absent, the last of several
-//! values of one parameter counts.
+//! Query strings: `+` is a space, unknown parameters are ignored, an empty value counts as absent, the last
+//! of several values of one parameter counts.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -27,8 +27,8 @@ impl Query {
         Ok(Self(pairs))
     }
 
-    /// For what deletes: refuses a parameter that is none of `names`, and one of them without a value. Without it more would go than
-    /// was meant.
+    /// For what deletes: refuses a parameter that is none of `names`, and one of them without a value.
+    /// Without it more would go than was meant.
     pub(crate) fn only(&self, names: &[&str]) -> Result<(), ApiError> {
         let known = || names.join(", ");
         for (name, value) in &self.0 {

@@ -1,7 +1,7 @@
 //! The Amazon SQS API, in its JSON and Query protocols, as an adapter over message queues.
 //!
-//! Actions read and return JSON trees. The Query protocol is a translation on the way in (`form`) and out (`xml`).
-//! The SNS adapter shares the modules that are visible to the crate.
+//! Actions read and return JSON trees. The Query protocol is a translation on the way in (`form`) and out
+//! (`xml`). The SNS adapter shares the modules that are visible to the crate.
 
 pub(crate) mod action;
 mod attributes;

@@ -1,5 +1,6 @@
 //! Handlers of `/v1/jobs` and `/v1/workflows`. The node validates and confines ids to the caller's project.
-//! An id does not say which queues it involves, so the caller's queue patterns are checked against the record.
+//! An id does not say which queues it involves, so the caller's queue patterns are checked against the
+//! record.
 
 pub(crate) mod delete;
 pub(crate) mod job;

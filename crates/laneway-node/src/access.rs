@@ -1,4 +1,5 @@
-//! Who may do what: principals, API keys, quotas and the audit trail. Every protocol authorizes through this module.
+//! Who may do what: principals, API keys, quotas and the audit trail. Every protocol authorizes through this
+//! module.
 
 mod admin;
 pub(crate) mod audit;

@@ -1,4 +1,5 @@
-//! What a gateway asks of a node and what it gets back. Plain data; [`crate::Node`] has one async method for each request.
+//! What a gateway asks of a node and what it gets back. Plain data; [`crate::Node`] has one async method for
+//! each request.
 
 mod cluster;
 mod features;
@@ -124,8 +125,8 @@ pub enum PopLanes {
     UpTo(u16),
     /// One. Up to [`POP_LANES_MAX`] for a group that gets one message of each.
     One,
-    /// An eighth of those that are ready in a partition, at least one: few messages in many lanes fill an answer, and other
-    /// workers find some, too.
+    /// An eighth of those that are ready in a partition, at least one: few messages in many lanes fill an
+    /// answer, and other workers find some, too.
     Share,
 }
 
@@ -142,8 +143,8 @@ pub struct PopRequest {
     pub batch: u32,
     /// How many lanes the answer may have.
     pub lanes: PopLanes,
-    /// Whether the group, if this pop registers it, gets only the newest message of each lane. `None` = no, and no matter if it
-    /// does.
+    /// Whether the group, if this pop registers it, gets only the newest message of each lane. `None` = no,
+    /// and no matter if it does.
     pub conflation: Option<bool>,
     /// How long to park when nothing is deliverable; `None` = not at all.
     pub wait: Option<Duration>,
@@ -216,7 +217,8 @@ pub struct AckItem {
     pub group: Arc<str>,
     /// What happened to it.
     pub status: AckStatus,
-    /// The lease: `None` = a bare ack; `Some(Err)` = a text that is no lease id (refused as an unknown lease).
+    /// The lease: `None` = a bare ack; `Some(Err)` = a text that is no lease id (refused as an unknown
+    /// lease).
     pub lease_id: Option<Result<LeaseId, ParseIdError>>,
     /// Kept on a dead letter's row.
     pub error: Option<Arc<str>>,
@@ -229,7 +231,8 @@ pub struct AckReply {
     pub outcome: AckOutcome,
     /// The lease ended with this target's ack.
     pub lease_released: bool,
-    /// Of a group that gets only the newest message of each lane: how many older ones were settled along with it.
+    /// Of a group that gets only the newest message of each lane: how many older ones were settled along with
+    /// it.
     pub conflated: Option<u64>,
 }
 
@@ -247,9 +250,11 @@ pub enum AckOutcome {
 /// Acks and pushes that are done together or not at all.
 #[derive(Clone, Debug, Default)]
 pub struct TransactRequest {
-    /// Leases that must live, whether or not anything is acked under them. `Err` = a text that is no lease id.
+    /// Leases that must live, whether or not anything is acked under them. `Err` = a text that is no lease
+    /// id.
     pub leases: Vec<Result<LeaseId, ParseIdError>>,
-    /// Acknowledgments. One without a lease goes by a lease that the request names elsewhere, if its lane is under one.
+    /// Acknowledgments. One without a lease goes by a lease that the request names elsewhere, if its lane is
+    /// under one.
     pub acks: Vec<AckItem>,
     /// Messages to push, in order for each lane.
     pub pushes: Vec<PushItem>,

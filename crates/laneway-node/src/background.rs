@@ -15,7 +15,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
@@ -24,6 +24,7 @@ use laneway_replica::Replicas;
 use laneway_replica::clock::Clock;
 use laneway_replica::internal::{Fence, ReplicaTask, StartTask, Supervise};
 use laneway_replica::partition::PartitionHandle;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -63,7 +64,8 @@ impl Runner {
         }
     }
 
-    /// While the cluster is fenced, tasks that change clients' data start no round, and their failures do not count.
+    /// While the cluster is fenced, tasks that change clients' data start no round, and their failures do not
+    /// count.
     pub(crate) fn pause_while(&self, fence: watch::Receiver<Option<Fence>>) {
         self.state().fence = Some(fence);
     }
@@ -193,7 +195,7 @@ impl Runner {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

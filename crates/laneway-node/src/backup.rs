@@ -1,7 +1,8 @@
 //! Online backup, restore, and recovery from a lost quorum.
 //!
-//! A backup holds a snapshot of each Raft group and its log up to one moment common to all groups. That is the state which a
-//! power loss at that moment would have left, so open transactions and redrives finish or abort as after any restart.
+//! A backup holds a snapshot of each Raft group and its log up to one moment common to all groups. That is
+//! the state which a power loss at that moment would have left, so open transactions and redrives finish or
+//! abort as after any restart.
 //!
 //! Restore and recovery both leave one stopped node as the only voter of a cluster with a new id.
 
@@ -31,8 +32,9 @@ use crate::options::NodeLimits;
 /// Among a backup's settings if its cluster required credentials.
 const AUTHENTICATION: &str = "authentication";
 
-/// Among a backup's settings from feature level 4 on. Releases 0.2 and 0.3 print a setting that they do not know as one that
-/// the backup needs, so the key is worded for that. A new format version would instead break their `ctl backup create`.
+/// Among a backup's settings from feature level 4 on. Releases 0.2 and 0.3 print a setting that they do not
+/// know as one that the backup needs, so the key is worded for that. A new format version would instead break
+/// their `ctl backup create`.
 #[doc(hidden)]
 pub const FEATURE_LEVEL: &str = "a newer release of Laneway, with feature level";
 

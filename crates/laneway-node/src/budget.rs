@@ -1,11 +1,13 @@
 //! One memory budget for all responses and webhook requests in flight.
 //!
-//! A read reserves bytes before it loads payloads, and the response stays charged until the client has received it. As the
-//! budget fills, batches shrink, then reads wait, then they fail as overloaded. A waiting long poll holds nothing.
+//! A read reserves bytes before it loads payloads, and the response stays charged until the client has
+//! received it. As the budget fills, batches shrink, then reads wait, then they fail as overloaded. A waiting
+//! long poll holds nothing.
 //!
 //! Its bytes are also charged to the node's memory account, and it is full when either of the two is.
 //!
-//! The budget reaches the reads through a task-local value. Outside [`ResponseBudget::scope`] there is no limit.
+//! The budget reaches the reads through a task-local value. Outside [`ResponseBudget::scope`] there is no
+//! limit.
 
 mod connections;
 
@@ -143,7 +145,8 @@ impl ResponseBudget {
             .map_or(u64::MAX, |(memory, kind)| memory.free_bytes(*kind))
     }
 
-    /// `own` bytes do not count against the budget, so that a request which reads in steps can outgrow it while it runs alone.
+    /// `own` bytes do not count against the budget, so that a request which reads in steps can outgrow it
+    /// while it runs alone.
     fn free_bytes(&self, own: u64) -> u64 {
         let others = self.used_bytes().saturating_sub(own);
         self.0
@@ -341,7 +344,8 @@ async fn acquire(wanted: RangeInclusive<u64>, mode: Mode) -> Result<Grant, Reque
     Ok(grant)
 }
 
-/// Runs `read` with the size and strictness of a grant, and once more without strictness if a message does not fit.
+/// Runs `read` with the size and strictness of a grant, and once more without strictness if a message does
+/// not fit.
 pub(crate) async fn read<T, F: Future<Output = Result<T, RouteError>>>(
     wanted: u64,
     read: impl Fn(u64, bool) -> F,

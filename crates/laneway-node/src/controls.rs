@@ -1,4 +1,5 @@
-//! What operators do with lane queues: pause, tune retries, diagnose, purge, and replay or discard dead letters in bulk.
+//! What operators do with lane queues: pause, tune retries, diagnose, purge, and replay or discard dead
+//! letters in bulk.
 
 use std::sync::Arc;
 

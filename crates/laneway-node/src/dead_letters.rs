@@ -1,7 +1,8 @@
-//! Dead letters of lane queues, message queues and tyo-mq realms: searching them, and replaying or discarding them in bulk.
+//! Dead letters of lane queues, message queues and tyo-mq realms: searching them, and replaying or discarding
+//! them in bulk.
 //!
-//! Each delivery model scans, reads and resolves its dead letters in `lanes` or `messages`. Searches and tasks are written
-//! once, on top of those. To resolve a dead letter is to replay or discard it.
+//! Each delivery model scans, reads and resolves its dead letters in `lanes` or `messages`. Searches and
+//! tasks are written once, on top of those. To resolve a dead letter is to replay or discard it.
 
 mod coordinator;
 pub(crate) mod failures;
@@ -132,7 +133,8 @@ impl DeadLetters {
         Box::pin(self.lanes.replay_with(request_id, which, to, audience)).await
     }
 
-    /// Replays one dead letter of a message queue or realm, perhaps with a new payload. Returns whether it existed.
+    /// Replays one dead letter of a message queue or realm, perhaps with a new payload. Returns whether it
+    /// existed.
     pub async fn replay_message(
         &self,
         source: &Source,

@@ -1,12 +1,12 @@
-//! Encryption at rest. The node that takes a request encrypts and decrypts; leaders, logs and disks see only ciphertext.
+//! Encryption at rest. The node that takes a request encrypts and decrypts; leaders, logs and disks see only
+//! ciphertext.
 
 mod cipher;
 mod exchange;
 mod inventory;
 
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
-
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::access::MasterKey;
 use crate::api::{ErrorClass, ErrorCode, PoppedMessage, RequestError};
@@ -68,8 +68,8 @@ impl Keyring {
         });
     }
 
-    /// Why this node's keys make it unready. Having no key is fine while no queue is encrypted, so that a first key can be
-    /// rolled out one node at a time.
+    /// Why this node's keys make it unready. Having no key is fine while no queue is encrypted, so that a
+    /// first key can be rolled out one node at a time.
     pub(crate) fn problems(&self, any_queue_is_encrypted: impl FnOnce() -> bool) -> Vec<String> {
         let state = self.read();
         let mut problems = state.missing.clone();
@@ -118,7 +118,8 @@ impl Keyring {
         self.read().active.is_some_and(|active| Some(active) != used)
     }
 
-    /// Decrypts the payloads that are sealed. One that cannot be ends the messages: what comes before it is kept.
+    /// Decrypts the payloads that are sealed. One that cannot be ends the messages: what comes before it is
+    /// kept.
     ///
     /// Errors: `Internal` when that is the first one, for want of its key or because it is damaged.
     pub(crate) fn open_in_order(&self, messages: &mut Vec<PoppedMessage>) -> Result<(), RequestError> {
@@ -138,7 +139,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// The same for one message of a listing, which is shown without its payload when that cannot be decrypted.
+    /// The same for one message of a listing, which is shown without its payload when that cannot be
+    /// decrypted.
     pub(crate) fn show(&self, message: &mut PoppedMessage) {
         if self.open_one(message).is_err() {
             message.payload = Bytes::new();
@@ -175,11 +177,11 @@ impl Keyring {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.write();
         change(&mut state);
         let active = state.inventory.active_key(&state.inventory.own);
         if let Some(key) = active.filter(|_| active != state.active) {

@@ -1,7 +1,7 @@
 //! Growing the partition count.
 //!
-//! The catalog records the target. Its leader then has one partition split at a time and publishes the next slot table
-//! after each. Both steps can be repeated, so any later leader continues from the recorded count.
+//! The catalog records the target. Its leader then has one partition split at a time and publishes the next
+//! slot table after each. Both steps can be repeated, so any later leader continues from the recorded count.
 
 mod cancel;
 mod coordinator;

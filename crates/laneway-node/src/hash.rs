@@ -2,7 +2,8 @@
 
 use ring::digest::{SHA256, digest};
 
-/// A cryptographic hash, so that no project can aim at the keys of another. It is stored, so it never changes.
+/// A cryptographic hash, so that no project can aim at the keys of another. It is stored, so it never
+/// changes.
 pub(crate) fn name_hash(name: &str) -> u64 {
     let hash = digest(&SHA256, name.as_bytes());
     u64::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))

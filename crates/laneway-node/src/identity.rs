@@ -1,4 +1,5 @@
-//! Who a data directory belongs to: one small text file, written when the directory is made and when its cluster is founded.
+//! Who a data directory belongs to: one small text file, written when the directory is made and when its
+//! cluster is founded.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ pub(crate) const LOCK_FILE: &str = "lock";
 
 const HEADER_PREFIX: &str = "laneway-identity ";
 
-/// The format version of this file. Raising it prevents rollback, so new data formats take a feature level instead.
+/// The format version of this file. Raising it prevents rollback, so new data formats take a feature level
+/// instead.
 ///
 /// Version 1 has no voters: its cluster is this one node. Version 3 has the same fields as 2.
 const VERSION: u32 = 3;
@@ -183,8 +185,8 @@ impl Resident {
     }
 }
 
-/// Write, sync, rename, sync the directory: the file is there whole or not at all. What a crash in the middle left is written
-/// over.
+/// Write, sync, rename, sync the directory: the file is there whole or not at all. What a crash in the middle
+/// left is written over.
 pub(crate) fn write_whole(
     vfs: &dyn Vfs,
     dir: &Path,

@@ -1,4 +1,5 @@
-//! The operator's view across lane queues, message queues and tyo-mq realms, limited to what the caller may see.
+//! The operator's view across lane queues, message queues and tyo-mq realms, limited to what the caller may
+//! see.
 
 mod dead_letters;
 pub(crate) mod history;
@@ -17,9 +18,10 @@ pub use queues::QueueSummary;
 pub use timeline::{Depth, Point};
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use laneway_core::ids::QueueId;
+use parking_lot::Mutex;
 
 use crate::access::Principal;
 use crate::dead_letters::DeadLetters;
@@ -106,7 +108,8 @@ impl Inspector {
         Ok(members)
     }
 
-    /// Selects by kind, project and name from this node's replica of the catalog. Realms are in the default project.
+    /// Selects by kind, project and name from this node's replica of the catalog. Realms are in the default
+    /// project.
     fn local_members(&self, includes: impl Fn(Kind, &str, &str) -> bool) -> Vec<Member> {
         let catalog = self.router.replicas.catalog.machine();
         let mut members = Vec::new();

@@ -1,7 +1,8 @@
 //! Lane queues, with one file per verb.
 //!
-//! A verb has two halves. The gateway, which is the node that received the request, runs a method of [`Lanes`] that
-//! validates and routes it. The partition's leader, on the same node or another, runs a type that implements `AtLeader`.
+//! A verb has two halves. The gateway, which is the node that received the request, runs a method of
+//! [`Lanes`] that validates and routes it. The partition's leader, on the same node or another, runs a type
+//! that implements `AtLeader`.
 
 pub(crate) mod ack;
 pub(crate) mod annotations;
@@ -81,8 +82,8 @@ impl Lanes {
         runner.spawn_per_partition(Task::Rates, &self.replicas, self, Self::track_terms);
     }
 
-    /// The queue's row in the local catalog replica, which may lag. `None` also for an unlisted queue, which only a pop has
-    /// named.
+    /// The queue's row in the local catalog replica, which may lag. `None` also for an unlisted queue, which
+    /// only a pop has named.
     pub(crate) fn known_queue(&self, name: &str) -> Option<QueueRow> {
         self.replicas
             .catalog

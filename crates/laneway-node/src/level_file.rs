@@ -1,4 +1,5 @@
-//! The lowest feature level that may open a data directory. It is checked before the log, which may hold newer commands.
+//! The lowest feature level that may open a data directory. It is checked before the log, which may hold
+//! newer commands.
 
 use std::io;
 use std::path::Path;

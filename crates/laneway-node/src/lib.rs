@@ -1,4 +1,5 @@
-//! A node: takes requests from the protocols and has the right partition's leader carry them out, here or on a peer.
+//! A node: takes requests from the protocols and has the right partition's leader carry them out, here or on
+//! a peer.
 //!
 //! [`Node`] is a facade over these owners. Each uses only those listed after it:
 //!
@@ -19,8 +20,8 @@
 //! - `local_node` and `memory`: this node's identity, and its memory account.
 //! - `laneway_replica`: the actors that own the state machines.
 //!
-//! **Invariants.** A request is forwarded at most once. It is retried only while it cannot have been applied, or under a key that
-//! makes the retry harmless; otherwise its outcome is reported as unknown.
+//! **Invariants.** A request is forwarded at most once. It is retried only while it cannot have been applied,
+//! or under a key that makes the retry harmless; otherwise its outcome is reported as unknown.
 //!
 //! **Deliberately absent**: HTTP (`laneway-http`) and configuration files (`laneway-server`).
 

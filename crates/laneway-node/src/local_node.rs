@@ -1,11 +1,12 @@
 //! This node's identity in the cluster. It is stored in the identity file, and sent to peers.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use laneway_raft::{FeatureLevel, NodeIntroduction, Peers};
 use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
+use parking_lot::Mutex;
 
 use crate::identity::{Identity, IdentityError, write_whole};
 
@@ -48,10 +49,7 @@ impl LocalNode {
     }
 
     pub(crate) fn identity(&self) -> Identity {
-        self.identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.identity.lock().clone()
     }
 
     /// How this node introduces itself now.
@@ -76,13 +74,13 @@ impl LocalNode {
         steps: failpoint::Steps,
     ) -> std::io::Result<()> {
         // Two leaders may mark the data as corrupt at the same time.
-        let _writing = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.identity.lock();
         write_whole(&*self.vfs, &self.dir, &self.dir.join(file), bytes, steps)
     }
 
     /// See [`crate::level_file::raise`]. Blocking.
     pub(crate) fn pin_level(&self, level: FeatureLevel) -> std::io::Result<FeatureLevel> {
-        let _writing = self.pinning.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.pinning.lock();
         crate::level_file::raise(&*self.vfs, &self.dir, level)
     }
 
@@ -94,7 +92,7 @@ impl LocalNode {
         cluster_id: u64,
         voters: Vec<u64>,
     ) -> Result<bool, IdentityError> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         if identity.cluster_id != 0 {
             return Ok(identity.cluster_id == cluster_id);
         }

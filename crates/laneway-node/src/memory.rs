@@ -1,3 +1,4 @@
-//! The node's memory account. The replicas hold it, because they charge it before the rest of the node exists.
+//! The node's memory account. The replicas hold it, because they charge it before the rest of the node
+//! exists.
 
 pub use laneway_replica::memory::{MemoryAccount, MemoryCharge, MemoryKind};

@@ -1,7 +1,8 @@
 //! Message queues: messages that are received and settled one by one.
 //!
-//! [`Messages`] validates requests and routes them to the partitions' leaders. Protocol adapters only parse, authorize
-//! and format. A `key` argument is the client's idempotency key: a repeat within ten minutes gets the first result.
+//! [`Messages`] validates requests and routes them to the partitions' leaders. Protocol adapters only parse,
+//! authorize and format. A `key` argument is the client's idempotency key: a repeat within ten minutes gets
+//! the first result.
 
 mod adapter;
 mod attempt;

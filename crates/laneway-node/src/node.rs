@@ -15,7 +15,7 @@ mod start;
 mod status;
 mod verbs;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use laneway_core::ids::PartitionId;
 use laneway_raft::run_blocking;
@@ -24,6 +24,7 @@ use laneway_replica::journal::{Journal, JournalError, read_journal};
 use laneway_replica::seams::Seams;
 use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::Wal;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::access::Access;
@@ -83,11 +84,12 @@ pub(crate) struct Inner {
 }
 
 impl Node {
-    /// Starts a node on its data directory, which is made when missing, and replays what the last process left.
+    /// Starts a node on its data directory, which is made when missing, and replays what the last process
+    /// left.
     ///
-    /// Returns when all partitions are recovered; they may still be electing (see [`Node::readiness`]). Errors: nothing
-    /// was changed when the data directory is refused. Damaged data of one of three or more nodes is no error: it is moved
-    /// aside, and the node gets everything from the others.
+    /// Returns when all partitions are recovered; they may still be electing (see [`Node::readiness`]).
+    /// Errors: nothing was changed when the data directory is refused. Damaged data of one of three or more
+    /// nodes is no error: it is moved aside, and the node gets everything from the others.
     pub async fn start(options: NodeOptions) -> Result<(Self, Recovered), StartError> {
         Self::start_with(options, NodeSettings::default()).await
     }
@@ -243,25 +245,19 @@ impl Node {
         replicas.stop_actors().await;
         close_wal(&*replicas.vfs, &replicas.wal).await;
         // Nothing writes any more: another process may have the directory.
-        drop(
-            self.inner
-                .lock
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take(),
-        );
+        drop(self.inner.lock.lock().take());
     }
 
-    /// Ends all connections with the other nodes at once: who cannot keep what it promises takes part no longer, and they
-    /// need not wait for it.
+    /// Ends all connections with the other nodes at once: who cannot keep what it promises takes part no
+    /// longer, and they need not wait for it.
     pub fn sever(&self) {
         if let Some(peers) = &self.inner.router.peers {
             peers.shutdown();
         }
     }
 
-    /// What the replica of `partition` here has applied and answered so far, if `debug_journal_bytes_max` is set. Blocking, as is
-    /// all reading of it.
+    /// What the replica of `partition` here has applied and answered so far, if `debug_journal_bytes_max` is
+    /// set. Blocking, as is all reading of it.
     pub fn journal(&self, partition: u16) -> Result<Journal, JournalError> {
         let partitions = usize::from(self.inner.replicas.partition_count());
         if usize::from(partition) >= partitions {

@@ -1,4 +1,5 @@
-//! Options of a node. Every limit has a documented default; the binary's configuration reference is made from these.
+//! Options of a node. Every limit has a documented default; the binary's configuration reference is made from
+//! these.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +24,8 @@ pub struct NodeOptions {
     pub node: u16,
     /// Name of the cluster; a data directory of another cluster is refused.
     pub cluster: String,
-    /// Number of partitions when the data directory is made; later it must be the same (0 = whatever it was made with).
+    /// Number of partitions when the data directory is made; later it must be the same (0 = whatever it was
+    /// made with).
     pub partitions: u16,
     /// Bounds.
     pub limits: NodeLimits,
@@ -33,8 +35,8 @@ pub struct NodeOptions {
     pub raft: RaftOptions,
     /// The way to the other nodes; without it the node is a cluster of its own.
     pub peers: Option<PeerNetOptions>,
-    /// For queues that store their messages encrypted. The first one encrypts, each decrypts what it has encrypted. The same on
-    /// all nodes.
+    /// For queues that store their messages encrypted. The first one encrypts, each decrypts what it has
+    /// encrypted. The same on all nodes.
     pub encryption_keys: Vec<EncryptionKey>,
 }
 
@@ -67,8 +69,8 @@ pub struct PeerNetOptions {
     pub listen: String,
     /// Hash of what must be the same on all nodes; a node with another one is refused.
     pub fingerprint: u64,
-    /// How long nothing may have been heard of a node's old data before the same node with new, empty data takes its
-    /// place, in ms.
+    /// How long nothing may have been heard of a node's old data before the same node with new, empty data
+    /// takes its place, in ms.
     pub takeover_ms: u64,
 }
 

@@ -1,6 +1,8 @@
-//! Running long operations on the catalog's leader, in small steps at a set rate: redrives and dead-letter tasks.
+//! Running long operations on the catalog's leader, in small steps at a set rate: redrives and dead-letter
+//! tasks.
 //!
-//! An operation's progress is in the partitions, so a new leader starts from the beginning, and two at once only go faster.
+//! An operation's progress is in the partitions, so a new leader starts from the beginning, and two at once
+//! only go faster.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,7 +25,8 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(500);
 const WARN_AFTER: Duration = Duration::from_secs(5);
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Keeps one `drive` running for each unfinished operation while this node leads the catalog. Runs until it is aborted.
+/// Keeps one `drive` running for each unfinished operation while this node leads the catalog. Runs until it
+/// is aborted.
 ///
 /// `revision` must change whenever an operation starts. A `drive` that returns early is started again.
 pub(crate) async fn coordinate<Id: Ord + Copy, F: Future<Output = ()>>(

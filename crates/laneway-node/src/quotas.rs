@@ -1,7 +1,8 @@
 //! Limits per project on queues, lanes, stored bytes, subscriptions and schedule runs.
 //!
-//! The limits are registry entries. The gateway checks them before it proposes, so `apply` knows nothing of quotas. Only
-//! requests that add something are checked: receives, deletions, dead-lettering and redrives always work.
+//! The limits are registry entries. The gateway checks them before it proposes, so `apply` knows nothing of
+//! quotas. Only requests that add something are checked: receives, deletions, dead-lettering and redrives
+//! always work.
 
 mod admit;
 mod ledger;
@@ -10,11 +11,12 @@ pub(crate) mod schedule_runs;
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use laneway_core::registry::{Table, Write, WriteError, tables};
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -195,8 +197,8 @@ impl Quotas {
         }
     }
 
-    /// The limits in force. By default a tenant gets half of each limit that it shares with the other projects,
-    /// unless the cluster began without quotas.
+    /// The limits in force. By default a tenant gets half of each limit that it shares with the other
+    /// projects, unless the cluster began without quotas.
     fn limits(&self, project: &str) -> Limits {
         if let Some(owner) = project.strip_prefix(TOPICS_PROJECT_PREFIX) {
             return self.limits_of_holder(owner);
@@ -224,7 +226,7 @@ impl Quotas {
     }
 
     fn ledger(&self, project: &str) -> Arc<Ledger> {
-        let mut ledgers = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ledgers = self.ledgers.lock();
         if let Some(ledger) = ledgers.get(project) {
             return Arc::clone(ledger);
         }

@@ -62,7 +62,8 @@ impl Registry {
         self.router.replicas.catalog.registry_changes(table, from, to)
     }
 
-    /// Why this node cannot store anything now: it is fenced, or reaches no leader of the catalog or of any partition.
+    /// Why this node cannot store anything now: it is fenced, or reaches no leader of the catalog or of any
+    /// partition.
     #[doc(hidden)]
     pub fn outage(&self) -> Option<String> {
         let router = &self.router;

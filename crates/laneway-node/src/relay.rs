@@ -1,11 +1,13 @@
-//! Calls from a protocol adapter to the same adapter on another node. They bypass the log and are never retried.
+//! Calls from a protocol adapter to the same adapter on another node. They bypass the log and are never
+//! retried.
 
 use std::fmt::Debug;
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_raft::Peers;
+use parking_lot::RwLock;
 
 use crate::routing::{Router, Verb};
 
@@ -61,7 +63,7 @@ impl Relay {
 
     /// Replaces the node's one handler.
     pub fn set_handler(&self, handler: Weak<dyn RelayHandler>) {
-        *self.handler.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+        *self.handler.write() = Some(handler);
     }
 
     pub async fn call(&self, peer: u16, timeout: Duration, request: Bytes) -> Result<Bytes, RelayError> {
@@ -79,12 +81,7 @@ impl Relay {
     }
 
     pub(crate) async fn serve(&self, from: u16, request: &[u8]) -> Result<Vec<Bytes>, String> {
-        let handler = self
-            .handler
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-            .and_then(Weak::upgrade);
+        let handler = self.handler.read().as_ref().and_then(Weak::upgrade);
         Ok(vec![
             handler
                 .ok_or("this node has no relay handler")?

@@ -1,12 +1,13 @@
 //! Gets a request to the leader of a Raft group: by a local call, or by one call to the leader's node.
 //!
-//! A request is plain data ([`AtLeader`]), so it runs the same either way. A node never forwards what a peer sent it.
+//! A request is plain data ([`AtLeader`]), so it runs the same either way. A node never forwards what a peer
+//! sent it.
 //!
 //! | The request is for | Send it with | After a split |
 //! | --- | --- | --- |
 //! | one slot | [`Router::at_slot`] | it follows the slot |
 //! | all slots | [`Router::ask_all`], [`Router::on_each_partition`] | it covers each slot once |
-//! | some slots | [`Router::at_route`] inside [`Router::routed`] | the closure runs again with the new table |
+//! | some slots | [`Router::at_route`] inside [`Router::routed`] | the closure reruns on the new table |
 //! | a Raft group as such | [`Router::at_group`] | it acts on whichever slots the group has |
 //!
 //! A read inside [`partial::with_partial_reads`] leaves out the groups that are down.
@@ -101,13 +102,16 @@ pub(crate) trait Verb {
 )]
 pub(crate) trait GroupVerb {}
 
-/// A request to the leader of a group. It runs against `Host` on the leader's node: the replicas there, unless it needs more.
+/// A request to the leader of a group. It runs against `Host` on the leader's node: the replicas there,
+/// unless it needs more.
 ///
-/// The payloads of a request and its response travel beside their other fields, so they are not copied: see [`AtLeader::take_payload`].
+/// The payloads of a request and its response travel beside their other fields, so they are not copied: see
+/// [`AtLeader::take_payload`].
 pub(crate) trait AtLeader<Host = Replicas>:
     Verb + Serialize + DeserializeOwned + Clone + Send + Sync + 'static
 {
-    /// Whether the request changes state. Without a response, the outcome of a write is unknown, while a read is retried.
+    /// Whether the request changes state. Without a response, the outcome of a write is unknown, while a read
+    /// is retried.
     const WRITES: bool;
     /// The leader's response.
     type Answer: Serialize + DeserializeOwned + Send + 'static;

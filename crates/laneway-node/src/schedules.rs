@@ -1,10 +1,11 @@
 //! Schedules: each sends one message to a queue at the times of a cron expression or an interval.
 //!
-//! Definitions are in the catalog, whose leader runs them. Their progress is in the state store, so a run writes nothing to
-//! the catalog. A run is stored once even if two nodes send it: see [`delivery`].
+//! Definitions are in the catalog, whose leader runs them. Their progress is in the state store, so a run
+//! writes nothing to the catalog. A run is stored once even if two nodes send it: see [`delivery`].
 //!
-//! Two destinations cannot compare their runs, so a change of the destination divides the times between them. A runner sends a run
-//! only if a quorum confirmed its definition after the run fell due, and a new destination starts only after its change has committed.
+//! Two destinations cannot compare their runs, so a change of the destination divides the times between them.
+//! A runner sends a run only if a quorum confirmed its definition after the run fell due, and a new
+//! destination starts only after its change has committed.
 
 mod definition;
 mod delivery;
@@ -17,8 +18,8 @@ mod tests;
 mod timing;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use laneway_core::registry::{Entry, Write, WriteError, tables::SCHEDULES};
@@ -26,6 +27,7 @@ use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
+use parking_lot::Mutex;
 
 pub use self::definition::{Content, Definition, Missed, Times};
 use self::definition::{Stored, check_name, key_of, project_of};
@@ -48,7 +50,8 @@ const CLUSTER_BYTES_MAX: usize = 128 << 20;
 
 const NEXT_RUNS: usize = 5;
 
-/// A definition with a new destination is stored with its start this far ahead, until [`Schedules::start`] sets the real one.
+/// A definition with a new destination is stored with its start this far ahead, until [`Schedules::start`]
+/// sets the real one.
 const HOLD_SECONDS: u64 = 60;
 
 /// See [`crate::Node::schedules`]. Cheap to clone.
@@ -164,7 +167,8 @@ impl Schedules {
                 new.definition.paused = old.as_ref().is_some_and(|old| old.definition.paused);
             }
             let (mut stored, mut change) = (new.clone(), Change::Created);
-            // An expression that an earlier release accepted must not keep its schedule from being paused or edited.
+            // An expression that an earlier release accepted must not keep its schedule from being paused or
+            // edited.
             if let Times::Cron(text) = &new.definition.times
                 && old
                     .as_ref()
@@ -246,7 +250,7 @@ impl Schedules {
     ) -> Result<Page<Schedule>, RequestError> {
         Box::pin(self.registry.sync(SCHEDULES)).await?;
         let mut found = {
-            let mut index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut index = self.index.lock();
             index.update(&self.registry)?;
             let listed = index.after(project, queue, page.cursor.as_deref().unwrap_or_default());
             let allowed = listed.filter(|(_, queue)| filter(queue));

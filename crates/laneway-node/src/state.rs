@@ -1,5 +1,5 @@
-//! Transactions and the state store: KV entries, locks, timers and stream state. Every change is a transaction, which may also ack and send on
-//! both kinds of queue.
+//! Transactions and the state store: KV entries, locks, timers and stream state. Every change is a
+//! transaction, which may also ack and send on both kinds of queue.
 
 mod firing;
 pub(crate) mod leader;
@@ -381,7 +381,8 @@ impl<'a> StateStore<'a> {
         Ok((message, was_encrypted))
     }
 
-    /// The move that sets a group's cursor, or `None` if there is no such queue. Registers the group if it is new.
+    /// The move that sets a group's cursor, or `None` if there is no such queue. Registers the group if it is
+    /// new.
     pub fn position(
         self,
         queue: &'a str,

@@ -10,7 +10,8 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::hash::content_hash;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, Router};
 
-/// A larger stored payload is not shown. Encryption adds to a payload's size, so this exceeds the largest correction.
+/// A larger stored payload is not shown. Encryption adds to a payload's size, so this exceeds the largest
+/// correction.
 pub(crate) const SHOWN_BYTES_MAX: usize = 2 * CORRECTION_BYTES_MAX;
 
 /// The reason of a dead letter that had no error of its own.
@@ -69,7 +70,8 @@ pub(crate) type Stepped = (u64, Option<Position>);
 
 /// Runs bulk work in every partition, and returns how many items it is known to have changed.
 ///
-/// Steps must be safe to repeat: they are retried through a change of leader, and a split starts both halves again.
+/// Steps must be safe to repeat: they are retried through a change of leader, and a split starts both halves
+/// again.
 pub(crate) async fn in_steps<R: AtLeader<Answer = Stepped>>(
     router: &Router,
     step_from: &(dyn Fn(Position) -> R + Sync),

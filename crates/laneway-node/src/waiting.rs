@@ -1,8 +1,9 @@
 //! Long polls: where work is ready, and who waits for it.
 //!
-//! The local replicas publish their readiness to the [`Board`]. A request registers a [`Waiter`], takes a ticket for a partition
-//! with work and claims there, or sleeps until there is one. The board holds state, not events, so no wake-up can be lost.
-//! A [`Probe`] asks the leaders, in case a local replica lags. For a partition without a local replica, its leader's [`Feed`] publishes.
+//! The local replicas publish their readiness to the [`Board`]. A request registers a [`Waiter`], takes a
+//! ticket for a partition with work and claims there, or sleeps until there is one. The board holds state,
+//! not events, so no wake-up can be lost. A [`Probe`] asks the leaders, in case a local replica lags. For a
+//! partition without a local replica, its leader's [`Feed`] publishes.
 
 mod board;
 mod feed;
@@ -34,7 +35,8 @@ pub(crate) use waiter::Waiter;
 /// Catalog changes within this time share one pass over the waiters.
 const CATALOG_PAUSE: Duration = Duration::from_millis(10);
 
-/// One request in so many ignores who leads a partition, so that those on nodes without consumers do not starve.
+/// One request in so many ignores who leads a partition, so that those on nodes without consumers do not
+/// starve.
 const UNBIASED_EVERY: u32 = 4;
 
 /// A consumer with its queue, or `None` for several queues.
@@ -46,7 +48,8 @@ pub(crate) struct Interest {
     pub(crate) consumer: Consumer,
     /// Sorted.
     pub(crate) queues: Arc<[QueueId]>,
-    /// Version of the group's registration on its one queue. If set, other catalog changes do not wake the request.
+    /// Version of the group's registration on its one queue. If set, other catalog changes do not wake the
+    /// request.
     pub(crate) registration: Option<CatalogVersion>,
 }
 
@@ -114,7 +117,8 @@ impl Waiters {
         }
     }
 
-    /// Registers a request. It is told of later catalog changes only, so read the catalog again before sleeping.
+    /// Registers a request. It is told of later catalog changes only, so read the catalog again before
+    /// sleeping.
     pub(crate) fn wait_for(&self, interest: Interest) -> Waiter<'_> {
         let waiter = Waiter::new(&self.board, interest);
         let interest = waiter.interest();
@@ -134,7 +138,8 @@ impl Waiters {
         waiter
     }
 
-    /// Which partitions one request should try first: usually those that this node leads, so that neither the claim nor its acks are forwarded.
+    /// Which partitions one request should try first: usually those that this node leads, so that neither the
+    /// claim nor its acks are forwarded.
     pub(crate) fn preference(&self) -> impl Fn(PartitionId) -> bool + Copy {
         let is_biased = !rand::random_ratio(1, UNBIASED_EVERY);
         move |partition| is_biased && self.replicas.leads(partition)

@@ -58,7 +58,8 @@ const TARGETS: &[(&str, Target)] = &[
 ];
 
 impl Database {
-    /// `text` is a connection string as for `psql`. `variable` reads the environment, which supplies what that lacks.
+    /// `text` is a connection string as for `psql`. `variable` reads the environment, which supplies what
+    /// that lacks.
     pub fn new(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
         let parameters = Parameters::read(text, &variable);
         parameters.and_then(|given| Self::of(&given)).map_err(Error::Url)
@@ -89,7 +90,8 @@ impl Database {
             Target::PreferStandby => vec![Target::Standby, Target::Any],
             target => vec![target],
         };
-        // The driver limits only the opening of a socket, so a server that hangs after that would hide the others.
+        // The driver limits only the opening of a socket, so a server that hangs after that would hide the
+        // others.
         let limit = match self.config.get_connect_timeout() {
             Some(limit) if hosts.len() > 1 => limit.saturating_mul(2),
             _ => Duration::MAX,
@@ -205,7 +207,8 @@ impl Drop for Connection {
     }
 }
 
-/// Whether `pg_hba.conf` refused this kind of connection. A wrong password has another code, and is not sent again without TLS.
+/// Whether `pg_hba.conf` refused this kind of connection. A wrong password has another code, and is not sent
+/// again without TLS.
 fn is_ruled_out(error: &tokio_postgres::Error) -> bool {
     error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
 }
@@ -215,7 +218,8 @@ fn is_tls_failure(error: &tokio_postgres::Error) -> bool {
     error.to_string().contains("TLS handshake")
 }
 
-/// Where libpq looks without a host: the folder of Linux distributions, or else that of PostgreSQL's own builds.
+/// Where libpq looks without a host: the folder of Linux distributions, or else that of PostgreSQL's own
+/// builds.
 fn socket_folder() -> &'static str {
     let packaged = "/var/run/postgresql";
     if Path::new(packaged).is_dir() {

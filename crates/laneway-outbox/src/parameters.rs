@@ -1,4 +1,5 @@
-//! The connection parameters of libpq. The connection string wins over its service, and that over the `PG*` variables.
+//! The connection parameters of libpq. The connection string wins over its service, and that over the `PG*`
+//! variables.
 
 mod password_file;
 mod service_file;
@@ -65,7 +66,8 @@ const KNOWN: &[(&str, &str)] = &[
     ("sslpassword", ""),
 ];
 
-/// Ignoring one of these would make a connection that its user has ruled out. Each has the values that the relay can honour.
+/// Ignoring one of these would make a connection that its user has ruled out. Each has the values that the
+/// relay can honour.
 const LIMITED: &[(&str, &[&str], &str)] = &[
     ("gssencmode", &["disable", "prefer"], "GSSAPI encryption"),
     ("min_protocol_version", &["3.0"], "protocols after 3.0"),

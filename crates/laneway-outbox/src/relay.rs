@@ -51,7 +51,8 @@ struct Relay {
     has_kept_rows: bool,
 }
 
-/// Runs until `stop` resolves, and then finishes its round. It fails only at the start, if a setting is wrong.
+/// Runs until `stop` resolves, and then finishes its round. It fails only at the start, if a setting is
+/// wrong.
 pub async fn relay(options: Options, stop: impl Future) -> Result<(), Error> {
     let (figures, watched) = watch::channel(Figures::default());
     if let Some(address) = options.listen {

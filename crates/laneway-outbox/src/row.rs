@@ -92,7 +92,8 @@ impl Row {
                         .unwrap_or(self.uid),
                     headers: options.headers,
                 };
-                // The broker ignores a malformed context, but one that is no valid header would fail the request.
+                // The broker ignores a malformed context, but one that is no valid header would fail the
+                // request.
                 let is_valid =
                     |text: &String| text.len() <= 128 && text.bytes().all(|byte| byte.is_ascii_graphic());
                 (to_raw_value(&item), options.traceparent.filter(is_valid))

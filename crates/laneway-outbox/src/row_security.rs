@@ -8,7 +8,8 @@ use crate::table::Table;
 /// The remedy for every problem with a policy.
 pub(crate) const ADVICE: &str = "give the relay's role BYPASSRLS, or a policy FOR ALL with USING (true)";
 
-/// Returns whether a policy may hide some rows, which nobody can tell from the rest. Fails if no row can be moved at all.
+/// Returns whether a policy may hide some rows, which nobody can tell from the rest. Fails if no row can be
+/// moved at all.
 pub(crate) async fn may_hide_rows(client: &Client, table: &Table) -> Result<bool, Error> {
     let oid = table.oid();
     // A row must pass one permissive policy and all restrictive ones. The role 0 is PUBLIC.

@@ -9,7 +9,8 @@ use crate::row::{Item, QueueName, Row};
 /// A request ends with the item that reaches this size.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// Each trace context of a lane queue takes a request of its own. With more rows than this, catching up matters more.
+/// Each trace context of a lane queue takes a request of its own. With more rows than this, catching up
+/// matters more.
 const TRACED_ROWS_MAX: usize = 100;
 
 const ERROR_CHARS_MAX: usize = 1_000;
@@ -32,10 +33,11 @@ impl Outcome {
     }
 }
 
-/// Starts no request after `deadline`, and none after a failure that is not a row's own. So the next round begins with the
-/// rows whose outcome is unknown, and their dedup ids keep them from being stored twice.
+/// Starts no request after `deadline`, and none after a failure that is not a row's own. So the next round
+/// begins with the rows whose outcome is unknown, and their dedup ids keep them from being stored twice.
 ///
-/// A queue that `was_held` starts with one row and then doubles, because a quota may never admit a whole batch.
+/// A queue that `was_held` starts with one row and then doubles, because a quota may never admit a whole
+/// batch.
 pub(crate) async fn send(
     cluster: &Cluster,
     name: &QueueName,
@@ -99,7 +101,8 @@ fn request_length(items: &[Item], limit: usize) -> usize {
     items.iter().take(limit).take_while(fits).count()
 }
 
-/// Whether the content was rejected. It goes by the broker's codes, so that a proxy's 400 does not fail every row.
+/// Whether the content was rejected. It goes by the broker's codes, so that a proxy's 400 does not fail every
+/// row.
 fn is_invalid(error: &LanewayError) -> bool {
     error.status() == Some(413)
         || matches!(

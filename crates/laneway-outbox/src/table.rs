@@ -138,10 +138,12 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
 
     /// Reads an equal share of the first rows of each queue that is not `held`.
     ///
-    /// It is one statement, because a second snapshot could show a row without one that was committed before it.
+    /// It is one statement, because a second snapshot could show a row without one that was committed before
+    /// it.
     pub(crate) async fn read(&self, client: &Client, held: &[&QueueName]) -> Result<Batch, Error> {
         let (table, heads) = (&self.quoted, self.heads_query());
-        // With `queue = q.queue` the planner could walk the primary key instead, through the rows of all other queues.
+        // With `queue = q.queue` the planner could walk the primary key instead, through the rows of all
+        // other queues.
         let query = format!(
             "{heads}, queues AS (
                 SELECT kind, queue, id, greatest({BATCH_ROWS_MAX} / count(*) OVER (), 1) AS share FROM heads
@@ -200,8 +202,8 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
         kept.map_or(Ok(()), Err)
     }
 
-    /// Deletes the rows that were stored, sets the errors of those that were rejected, and commits. It then fails if the
-    /// database has left a row as it was.
+    /// Deletes the rows that were stored, sets the errors of those that were rejected, and commits. It then
+    /// fails if the database has left a row as it was.
     pub(crate) async fn finish(
         &self,
         client: &Client,
@@ -253,7 +255,8 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
         Ok(id.map(|id| Error::RowKept { action, id }))
     }
 
-    /// The number of rows with an error, and the first waiting row of each queue. It reads no other waiting row.
+    /// The number of rows with an error, and the first waiting row of each queue. It reads no other waiting
+    /// row.
     pub(crate) async fn inspect(&self, client: &Client, turn: Duration) -> Result<(i64, Vec<Head>), Error> {
         client.batch_execute(&begin(turn)).await?;
         let count = format!("SELECT count(*) FROM {} WHERE error IS NOT NULL", self.quoted);
@@ -292,8 +295,8 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
     }
 }
 
-/// The server ends the transaction of a relay that hangs for `turn`, also in the middle of a response. Scans are off because
-/// the statistics of a table that fills and empties within seconds are always wrong.
+/// The server ends the transaction of a relay that hangs for `turn`, also in the middle of a response. Scans
+/// are off because the statistics of a table that fills and empties within seconds are always wrong.
 fn begin(turn: Duration) -> String {
     let turn_ms = turn.as_millis();
     format!(

@@ -38,7 +38,8 @@ const MODES: &[(&str, Mode)] = &[
     ("verify-full", Mode::VerifyFull),
 ];
 
-/// Unix sockets need no TLS, so no file is read unless a host `uses_tcp`. The error says what is wrong with the settings.
+/// Unix sockets need no TLS, so no file is read unless a host `uses_tcp`. The error says what is wrong with
+/// the settings.
 pub(crate) fn connector(
     parameters: &Parameters,
     uses_tcp: bool,

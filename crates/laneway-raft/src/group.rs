@@ -13,7 +13,7 @@ mod watch;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use futures_util::future::BoxFuture;
 use laneway_storage::wal::{RecoveredPartition, Wal};
 use openraft::ServerState;
 use openraft::errors::RaftError;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch as latest};
 
 pub use self::error::{
@@ -507,13 +508,7 @@ impl Group {
     pub async fn shutdown(&self) {
         self.inner.closing.store(true, Ordering::Release);
         self.inner.watches.close_log();
-        drop(
-            self.inner
-                .registration
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take(),
-        );
+        drop(self.inner.registration.lock().take());
         if let Err(error) = Box::pin(self.inner.raft.shutdown()).await {
             tracing::warn!(partition = %self.inner.partition, %error, "raft group ended with an error");
         }

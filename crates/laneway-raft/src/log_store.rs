@@ -5,7 +5,7 @@ mod unsynced;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::stream::{self, Stream, StreamExt};
 use laneway_core::ids::PartitionId;
@@ -13,6 +13,7 @@ use laneway_storage::failpoint;
 use laneway_storage::wal::{Wal, WalEntry, WalError};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::unsynced::{Durable, Unsynced};
@@ -104,7 +105,7 @@ impl RaftLogStorage<Types> for LogStore {
             .map_err(io::Error::other)?;
         self.reader.unsynced.wait_until_synced().await?;
         failpoint::hit("vote-saved");
-        *self.reader.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
+        *self.reader.vote.lock() = Some(*vote);
         Ok(())
     }
 
@@ -304,7 +305,7 @@ impl RaftLogReader<Types> for LogReader {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(*self.vote.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(*self.vote.lock())
     }
 }
 

@@ -17,8 +17,8 @@ use laneway_core::ids::PartitionId;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
@@ -35,7 +35,7 @@ type Request = AppendEntriesRequest<Types>;
 /// One request, then the stream `S`.
 type Prefixed<S> = stream::Chain<stream::Iter<std::array::IntoIter<Request, 1>>, S>;
 type Failure = RPCError<Types>;
-type Appended = Result<StreamAppendResult<Types>, Failure>;
+type Appended = Result<AppendResult<Types>, Failure>;
 
 /// Creates the links of one group.
 pub(crate) struct PeerNetwork {
@@ -160,11 +160,7 @@ impl PeerLink {
     }
 
     /// Sends an append without entries: a heartbeat, or the probe that starts a replication stream.
-    async fn append_empty(
-        &self,
-        request: AppendEntriesRequest<Types>,
-        within: Duration,
-    ) -> Result<AppendEntriesResponse<Types>, Failure> {
+    async fn append_empty(&self, request: AppendEntriesRequest<Types>, within: Duration) -> Appended {
         let (term, prev) = (request.vote.leader_id.term, request.prev_log_id);
         let body = peer::encode_append(request);
         // openraft waits for the response before its next heartbeat. Repeating this one keeps the follower's
@@ -176,23 +172,23 @@ impl PeerLink {
                 break reply?;
             }
         };
-        let response = decode_append_response(&reply).map_err(|error| self.malformed(&error))?;
-        self.record_response(term, &response.clone().into_stream_result(prev, prev));
+        let response = decode_append_response(&reply, prev).map_err(|error| self.malformed(&error))?;
+        self.record_response(term, &response);
         Ok(response)
     }
 
     /// Records the peer's match index, and detects a peer that has lost entries which it had acknowledged.
-    fn record_response(&self, term: u64, appended: &StreamAppendResult<Types>) {
+    fn record_response(&self, term: u64, appended: &AppendResult<Types>) {
         let Some(peers) = &self.peers else { return };
         match appended {
             Ok(Some(last)) => {
                 peers.matched(self.partition, self.peer, term, last.index);
                 self.timers.pacing.record_match(self.peer, *last);
             }
-            Err(StreamAppendError::Conflict(at)) => {
-                peers.conflict(self.partition, self.peer, term, at.index);
+            Err(AppendError::Conflict { log_id, .. }) => {
+                peers.conflict(self.partition, self.peer, term, log_id.index);
             }
-            Ok(None) | Err(StreamAppendError::HigherVote(_)) => {}
+            Ok(None) | Err(AppendError::HigherVote(_)) => {}
         }
     }
 
@@ -224,11 +220,7 @@ enum Appends<S> {
 impl RaftNetworkV2<Types> for PeerLink {
     type SnapshotData = CheckpointName;
 
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, Failure> {
+    async fn append_entries(&mut self, request: AppendEntriesRequest<Types>, option: RPCOption) -> Appended {
         self.append_empty(request, option.hard_ttl()).await
     }
 
@@ -247,9 +239,8 @@ impl RaftNetworkV2<Types> for PeerLink {
                 return Ok(stream::empty().boxed());
             };
             let start = if first.entries.is_empty() {
-                let prev = first.prev_log_id;
                 let response = self.append_empty(first, option.hard_ttl()).await?;
-                Appends::First(Ok(response.into_stream_result(prev, prev)), input)
+                Appends::First(Ok(response), input)
             } else {
                 Appends::Pipeline(self.pipeline(first, input)?)
             };

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +39,7 @@ use laneway_storage::LogLimit;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -349,7 +350,7 @@ impl Peers {
         receiver: Option<Receiver>,
         timers: Arc<Timers>,
     ) -> Registration {
-        let mut groups = self.inner.groups.write().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.inner.groups.write();
         let receiver = receiver.map(Arc::new);
         groups.insert(
             partition,
@@ -383,18 +384,15 @@ pub(crate) struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let groups = &self.peers.inner.groups;
-        let replica = groups
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&self.partition);
+        let replica = groups.write().remove(&self.partition);
         if let Some(receiver) = replica.and_then(|replica| replica.receiver) {
             receiver.close();
         }
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
+    mutex.lock()
 }
 
 impl Inner {
@@ -428,12 +426,12 @@ impl Inner {
     }
 
     fn group(&self, partition: PartitionId) -> Option<LocalReplica> {
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read();
         groups.get(&partition).cloned()
     }
 
     fn groups(&self) -> Vec<(PartitionId, LocalReplica)> {
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read();
         groups
             .iter()
             .map(|(id, replica)| (*id, replica.clone()))

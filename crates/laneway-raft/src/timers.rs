@@ -9,12 +9,13 @@ mod leader;
 mod quiet;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, ServerState};
+use parking_lot::{Mutex, MutexGuard};
 use rand::Rng;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -25,10 +26,7 @@ use crate::group::{GroupOptions, Raft};
 use crate::log_store::Unsynced;
 use crate::network::{Cadence, Pacing};
 use crate::peer::Peers;
-use crate::types::{LogId, Types, Vote};
-
-/// No replica has this id: node numbers start at 1.
-const NO_NODE: u64 = 0;
+use crate::types::{LogId, NO_NODE, Types, Vote};
 
 /// The timers of one replica, and what the peer transport reports to them.
 pub(crate) struct Timers {
@@ -124,7 +122,7 @@ impl Timers {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn defer_election(&self, by: Duration) {
@@ -163,15 +161,19 @@ impl Timers {
     pub(crate) async fn reject_during_lease(
         &self,
         raft: &Raft,
-        request: &VoteRequest<Types>,
+        request: &mut VoteRequest<Types>,
     ) -> Result<Option<VoteResponse<Types>>, Fatal<Types>> {
         if let Some(rejection) = self.reject_below_floor(raft, request).await? {
             return Ok(Some(rejection));
         }
-        if request.leadership_transfer {
+        let status = Status::of(raft).await?;
+        // A transfer overrides the lease only if the leader that this follower hears authorized it.
+        if let Some(from) = &mut request.leadership_transfer_from
+            && from.leader_id.term == status.vote.leader_id.term
+        {
+            *from = status.vote;
             return Ok(None);
         }
-        let status = Status::of(raft).await?;
         if Instant::now() < self.lease_end(&status) {
             return Ok(Some(VoteResponse::new(status.vote, status.last_log_id, false)));
         }

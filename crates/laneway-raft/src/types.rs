@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::responder::ProposalResponder;
 
+/// No replica has this id: node numbers start at 1.
+pub(crate) const NO_NODE: u64 = 0;
+
 /// Identifies a leader by (term, node), and is ordered by both.
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;

@@ -1,10 +1,9 @@
 //! Tracks which log entries the archive lacks, so that they are not purged before they are uploaded
 //! (shipped). Every replica holds them, because any may lead next.
 
-use std::sync::{Mutex, PoisonError};
-
 use laneway_core::ids::PartitionId;
 use laneway_storage::wal::Wal;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// How much of the log is in the archive.
@@ -35,12 +34,12 @@ impl Hold {
     }
 
     pub fn set(&self, shipped: Shipped) {
-        *self.shipped.lock().unwrap_or_else(PoisonError::into_inner) = shipped;
+        *self.shipped.lock() = shipped;
     }
 
     /// The group's first index that the archive lacks. `None` if nothing is held.
     pub fn first_unshipped(&self, group: PartitionId) -> Option<u64> {
-        match &*self.shipped.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.shipped.lock() {
             Shipped::Never => None,
             Shipped::Unknown => Some(0),
             Shipped::Through(indexes) => {

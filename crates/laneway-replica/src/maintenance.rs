@@ -9,9 +9,9 @@ mod scrub;
 mod snapshot;
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use laneway_storage::FileError;
 use laneway_storage::payload::PayloadError;
 use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::{Wal, WalError};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::Instant;
 
@@ -170,8 +171,8 @@ impl Maintenance {
     /// Blocks until the thread has finished its current round.
     pub(crate) fn stop(&self) {
         self.snapshots.disconnect();
-        drop(self.stop.lock().unwrap_or_else(PoisonError::into_inner).take());
-        let worker = self.worker.lock().unwrap_or_else(PoisonError::into_inner).take();
+        drop(self.stop.lock().take());
+        let worker = self.worker.lock().take();
         let ended = match worker {
             Some(Worker::Thread(thread)) => thread.join(),
             Some(Worker::Task(task)) => {

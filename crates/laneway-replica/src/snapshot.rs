@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use laneway_storage::snapshot::{Generation, IncomingSnapshot, OutgoingSnapshot, 
 use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::Wal;
 use laneway_storage::{DamagedFile, FileError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -127,17 +128,17 @@ impl HeldSnapshot {
 
     /// Sets the expiry to `time` from now.
     fn keep(&self, time: Duration) {
-        *self.expires_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + time;
+        *self.expires_at.lock() = Instant::now() + time;
     }
 
     /// Like `keep`, but never postpones the expiry.
     fn keep_at_most(&self, time: Duration) {
-        let mut expires_at = self.expires_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut expires_at = self.expires_at.lock();
         *expires_at = (Instant::now() + time).min(*expires_at);
     }
 
     fn is_expired(&self) -> bool {
-        let expires_at = *self.expires_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let expires_at = *self.expires_at.lock();
         Instant::now() >= expires_at || self.made.elapsed() > AGE_MAX
     }
 
@@ -150,16 +151,16 @@ impl HeldSnapshot {
 
 impl SnapshotHub {
     fn outgoing(&self) -> MutexGuard<'_, HashMap<PartitionId, Outgoing>> {
-        self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outgoing.lock()
     }
 
     /// Sets the channel to the maintenance thread. Without it, requests for a new snapshot fail.
     pub(crate) fn connect(&self, sender: mpsc::UnboundedSender<SnapshotRequest>) {
-        *self.sender.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.sender.lock() = Some(sender);
     }
 
     pub(crate) fn disconnect(&self) {
-        self.sender.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.sender.lock().take();
     }
 
     /// The last index that may be purged, because a snapshot's receiver needs the entries after it.
@@ -193,7 +194,7 @@ impl SnapshotHub {
         let Some(first) = damaged.first() else {
             return Ok(());
         };
-        let mut since = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.damaged.lock();
         let since = *since.entry(partition).or_insert_with(Instant::now);
         if since.elapsed() < INTACT_LEADER_WAIT {
             return Err(format!(
@@ -207,10 +208,7 @@ impl SnapshotHub {
 
     /// Releases the expired snapshots, or `all`. Those of groups that this node no longer leads expire soon.
     pub(crate) fn release_expired(&self, all: bool, leads: impl Fn(PartitionId) -> bool) {
-        self.damaged
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|partition, _| leads(*partition));
+        self.damaged.lock().retain(|partition, _| leads(*partition));
         let expired: Vec<(PartitionId, Arc<HeldSnapshot>)> = self
             .outgoing()
             .iter_mut()
@@ -299,7 +297,7 @@ impl SnapshotHub {
         partition: PartitionId,
     ) -> Result<SnapshotOffer, String> {
         let (reply, made) = oneshot::channel();
-        let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sender = self.sender.lock().clone();
         let request = SnapshotRequest { partition, reply };
         if sender.is_none_or(|sender| sender.send(request).is_err()) {
             return Err("this node is starting or stopping".to_owned());

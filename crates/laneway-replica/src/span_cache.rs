@@ -1,9 +1,10 @@
 //! Caches the transaction ids of each leased batch, a *span*, so that an ack finds its offsets in memory.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use laneway_core::ids::{LaneId, LeaseId, Offset};
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The transaction ids of one leased batch, as hashes: offset `first + i` has `hashes[i]`.
@@ -43,7 +44,7 @@ impl SpanCache {
     }
 
     pub fn put(&self, lease: LeaseId, lane: LaneId, first: Offset, hashes: Vec<u64>, conflated: Option<u64>) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         inner.messages += hashes.len();
         let span = Span {
             first,
@@ -65,7 +66,7 @@ impl SpanCache {
 
     /// Frees the span of a lease that has ended.
     pub fn remove(&self, lease: LeaseId, lane: LaneId) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         let Inner {
             spans,
             order,
@@ -78,7 +79,7 @@ impl SpanCache {
     }
 
     fn span(&self, lease: LeaseId, lane: LaneId) -> Option<Arc<Span>> {
-        let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.lock();
         inner.spans.get(&(lease, lane)).cloned()
     }
 
@@ -122,7 +123,7 @@ mod tests {
         assert_eq!(cache.find(lease(1), LaneId(1), "a"), None);
         assert_eq!(cache.find(lease(2), LaneId(1), "d"), Some(vec![Offset(1)]));
         cache.remove(lease(2), LaneId(1));
-        let inner = cache.inner.lock().unwrap();
+        let inner = cache.inner.lock();
         assert_eq!((inner.messages, inner.spans.len(), inner.order.len()), (0, 0, 0));
     }
 }

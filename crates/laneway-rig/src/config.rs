@@ -13,7 +13,8 @@ use anyhow::{Result, bail};
 /// Below the ephemeral range, so that no outgoing connection takes a port while its node is down.
 const PORTS: Range<u16> = 10_000..30_000;
 
-/// Returns a loopback port that is free now. Calls in one process go through the whole range before they repeat a port.
+/// Returns a loopback port that is free now. Calls in one process go through the whole range before they
+/// repeat a port.
 pub fn free_port() -> Result<u16> {
     // The random start keeps concurrent processes apart.
     static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| RandomState::new().hash_one(()).into());
@@ -41,7 +42,8 @@ pub fn cluster_file(settings: &str, peers: impl IntoIterator<Item = (u16, String
     text
 }
 
-/// Writes `cluster.toml` with free peer ports, and for each node N a file `N.toml` whose data directory is `N`.
+/// Writes `cluster.toml` with free peer ports, and for each node N a file `N.toml` whose data directory is
+/// `N`.
 pub fn write_cluster(dir: &Path, nodes: &[u16], cluster_settings: &str, node_settings: &str) -> Result<()> {
     let mut peers = Vec::new();
     for &node in nodes {

@@ -1,7 +1,8 @@
 //! Starts, watches and stops `laneway` processes for tests, repository tasks and benchmarks. Linux only.
 //!
-//! **Invariants.** Every wait has a deadline, and a process ends when its handle is dropped. The crate depends on none of the
-//! broker's crates and on no async runtime, so that xtask builds quickly. All calls block.
+//! **Invariants.** Every wait has a deadline, and a process ends when its handle is dropped. The crate
+//! depends on none of the broker's crates and on no async runtime, so that xtask builds quickly. All calls
+//! block.
 
 mod config;
 mod dev;

@@ -78,7 +78,8 @@ impl Process {
         Ok(wait_for(timeout, || self.child.try_wait().transpose()).transpose()?)
     }
 
-    /// Waits for the exit that follows SIGKILL. It does not poll, so that it adds nothing to a measured restart.
+    /// Waits for the exit that follows SIGKILL. It does not poll, so that it adds nothing to a measured
+    /// restart.
     pub fn reap(&mut self) -> Result<()> {
         Ok(self.child.wait().map(drop)?)
     }

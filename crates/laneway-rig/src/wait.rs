@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The longest wait for a process to start, respond or stop. It is generous, because tests share their machine.
+/// The longest wait for a process to start, respond or stop. It is generous, because tests share their
+/// machine.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 
 const PAUSE_MIN: Duration = Duration::from_millis(5);

@@ -24,7 +24,8 @@ pub(crate) enum ArchiveCommand {
     /// Read every object that a restore needs, and check it. Exits 1 and names the first fault.
     #[command(mut_args = only_archive_settings)]
     Verify {
-        /// Check the newest point at or before this time, such as 2026-12-27T09:14:00Z [default: the newest point].
+        /// Check the newest point at or before this time, such as 2026-12-27T09:14:00Z [default: the newest
+        /// point].
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         at: Option<WallTime>,
         #[command(flatten)]

@@ -56,7 +56,8 @@ enum Command {
         #[command(flatten)]
         overrides: Overrides,
     },
-    /// Unpack a backup, or one moment of an archive, into the empty data directory of one node of a new cluster.
+    /// Unpack a backup, or one moment of an archive, into the empty data directory of one node of a new
+    /// cluster.
     Restore(RestoreArgs),
     /// List and verify the times that an archive can restore. It needs no running node.
     #[command(subcommand)]
@@ -79,11 +80,12 @@ enum Command {
 struct DevArgs {
     /// Run a local cluster of N processes.
     ///
-    /// Nodes use consecutive HTTP ports from --listen, peer ports 1000 higher, and the directories node-1, node-2, ... under
-    /// --data. A node that exits is restarted after 2 s.
+    /// Nodes use consecutive HTTP ports from --listen, peer ports 1000 higher, and the directories node-1,
+    /// node-2, ... under --data. A node that exits is restarted after 2 s.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(DEV_NODES_MAX)))]
     nodes: Option<u16>,
-    /// Replicas of each partition, unless the cluster has a replication factor already [default: one on every node].
+    /// Replicas of each partition, unless the cluster has a replication factor already [default: one on every
+    /// node].
     #[arg(long, value_name = "R", requires = "nodes", value_parser = clap::value_parser!(u16).range(1..=9))]
     replicas: Option<u16>,
     /// Data directory, created if missing.
@@ -124,7 +126,8 @@ struct ServeArgs {
     /// /readyz fails while this file exists. `laneway dev --nodes --apply` passes it to its nodes.
     #[arg(long, hide = true)]
     not_ready_while: Option<PathBuf>,
-    /// Does not say that the build is unoptimized. `laneway dev --nodes` passes it so that its cluster says that once.
+    /// Does not say that the build is unoptimized. `laneway dev --nodes` passes it so that its cluster says
+    /// that once.
     #[arg(long, hide = true)]
     no_build_notice: bool,
     #[command(flatten)]
@@ -199,7 +202,8 @@ fn serve(args: ServeArgs, standby: Option<StandbyMode>) -> Result<()> {
     })
 }
 
-/// Keeps anybody from judging the broker's speed by a debug build. It is no warning, because tests run such builds on purpose.
+/// Keeps anybody from judging the broker's speed by a debug build. It is no warning, because tests run such
+/// builds on purpose.
 fn log_build_notice() {
     if cfg!(debug_assertions) {
         tracing::info!(

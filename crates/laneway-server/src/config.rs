@@ -1,6 +1,7 @@
 //! Configuration: two TOML files, read once, checked once, passed as an argument.
 //!
-//! [`RawCluster`] and [`RawNode`] are the files as written; [`Config`] is what they mean, with every range proven.
+//! [`RawCluster`] and [`RawNode`] are the files as written; [`Config`] is what they mean, with every range
+//! proven.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,10 +1,13 @@
-//! `laneway dev --nodes N`: a cluster of processes of this binary on this machine, looked after by their parent.
+//! `laneway dev --nodes N`: a cluster of processes of this binary on this machine, looked after by their
+//! parent.
 //!
-//! **Invariants.** Nothing is started, and no file made, while a port is taken. A node that ends is started again after
-//! [`RESTART_PAUSE`], however it ended; the parent ends when all nodes have. A node whose parent is gone stops by itself: it reads the pipe
-//! that is its standard input, and the pipe ends with the parent, however that died.
+//! **Invariants.** Nothing is started, and no file made, while a port is taken. A node that ends is started
+//! again after [`RESTART_PAUSE`], however it ended; the parent ends when all nodes have. A node whose parent
+//! is gone stops by itself: it reads the pipe that is its standard input, and the pipe ends with the parent,
+//! however that died.
 //!
-//! What the parent has to say goes to standard output, the nodes' log lines to standard error, each with its node.
+//! What the parent has to say goes to standard output, the nodes' log lines to standard error, each with its
+//! node.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -44,7 +47,8 @@ const RESTART_PAUSE: Duration = Duration::from_secs(2);
 /// Longest time that a node gets to stop, more than it takes with default settings.
 const STOP_WAIT: Duration = Duration::from_secs(30);
 
-/// Time in which a second signal is the first one again: `timeout` and some shells signal a process and then its whole group.
+/// Time in which a second signal is the first one again: `timeout` and some shells signal a process and then
+/// its whole group.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
 
 /// What `laneway dev --nodes` is started with.

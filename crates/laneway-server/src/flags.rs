@@ -50,7 +50,8 @@ pub(crate) fn ack_timeout_ms(text: &str) -> Result<u64, String> {
     )
 }
 
-/// A token as pasted or read from a file, without its byte order mark, line ending, quotes or `Bearer` prefix.
+/// A token as pasted or read from a file, without its byte order mark, line ending, quotes or `Bearer`
+/// prefix.
 pub(crate) fn token(text: &str) -> &str {
     let text = values::unquoted(text);
     text.strip_prefix("Bearer ").unwrap_or(text)

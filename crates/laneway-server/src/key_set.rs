@@ -19,7 +19,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 const KEY_SET_BYTES_MAX: usize = 1024 * 1024;
 
-/// Fetches the keys periodically, and when a token names an unknown key. A failed fetch keeps the current keys.
+/// Fetches the keys periodically, and when a token names an unknown key. A failed fetch keeps the current
+/// keys.
 pub(crate) async fn keep_fresh(auth: Auth, mut waiters: KeyWaiters, endpoint: Downloader) {
     let mut known = 0;
     loop {

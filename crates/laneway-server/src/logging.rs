@@ -18,8 +18,8 @@ use crate::config::values::unquoted;
 /// Environment variable of the filter, such as `laneway_node=debug,info`.
 pub const FILTER_VARIABLE: &str = "LANEWAY_LOG";
 
-/// Without it: our own state changes, and what others warn of; but openraft warns of races that it then handles itself, and
-/// tells of errors that it also returns.
+/// Without it: our own state changes, and what others warn of; but openraft warns of races that it then
+/// handles itself, and tells of errors that it also returns.
 #[doc(hidden)]
 pub const FILTER_DEFAULT: &str = "info,openraft=off,sled=warn,ractor=warn";
 

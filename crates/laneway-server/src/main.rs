@@ -10,7 +10,8 @@ use laneway_server::cli::Cli;
 use laneway_server::ctl;
 use mimalloc::MiMalloc;
 
-/// Requests make many small allocations that other threads free; the C library's allocator took a fifth of the processor.
+/// Requests make many small allocations that other threads free; the C library's allocator took a fifth of
+/// the processor.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

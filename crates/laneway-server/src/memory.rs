@@ -12,7 +12,8 @@ const ROW_BYTES: u64 = 64;
 /// Fewer dedup rows would fill up between two checkpoints.
 const DEDUP_ROWS_MIN: u64 = 200_000;
 
-/// The memory account's share of the process, in fifths. Caches take up to a quarter, and the program and the allocator the rest.
+/// The memory account's share of the process, in fifths. Caches take up to a quarter, and the program and the
+/// allocator the rest.
 const ACCOUNT_FIFTHS: u64 = 3;
 
 pub(crate) fn fit_defaults(setup: &mut Setup) {

@@ -35,14 +35,16 @@ enum OutboxCommand {
     Schema,
     /// Send the table's rows to the broker that LANEWAY_URL, LANEWAY_TOKEN and LANEWAY_CA_FILE name.
     Relay(RelayArgs),
-    /// Show the rows with an error, the age of the oldest row, and the queues that did not move within a second.
+    /// Show the rows with an error, the age of the oldest row, and the queues that did not move within a
+    /// second.
     Status(DatabaseArgs),
 }
 
 #[derive(Debug, Args)]
 struct DatabaseArgs {
-    /// A connection string as for psql, such as postgres://user:password@host:5432/database. PG* variables supply what it
-    /// lacks, so postgres:// takes everything from them. Prefer the variable, because other users can see flags.
+    /// A connection string as for psql, such as postgres://user:password@host:5432/database. PG* variables
+    /// supply what it lacks, so postgres:// takes everything from them. Prefer the variable, because other
+    /// users can see flags.
     #[arg(
         long,
         env = "LANEWAY_OUTBOX_DATABASE",

@@ -47,7 +47,8 @@ pub(crate) struct RestoreArgs {
     /// Restore from the archive that the settings name. This only reads it.
     #[arg(long)]
     archive: bool,
-    /// Take the newest point at or before this time, such as 2026-12-27T09:14:00Z [default: the newest of all].
+    /// Take the newest point at or before this time, such as 2026-12-27T09:14:00Z [default: the newest of
+    /// all].
     #[arg(long, value_name = "TIME", requires = "archive", value_parser = laneway_archive::parse_time)]
     at: Option<WallTime>,
     /// Restore although the backup's cluster required credentials and this node is configured without them.

@@ -33,8 +33,8 @@ pub(crate) const OPEN_FILES_WANTED: u64 = 65_536;
 /// How often the node is asked whether its log still works.
 const FAILURE_LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Runs a node until SIGTERM or SIGINT, or, with `until_input_ends`, until standard input ends: a parent process holds the
-/// other end, which closes however the parent dies.
+/// Runs a node until SIGTERM or SIGINT, or, with `until_input_ends`, until standard input ends: a parent
+/// process holds the other end, which closes however the parent dies.
 ///
 /// Errors: one line that says why the node did not start and what to do.
 pub fn run(config: Config, until_input_ends: bool) -> Result<()> {
@@ -54,7 +54,8 @@ pub(crate) fn run_and_notify(
     run_until(setup, Until::Signal { or_input_ends }, listening)
 }
 
-/// For tests: runs the node that `file` describes until the sender of `stop` is dropped. SIGINT still ends the process.
+/// For tests: runs the node that `file` describes until the sender of `stop` is dropped. SIGINT still ends
+/// the process.
 #[doc(hidden)]
 pub fn run_in_process(file: &Path, stop: oneshot::Receiver<()>) -> Result<()> {
     run_until(Setup::load(file)?, Until::Dropped(stop), &|_| ())
@@ -74,7 +75,8 @@ fn run_until(mut setup: Setup, until: Until, listening: &dyn Fn(SocketAddr)) -> 
     runtime.block_on(serving)
 }
 
-/// Raises the open file limit, and lowers the connection limits if it stays too low. Returns the limit of webhook requests.
+/// Raises the open file limit, and lowers the connection limits if it stays too low. Returns the limit of
+/// webhook requests.
 fn fit_sockets(setup: &mut Setup) -> usize {
     let tyo_connections = setup.tyo.as_ref().map_or(0, |tyo| tyo.options.connections_max);
     let wanted = Sockets::wanted(setup.config.http.connections_max, tyo_connections);
@@ -244,7 +246,8 @@ fn prepare_dev(setup: &mut Setup, options: &mut NodeOptions) -> Result<Vec<DevKe
     Ok(vec![encryption, master])
 }
 
-/// A development broker may call local webhooks, unless other machines can reach it and would gain that access.
+/// A development broker may call local webhooks, unless other machines can reach it and would gain that
+/// access.
 pub(crate) fn dev_webhook_ranges(listen: SocketAddr) -> &'static [&'static str] {
     if listen.ip().is_loopback() {
         &["127.0.0.0/8", "::1"]
@@ -263,7 +266,8 @@ fn told(refusal: &StartError) -> anyhow::Error {
     }
 }
 
-/// Where a path leads, from the root and without detours. What is not there yet keeps the name that it was given.
+/// Where a path leads, from the root and without detours. What is not there yet keeps the name that it was
+/// given.
 pub(crate) fn absolute(path: &Path) -> PathBuf {
     let Ok(full) = std::path::absolute(path) else {
         return path.to_path_buf();
@@ -328,7 +332,8 @@ impl Signals {
     }
 }
 
-/// Reads standard input to its end, on a thread of its own: a read of it can neither be cancelled nor waited for at a stop.
+/// Reads standard input to its end, on a thread of its own: a read of it can neither be cancelled nor waited
+/// for at a stop.
 fn watch_input() -> oneshot::Receiver<()> {
     let (end, ended) = oneshot::channel();
     std::thread::spawn(move || {
@@ -361,7 +366,8 @@ async fn wait_for_failure(node: &Node) -> String {
     }
 }
 
-/// Takes up to `wanted` file descriptors, as many as the system gives. Returns how many there may be; `None` is no limit.
+/// Takes up to `wanted` file descriptors, as many as the system gives. Returns how many there may be; `None`
+/// is no limit.
 pub(crate) fn raise_open_files(wanted: u64) -> Option<u64> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

@@ -1,4 +1,5 @@
-//! `laneway standby`: follows the archive on the node's port, until a promotion makes the data directory ready to serve.
+//! `laneway standby`: follows the archive on the node's port, until a promotion makes the data directory
+//! ready to serve.
 
 use std::future::pending;
 use std::path::Path;

@@ -1,11 +1,13 @@
 //! The partition machine once more, written to be read: vectors and scans.
 //!
-//! It keeps every message's stamp and flag for ever, looks at everything when something may have changed, and shares only
-//! data types with `laneway-core`. Rules come from the wire contract (§2.1–2.5, §5) and architecture §4.
+//! It keeps every message's stamp and flag for ever, looks at everything when something may have changed, and
+//! shares only data types with `laneway-core`. Rules come from the wire contract (§2.1–2.5, §5) and
+//! architecture §4.
 //!
-//! The oracle feeds it the journals of whole runs. So a few questions that every command asks are not answered by a scan of
-//! all there is: lanes are kept in id order and found by halving, kept answers by their key, and the head of an entry looks
-//! for lapsed leases and ripe lanes only when the earliest of them can be due ([`Model::look_for_lapsed`]).
+//! The oracle feeds it the journals of whole runs. So a few questions that every command asks are not
+//! answered by a scan of all there is: lanes are kept in id order and found by halving, kept answers by their
+//! key, and the head of an entry looks for lapsed leases and ripe lanes only when the earliest of them can be
+//! due ([`Model::look_for_lapsed`]).
 
 mod ack;
 mod bundle;

@@ -1,7 +1,8 @@
 //! Judges histories of real or simulated clusters: one file per invariant, named after what must hold.
 //!
-//! Every rule is one-sided: it speaks only of what a history proves, whatever the outcomes that its clients did not learn
-//! turn out to be. A violation is therefore real (or the history breaks the rules of [`history`]).
+//! Every rule is one-sided: it speaks only of what a history proves, whatever the outcomes that its clients
+//! did not learn turn out to be. A violation is therefore real (or the history breaks the rules of
+//! [`history`]).
 
 pub mod history;
 pub mod journal;
@@ -114,7 +115,8 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// No violation, and nothing undecided. Rules that were not judged do not count: see [`RuleRow::was_judged`].
+    /// No violation, and nothing undecided. Rules that were not judged do not count: see
+    /// [`RuleRow::was_judged`].
     pub fn passed(&self) -> bool {
         self.violations.is_empty() && self.undecided() == 0
     }

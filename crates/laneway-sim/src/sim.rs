@@ -1,9 +1,10 @@
-//! The deterministic simulation: real nodes, with Raft, storage and actors, in one process and one thread, on simulated disks,
-//! clocks and network. A seed fixes everything.
+//! The deterministic simulation: real nodes, with Raft, storage and actors, in one process and one thread, on
+//! simulated disks, clocks and network. A seed fixes everything.
 //!
-//! Time, order of tasks, network and latencies are turmoil's; files are [`laneway_storage::vfs::SimVfs`]'s, which keeps only what
-//! was synced; clocks run fast, slow, and jump; randomness is `entropy`'s. First clients work while faults happen, then all
-//! faults end and everything must work again, be drained, and agree; then the oracle judges what the clients saw.
+//! Time, order of tasks, network and latencies are turmoil's; files are [`laneway_storage::vfs::SimVfs`]'s,
+//! which keeps only what was synced; clocks run fast, slow, and jump; randomness is `entropy`'s. First
+//! clients work while faults happen, then all faults end and everything must work again, be drained, and
+//! agree; then the oracle judges what the clients saw.
 
 mod clock;
 mod data_loss;
@@ -75,7 +76,8 @@ pub fn run_with_topics(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Topics)
 }
 
-/// Archives under faults, promotes a standby, and checks restores and the fence. It has a workload of its own.
+/// Archives under faults, promotes a standby, and checks restores and the fence. It has a workload of its
+/// own.
 #[doc(hidden)]
 pub fn run_with_archive(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Archive)
@@ -238,7 +240,8 @@ impl Run<'_> {
             data_loss::cut_history(&mut history, at);
         }
         if self.shared.bucket.is_some() {
-            // That workload checks its own results and drains nothing, so the oracle judges only the journals.
+            // That workload checks its own results and drains nothing, so the oracle judges only the
+            // journals.
             history.faults.clear();
         }
         if let Some(path) = &self.options.history {

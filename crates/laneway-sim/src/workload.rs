@@ -1,5 +1,6 @@
-//! The clients of every fault run. They talk to a [`Broker`]: real processes over HTTP in `chaos-tests`, in-process nodes in
-//! the simulation. Everything they send and see goes into a history for the [oracle](crate::oracle).
+//! The clients of every fault run. They talk to a [`Broker`]: real processes over HTTP in `chaos-tests`,
+//! in-process nodes in the simulation. Everything they send and see goes into a history for the
+//! [oracle](crate::oracle).
 
 mod broker;
 mod client;

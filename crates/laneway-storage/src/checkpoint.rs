@@ -15,10 +15,11 @@ mod manifest;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::dedup::DedupFileName;
 use crate::failpoint;
@@ -257,10 +258,7 @@ impl CheckpointStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared
-            .state
-            .lock()
-            .expect("nobody panicked while changing the state")
+        self.shared.state.lock()
     }
 
     fn path(&self, name: &str) -> PathBuf {

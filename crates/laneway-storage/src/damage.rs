@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::sealed::FileError;
 
@@ -90,6 +91,6 @@ impl Damage {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
         // Every change is a single map operation, so a panic cannot leave the map inconsistent.
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 }

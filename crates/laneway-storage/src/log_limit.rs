@@ -3,8 +3,9 @@
 //! It is in this crate because this is the lowest one that logs.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// The minimum time between two messages with the same subject and kind.
 const LOG_EVERY: Duration = Duration::from_secs(10);
@@ -28,7 +29,7 @@ impl LogLimit {
     pub fn due_at(&self, now: Instant, subject: &str, kind: &'static str) -> Option<u64> {
         // Ignore the port, because each connection has a different one.
         let host = subject.rsplit_once(':').map_or(subject, |(host, _)| host);
-        let mut written = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.0.lock();
         let mut key = (host.to_owned(), kind);
         if written.len() >= KEYS_MAX && !written.contains_key(&key) {
             written.retain(|_, last| now.duration_since(last.at) < LOG_EVERY);
@@ -78,7 +79,7 @@ mod tests {
                 .count()
         };
         assert_eq!(lines(start), KEYS_MAX + 1);
-        assert_eq!(limit.0.lock().unwrap().len(), KEYS_MAX + 1);
+        assert_eq!(limit.0.lock().len(), KEYS_MAX + 1);
         assert_eq!(lines(start + LOG_EVERY), KEYS_MAX + 1);
     }
 }

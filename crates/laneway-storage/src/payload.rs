@@ -27,12 +27,13 @@ mod spill;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, Offset, PartitionId};
 use laneway_core::time::WallTime;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::backlog::{BACKLOG_ENDING, BacklogFile};
 use crate::damage::Damage;
@@ -309,17 +310,11 @@ impl PayloadStore {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.shared
-            .index
-            .lock()
-            .expect("the index is consistent: nobody panicked while changing it")
+        self.shared.index.lock()
     }
 
     fn maintenance(&self) -> MutexGuard<'_, Maintenance> {
-        self.shared
-            .maintenance
-            .lock()
-            .expect("nobody panicked during maintenance")
+        self.shared.maintenance.lock()
     }
 
     fn path_of(&self, file: u64) -> PathBuf {

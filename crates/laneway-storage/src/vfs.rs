@@ -1,8 +1,9 @@
-//! The seam between storage and the file system: [`RealVfs`] in the product, [`SimVfs`] in tests and simulation.
+//! The seam between storage and the file system: [`RealVfs`] in the product, [`SimVfs`] in tests and
+//! simulation.
 //!
-//! Durability as Linux gives it: written bytes are durable after [`VfsFile::sync_data`], a created, renamed or removed
-//! name after [`Vfs::sync_dir`] of its directory. Nothing else is promised, and the simulated file system takes away
-//! whatever is not promised.
+//! Durability as Linux gives it: written bytes are durable after [`VfsFile::sync_data`], a created, renamed
+//! or removed name after [`Vfs::sync_dir`] of its directory. Nothing else is promised, and the simulated file
+//! system takes away whatever is not promised.
 
 mod platform;
 mod real;
@@ -21,7 +22,8 @@ static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// A file system. All calls block, unless [`Vfs::blocks`] says otherwise.
 pub trait Vfs: Send + Sync + fmt::Debug + 'static {
-    /// Creates a file that must not exist yet, for reading and writing. Its name is durable after [`Vfs::sync_dir`].
+    /// Creates a file that must not exist yet, for reading and writing. Its name is durable after
+    /// [`Vfs::sync_dir`].
     fn create(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>>;
 
     /// Opens an existing file for reading and writing.
@@ -30,11 +32,13 @@ pub trait Vfs: Send + Sync + fmt::Debug + 'static {
     /// Opens an existing file for reading.
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>>;
 
-    /// Renames a file, replacing `to` if it exists. Durable after [`Vfs::sync_dir`] (of both directories, if they differ).
+    /// Renames a file, replacing `to` if it exists. Durable after [`Vfs::sync_dir`] (of both directories, if
+    /// they differ).
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives a file a second name, which must not exist yet. Durable after [`Vfs::sync_dir`] of the new name's directory. File systems
-    /// without such names fail with [`io::ErrorKind::Unsupported`] or [`io::ErrorKind::PermissionDenied`].
+    /// Gives a file a second name, which must not exist yet. Durable after [`Vfs::sync_dir`] of the new
+    /// name's directory. File systems without such names fail with [`io::ErrorKind::Unsupported`] or
+    /// [`io::ErrorKind::PermissionDenied`].
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file. Open handles stay readable. Durable after [`Vfs::sync_dir`].
@@ -56,14 +60,15 @@ pub trait Vfs: Send + Sync + fmt::Debug + 'static {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Takes the exclusive lock that goes with `path` (created if missing), or fails with
-    /// [`io::ErrorKind::WouldBlock`] if another holder lives. Released when the guard is dropped or the process ends.
+    /// [`io::ErrorKind::WouldBlock`] if another holder lives. Released when the guard is dropped or the
+    /// process ends.
     fn lock_exclusive(&self, path: &Path) -> io::Result<Box<dyn VfsLock>>;
 
     /// Bytes that an unprivileged process may still allocate on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Removes the access of group and others to `path`, and if `recursive` to everything below it. What this file system
-    /// creates is private already. One without permissions does nothing.
+    /// Removes the access of group and others to `path`, and if `recursive` to everything below it. What this
+    /// file system creates is private already. One without permissions does nothing.
     fn make_private(&self, _path: &Path, _recursive: bool) -> io::Result<()> {
         Ok(())
     }
@@ -97,15 +102,17 @@ pub trait VfsFile: Send + Sync + fmt::Debug {
     /// Writes all buffers one after the other from `at` on, without gathering them first.
     fn write_vectored_at(&self, buffers: &[&[u8]], at: u64) -> io::Result<()>;
 
-    /// Makes what was written durable, length included (`fdatasync`, or `F_FULLFSYNC` on macOS). After an error
-    /// nothing is known about any unsynced byte of the file: the caller must stop using it and never try again.
+    /// Makes what was written durable, length included (`fdatasync`, or `F_FULLFSYNC` on macOS). After an
+    /// error nothing is known about any unsynced byte of the file: the caller must stop using it and never
+    /// try again.
     fn sync_data(&self) -> io::Result<()>;
 
     /// Cuts the file, or lengthens it with zeros.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
-    /// Allocates the blocks of `[0, bytes)` and lengthens the file to at least that, so that later writes there do not
-    /// fail for want of space (on file systems that overwrite in place). [`io::ErrorKind::StorageFull`] if there is none.
+    /// Allocates the blocks of `[0, bytes)` and lengthens the file to at least that, so that later writes
+    /// there do not fail for want of space (on file systems that overwrite in place).
+    /// [`io::ErrorKind::StorageFull`] if there is none.
     fn preallocate(&self, bytes: u64) -> io::Result<()>;
 
     /// Length of the file.

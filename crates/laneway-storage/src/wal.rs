@@ -36,11 +36,12 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
+use parking_lot::Mutex;
 
 use self::queue::Op;
 use self::shared::Shared;
@@ -204,7 +205,7 @@ impl Wal {
         let write = move || WalWriter::run(&writer, &for_writer);
         let mut threads = vec![spawn("wal-writer", Box::new(write)).map_err(io)?];
         threads.push(spawn("wal-pool", Box::new(move || shared.pool.run())).map_err(io)?);
-        *wal.handle.threads.lock().unwrap_or_else(PoisonError::into_inner) = threads;
+        *wal.handle.threads.lock() = threads;
         Ok((wal, recovery))
     }
 
@@ -236,18 +237,14 @@ impl Wal {
         let (wal, writer, recovery) = Self::open_stepped(vfs, dir, options)?;
         // The log was just created, so the cell is empty.
         drop(wal.handle.shared.on_queued.set(queued));
-        *wal.handle.undriven.lock().unwrap_or_else(PoisonError::into_inner) = Some(writer);
+        *wal.handle.undriven.lock() = Some(writer);
         Ok((wal, recovery))
     }
 
     /// Does the work of the background threads: writes the queue, and replaces the last spare segment if it
     /// was taken. Does nothing unless the log was opened by [`Wal::open_undriven`].
     pub fn step(&self) -> WalStep {
-        let mut writer = self
-            .handle
-            .undriven
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.handle.undriven.lock();
         let Some(writer) = writer.as_mut() else {
             return WalStep::Idle;
         };
@@ -527,7 +524,7 @@ impl Handle {
         {
             writer.step();
         }
-        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let threads = std::mem::take(&mut *self.threads.lock());
         let mut joined_all = true;
         for thread in threads {
             // The last handle may be dropped by a callback, on the writer's own thread.

@@ -1,10 +1,11 @@
 //! A node's certificates: validated when loaded, and replaced when their files change.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
@@ -111,14 +112,14 @@ impl Certificates {
     pub(crate) fn reload(&self) -> Result<(), FileError> {
         let loaded = Loaded::read(&self.files)?;
         if loaded.all != self.current().all {
-            *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+            *self.current.write() = Arc::new(loaded);
             tracing::info!("certificates reloaded");
         }
         Ok(())
     }
 
     pub(crate) fn current(&self) -> Arc<Loaded> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 }
 

@@ -1,7 +1,8 @@
-//! TLS for a node: reloadable [`Certificates`], an [`Acceptor`] for client ports, [`PeerTls`] between nodes, and a small
-//! certificate [`Authority`].
+//! TLS for a node: reloadable [`Certificates`], an [`Acceptor`] for client ports, [`PeerTls`] between nodes,
+//! and a small certificate [`Authority`].
 //!
-//! **Invariants.** A reload that fails changes nothing. A reload affects new connections only, so it fails no request.
+//! **Invariants.** A reload that fails changes nothing. A reload affects new connections only, so it fails no
+//! request.
 
 mod authority;
 mod certificates;

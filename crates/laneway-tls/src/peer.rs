@@ -123,7 +123,8 @@ impl PeerTls {
         Ok((Box::new(stream), identity))
     }
 
-    /// Passes plain text through in every mode, so that the peer can be told why it is rejected. The caller limits the time.
+    /// Passes plain text through in every mode, so that the peer can be told why it is rejected. The caller
+    /// limits the time.
     pub async fn accept(&self, stream: impl Io) -> io::Result<(Stream, PeerIdentity)> {
         let mut stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
         if !starts_with_tls(&mut stream).await? {

@@ -31,7 +31,8 @@ impl FileError {
     }
 }
 
-/// Reads a file, dropping byte order marks and indentation, and separating blocks that `cat` joined on one line.
+/// Reads a file, dropping byte order marks and indentation, and separating blocks that `cat` joined on one
+/// line.
 pub(crate) fn read(path: &Path) -> Result<String, FileError> {
     let mut bytes = Vec::new();
     File::open(path)

@@ -15,7 +15,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// About one TLS record.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
-/// How much of a plain request is read, so that closing does not reset the connection before the client has the response.
+/// How much of a plain request is read, so that closing does not reset the connection before the client has
+/// the response.
 const DISCARD_BYTES_MAX: u64 = 1 << 20;
 
 const TLS_REQUIRED: &str = r#"{"error":"this port requires TLS: use https://","code":"bad_request"}"#;
@@ -77,7 +78,8 @@ impl Acceptor {
     }
 }
 
-/// Looks for a TLS handshake record. HTTP starts with a letter, and a peer with the length of its hello, far below 0x0316.
+/// Looks for a TLS handshake record. HTTP starts with a letter, and a peer with the length of its hello, far
+/// below 0x0316.
 pub(crate) async fn starts_with_tls(stream: &mut BufReader<impl Io>) -> io::Result<bool> {
     Ok(matches!(stream.fill_buf().await?, [0x16] | [0x16, 0x03, ..]))
 }

@@ -115,8 +115,8 @@ fn explain(files: &PeerFiles, error: &Error) -> FileError {
     }
 }
 
-/// Verifies the chain only. [`crate::PeerIdentity::check`] verifies the name, on both sides, against the node number that the
-/// peer states next.
+/// Verifies the chain only. [`crate::PeerIdentity::check`] verifies the name, on both sides, against the node
+/// number that the peer states next.
 #[derive(Debug)]
 struct ChainVerifier {
     roots: Arc<RootCertStore>,

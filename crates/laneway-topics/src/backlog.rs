@@ -160,7 +160,8 @@ impl Topics {
         verdict
     }
 
-    /// Moves the undeliverable copies to the dead-letter queue, or counts them as dropped. They wait if that queue is full.
+    /// Moves the undeliverable copies to the dead-letter queue, or counts them as dropped. They wait if that
+    /// queue is full.
     async fn give_up(
         &self,
         subscription: &Subscription,

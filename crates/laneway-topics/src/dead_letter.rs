@@ -1,7 +1,7 @@
 //! Reads a dead letter that a replay or redrive has returned to its subscription's backlog.
 //!
-//! It arrives as it was in the dead-letter queue, perhaps edited: the raw message or its envelope, not a [`Record`].
-//! Its dedup id, a [`Mark`], tells it from a record and holds what the body does not.
+//! It arrives as it was in the dead-letter queue, perhaps edited: the raw message or its envelope, not a
+//! [`Record`]. Its dedup id, a [`Mark`], tells it from a record and holds what the body does not.
 
 use std::collections::BTreeMap;
 use std::fmt;

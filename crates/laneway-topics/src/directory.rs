@@ -1,7 +1,8 @@
 //! This node's index of the registry table that holds topics and subscriptions.
 //!
-//! A row's key is a hash of what must be unique: a topic's name, or a subscription's topic and endpoint. Deleting a topic
-//! is one write. Its subscriptions stay as orphans, which no lookup returns, until the janitor removes them.
+//! A row's key is a hash of what must be unique: a topic's name, or a subscription's topic and endpoint.
+//! Deleting a topic is one write. Its subscriptions stay as orphans, which no lookup returns, until the
+//! janitor removes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -37,7 +37,8 @@ impl Dispatcher {
         Self { stop, task }
     }
 
-    /// Finishes the batches in progress, and releases what is left of them after `limit`. Call it before the node shuts down.
+    /// Finishes the batches in progress, and releases what is left of them after `limit`. Call it before the
+    /// node shuts down.
     pub async fn shutdown(mut self, limit: Duration) {
         let _ = self.stop.send(limit);
         self.task.join_next().await;

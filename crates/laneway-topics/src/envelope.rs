@@ -114,8 +114,8 @@ impl Topics {
         fields
     }
 
-    /// An RSA signature costs far more than a copy. So a queue gets one only if SNS is in use: the message was published
-    /// through its API, which gives it an origin, or the topic has a `SignatureVersion`.
+    /// An RSA signature costs far more than a copy. So a queue gets one only if SNS is in use: the message
+    /// was published through its API, which gives it an origin, or the topic has a `SignatureVersion`.
     async fn add_signature(
         &self,
         receiver: Receiver<'_>,

@@ -1,5 +1,5 @@
-//! Copies a batch from an inbox to its subscribers. A copy that its queue does not take at once goes to a backlog.
-//! If that has no room either, the message waits in the inbox.
+//! Copies a batch from an inbox to its subscribers. A copy that its queue does not take at once goes to a
+//! backlog. If that has no room either, the message waits in the inbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +25,8 @@ use crate::types::{Endpoint, TopicRef, is_fifo};
 /// Subscribers that one batch sends to at a time.
 const PARALLEL_SENDS_MAX: usize = 32;
 
-/// A queue that takes longer counts as slow. The send may still succeed, and a standard queue then gets a duplicate.
+/// A queue that takes longer counts as slow. The send may still succeed, and a standard queue then gets a
+/// duplicate.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -128,9 +129,11 @@ impl Topics {
         matches!(counted, Ok(Ok(counts)) if counts.iter().all(|counts| total(*counts) == 0))
     }
 
-    /// The FIFO subscriptions that may have earlier messages in their backlog, which later ones must not overtake.
+    /// The FIFO subscriptions that may have earlier messages in their backlog, which later ones must not
+    /// overtake.
     ///
-    /// The inbox gives out a topic's next messages only after the earlier ones were stored, so these reads see them.
+    /// The inbox gives out a topic's next messages only after the earlier ones were stored, so these reads
+    /// see them.
     async fn behind(
         &self,
         inbox: &Queue,
@@ -345,7 +348,8 @@ fn set_group(
     copy.group_id.clone_from(&record.message.group_id);
     copy.dedup_id = match destination {
         Destination::Subscriber => record.message.dedup_id.clone(),
-        // Subscriptions may share a dead-letter queue, and one's copy must not pass for a repeat of another's.
+        // Subscriptions may share a dead-letter queue, and one's copy must not pass for a repeat of
+        // another's.
         Destination::DeadLetterQueue(_) => Some(format!("{}:{}", stamp.id, delivery.target.subscription)),
     };
 }

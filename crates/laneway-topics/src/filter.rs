@@ -177,7 +177,8 @@ fn all_hold(rules: &[Rule], parent: &Value, subject: &Subject<'_>) -> bool {
     })
 }
 
-/// Whether `test` holds for any value that `key` names in `parent`. A path names one for each way to split it at its dots.
+/// Whether `test` holds for any value that `key` names in `parent`. A path names one for each way to split it
+/// at its dots.
 fn any_value(
     parent: &Value,
     key: &str,

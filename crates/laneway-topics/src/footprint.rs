@@ -20,7 +20,8 @@ impl Row {
         }
     }
 
-    /// Includes the compiled filter, although only a publish builds it: by then the subscription cannot be refused.
+    /// Includes the compiled filter, although only a publish builds it: by then the subscription cannot be
+    /// refused.
     pub(crate) fn memory_bytes(&self, json_bytes: usize) -> u64 {
         let of_map = |entries: usize| entries.min(1) * MAP_BYTES + entries * MAP_ENTRY_BYTES;
         let parsed = match self {

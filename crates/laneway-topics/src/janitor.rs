@@ -1,4 +1,5 @@
-//! Removes what a deleted topic or subscription leaves behind. The catalog's leader does it, so a crash only delays it.
+//! Removes what a deleted topic or subscription leaves behind. The catalog's leader does it, so a crash only
+//! delays it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,7 +41,8 @@ impl Topics {
     }
 
     async fn clean_up(&self) -> Result<()> {
-        // These are listed before the sync, so a subscription that is missing after it was deleted, and is not merely new.
+        // These are listed before the sync, so a subscription that is missing after it was deleted, and is
+        // not merely new.
         let (queues, errors) = (self.holding_queues(), self.0.registry.entries(ERRORS));
         let positions = self.0.registry.entries(POSITIONS);
         self.sync().await?;

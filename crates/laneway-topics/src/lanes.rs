@@ -1,4 +1,5 @@
-//! Delivery to lane queues. A message's group is the lane, and its id is the transaction id, so a repeat stores nothing.
+//! Delivery to lane queues. A message's group is the lane, and its id is the transaction id, so a repeat
+//! stores nothing.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,15 @@
 //! Topics: each published message is copied to the queues and URLs whose subscriptions match it.
 //!
-//! Topics and subscriptions are registry entries. A publish applies the filters and stores the message once, in its
-//! project's inbox. Workers on every node copy it to the subscribed queues. A copy for a URL, or one that its queue does not
-//! take, goes to the subscription's own backlog and is delivered from there. While a backlog has no room, the message
-//! waits in the inbox for those subscribers alone.
+//! Topics and subscriptions are registry entries. A publish applies the filters and stores the message once,
+//! in its project's inbox. Workers on every node copy it to the subscribed queues. A copy for a URL, or one
+//! that its queue does not take, goes to the subscription's own backlog and is delivered from there. While a
+//! backlog has no room, the message waits in the inbox for those subscribers alone.
 //!
 //! **Invariants**
-//! * A message leaves an inbox or a backlog only after its next place has stored it, or after it was counted as dropped.
-//! * A FIFO copy goes straight to its queue only while the subscription's backlog is empty. Repeats keep their dedup id.
+//! * A message leaves an inbox or a backlog only after its next place has stored it, or after it was counted
+//!   as dropped.
+//! * A FIFO copy goes straight to its queue only while the subscription's backlog is empty. Repeats keep
+//!   their dedup id.
 //! * Inboxes and backlogs are ordinary message queues, so the engine has no state or command for topics.
 //! * A dead letter's source is its subscription's backlog, so a replay reaches only that subscription.
 //!

@@ -1,7 +1,9 @@
-//! Remembers which copies of an inbox's batch were sent while others must wait, so that a retry sends only those.
+//! Remembers which copies of an inbox's batch were sent while others must wait, so that a retry sends only
+//! those.
 //!
-//! A standard message is replaced by one that lists the remaining subscribers. A FIFO message must keep its place, so a
-//! registry entry records how far each subscriber has got. If either write fails, all copies are sent again.
+//! A standard message is replaced by one that lists the remaining subscribers. A FIFO message must keep its
+//! place, so a registry entry records how far each subscriber has got. If either write fails, all copies are
+//! sent again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +29,8 @@ const REPEAT_SECONDS_MAX: u32 = 60;
 /// The copies that neither their subscriber nor its backlog took.
 pub(crate) type Unsent = BTreeSet<(MessageId, ResourceId)>;
 
-/// The last message that each subscription of a FIFO topic has got. The time guards against a reused sequence number.
+/// The last message that each subscription of a FIFO topic has got. The time guards against a reused sequence
+/// number.
 pub(crate) type Positions = BTreeMap<ResourceId, (u64, WallTime)>;
 
 impl Delivery<'_> {
@@ -65,7 +68,8 @@ impl Topics {
         Ok(all.filter(is_due).collect())
     }
 
-    /// Records which of the `attempted` copies were sent, and returns the action for each message of the batch.
+    /// Records which of the `attempted` copies were sent, and returns the action for each message of the
+    /// batch.
     pub(crate) async fn record_progress(
         &self,
         (project, inbox): (&str, &Queue),
@@ -102,7 +106,8 @@ impl Topics {
         batch.iter().map(action).collect()
     }
 
-    /// Replaces each message of which only some copies were sent. Returns those that it replaced, and whether that is all.
+    /// Replaces each message of which only some copies were sent. Returns those that it replaced, and whether
+    /// that is all.
     async fn store_remainders(
         &self,
         inbox: &Queue,

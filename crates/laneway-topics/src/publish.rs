@@ -62,7 +62,8 @@ impl Publisher {
 
     /// Returns one result for each message once they are durable. An invalid message fails alone.
     ///
-    /// `origin` is the base URL of the envelope's links, or empty for the node's own. `key` is an idempotency key.
+    /// `origin` is the base URL of the envelope's links, or empty for the node's own. `key` is an idempotency
+    /// key.
     pub async fn publish(
         &self,
         messages: Vec<Publish>,
@@ -162,7 +163,8 @@ impl Publisher {
         }
     }
 
-    /// A topic is one tenant of the standard inbox, so that topics take turns, or one group of the FIFO inbox.
+    /// A topic is one tenant of the standard inbox, so that topics take turns, or one group of the FIFO
+    /// inbox.
     fn to_inbox(&self, mut record: Record) -> (NewMessage, Job) {
         let lane = Some(self.topic.id.to_string());
         if !self.topic.is_fifo() {
@@ -208,7 +210,8 @@ impl Publisher {
             .sum();
         let _quota = Box::pin(topics.messages().reserve_for_inbox(project, bytes)).await?;
         let inbox = topics.open(&self.topic.to_ref(), Holder::Inbox).await?;
-        // The records name the subscribers. After a change of those, a retry would be refused as a different request.
+        // The records name the subscribers. After a change of those, a retry would be refused as a different
+        // request.
         let mut key = key.map(|key| hash_hex(&(self.topic.id, self.routes.fingerprint, key)));
         let (mut results, count) = (Vec::new(), messages.len());
         while !messages.is_empty() {

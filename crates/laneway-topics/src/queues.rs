@@ -1,5 +1,5 @@
-//! The message queues behind topics. Each project has a standard and a FIFO inbox, and a subscription gets a backlog when
-//! it first needs one. They are in a project that no key can name.
+//! The message queues behind topics. Each project has a standard and a FIFO inbox, and a subscription gets a
+//! backlog when it first needs one. They are in a project that no key can name.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Signs envelopes as SNS does. The cluster creates its RSA key when it first needs one, and keeps it in the registry.
+//! Signs envelopes as SNS does. The cluster creates its RSA key when it first needs one, and keeps it in the
+//! registry.
 
 mod certificate;
 
@@ -93,8 +94,8 @@ impl Topics {
 
     /// Sets the envelope's three signature fields. Version 1 uses SHA-1, and version 2 SHA-256.
     ///
-    /// Topics of two projects can have one ARN, and SNS's signature covers no other field that could name the project. So a
-    /// `project` gets a second signature.
+    /// Topics of two projects can have one ARN, and SNS's signature covers no other field that could name the
+    /// project. So a `project` gets a second signature.
     pub(crate) async fn sign(
         &self,
         fields: &mut Value,

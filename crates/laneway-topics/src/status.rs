@@ -1,13 +1,14 @@
 //! How deliveries are going: this node's counters, and each subscription's backlog and last error.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use laneway_node::RequestError;
 use laneway_node::messages::{QueueCounts, ResourceId, WallTime};
 use laneway_node::registry::{Table, Write, tables};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
 use crate::error::Result;
@@ -15,7 +16,8 @@ use crate::queues::Holder;
 use crate::topics::Topics;
 use crate::types::{Subscription, SubscriptionStatus, TopicRef};
 
-/// The time and text of each subscription's last error, as JSON under its id. Any node can read it, also after a failover.
+/// The time and text of each subscription's last error, as JSON under its id. Any node can read it, also
+/// after a failover.
 pub(crate) const ERRORS: Table = tables::TOPIC_ERRORS;
 
 /// A node logs and stores one error per subscription in this time.
@@ -172,5 +174,5 @@ pub(crate) fn total(counts: QueueCounts) -> u64 {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

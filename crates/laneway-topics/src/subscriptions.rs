@@ -19,10 +19,11 @@ const PER_PROJECT_MAX: u64 = 30_000;
 const CONFIRMATION_SECONDS: u64 = 2 * 86_400;
 
 impl Topics {
-    /// Subscribes with the default settings as `edit` changes them. An existing subscription of the endpoint is returned if
-    /// `edit` would not change it. The flag tells whether it was created.
+    /// Subscribes with the default settings as `edit` changes them. An existing subscription of the endpoint
+    /// is returned if `edit` would not change it. The flag tells whether it was created.
     ///
-    /// With `confirm_at`, which is this service's base URL, a URL is asked to confirm and gets nothing else until it has.
+    /// With `confirm_at`, which is this service's base URL, a URL is asked to confirm and gets nothing else
+    /// until it has.
     pub async fn subscribe(
         &self,
         topic: &TopicRef,
@@ -170,7 +171,8 @@ impl Topics {
         found.ok_or(Error::SubscriptionNotFound)
     }
 
-    /// `None` if it was deleted. Unlike the public reads, it returns one that this node knows without a round trip.
+    /// `None` if it was deleted. Unlike the public reads, it returns one that this node knows without a round
+    /// trip.
     pub(crate) async fn find_subscription(
         &self,
         project: &str,

@@ -1,7 +1,7 @@
 //! The handle that adapters use, and creating, changing and deleting topics.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use laneway_node::budget::ResponseBudget;
 use laneway_node::memory::MemoryKind;
@@ -9,6 +9,7 @@ use laneway_node::messages::{Messages, Page, PageRequest, ResourceId};
 use laneway_node::registry::{Registry, Write, WriteError};
 use laneway_node::{FeatureLevel, Node, RequestError};
 use laneway_webhook::internal::Outbound;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -42,7 +43,8 @@ pub struct Options {
     pub budget: ResponseBudget,
 }
 
-/// The topics of a cluster, as one node serves them. Reads reflect every write that was answered. Cheap to clone.
+/// The topics of a cluster, as one node serves them. Reads reflect every write that was answered. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct Topics(pub(crate) Arc<Shared>);
 
@@ -95,8 +97,8 @@ impl Topics {
         format!("{}:{id}", self.topic_arn(topic_name))
     }
 
-    /// Creates a topic with the default settings as `edit` changes them. An existing topic is returned if `edit` would not
-    /// change it. The flag tells whether it was created.
+    /// Creates a topic with the default settings as `edit` changes them. An existing topic is returned if
+    /// `edit` would not change it. The flag tells whether it was created.
     pub async fn create_topic(
         &self,
         name: &TopicRef,
@@ -201,7 +203,7 @@ impl Topics {
 
     /// What this node's replica of the catalog holds. Call [`Self::sync`] first unless that may lag.
     pub(crate) fn directory(&self) -> MutexGuard<'_, Directory> {
-        let mut directory = self.0.directory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut directory = self.0.directory.lock();
         directory.refresh(&self.0.node);
         directory
     }
@@ -211,7 +213,8 @@ impl Topics {
         self.directory().topic(name).cloned().ok_or(Error::TopicNotFound)
     }
 
-    /// Waits until this node has every committed write. Every publish needs this, so concurrent callers share one round trip.
+    /// Waits until this node has every committed write. Every publish needs this, so concurrent callers share
+    /// one round trip.
     pub(crate) async fn sync(&self) -> Result<(), RequestError> {
         let asked = Instant::now();
         let mut last = self.0.last_sync.lock().await;

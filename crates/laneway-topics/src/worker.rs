@@ -14,7 +14,8 @@ use crate::queues::Holder;
 use crate::record::Notification;
 use crate::topics::Topics;
 
-/// With the message that crosses it, a batch stays below the 16 MiB of a send even if JSON escapes every byte.
+/// With the message that crosses it, a batch stays below the 16 MiB of a send even if JSON escapes every
+/// byte.
 const BATCH_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) struct Worker {

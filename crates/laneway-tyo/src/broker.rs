@@ -1,11 +1,12 @@
 //! What the sockets of one node share.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use laneway_node::Node;
 use laneway_tls::Acceptor;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::auth::AuthSettings;
 use crate::budget::{Budget, Shares};
@@ -67,7 +68,7 @@ pub(crate) struct Broker {
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Broker {

@@ -2,14 +2,15 @@
 //!
 //! With authentication on, a socket is charged to its realm's share, which is a budget within the node's.
 //!
-//! Events that wait may take half of a budget, and chunked transfers seven eighths. The rest is kept for frames, which
-//! the transfers need in order to finish.
+//! Events that wait may take half of a budget, and chunked transfers seven eighths. The rest is kept for
+//! frames, which the transfers need in order to finish.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
+use parking_lot::Mutex;
 
 use crate::broker::lock;
 
@@ -93,7 +94,8 @@ impl Budget {
         charge
     }
 
-    /// Replaces `old` bytes with `new`, unless that grows this budget or a parent beyond `limit` of its capacity.
+    /// Replaces `old` bytes with `new`, unless that grows this budget or a parent beyond `limit` of its
+    /// capacity.
     fn replace(&self, old: usize, new: usize, limit: fn(usize) -> usize) -> bool {
         if old == new {
             return true;
@@ -110,8 +112,8 @@ impl Budget {
     }
 }
 
-/// Gives each realm a third of the node's budget. Sockets without a token have separate shares, so that they cannot
-/// delay a realm's token holders, and half of the budget in all.
+/// Gives each realm a third of the node's budget. Sockets without a token have separate shares, so that they
+/// cannot delay a realm's token holders, and half of the budget in all.
 #[derive(Debug)]
 pub(crate) struct Shares {
     node: Arc<Budget>,

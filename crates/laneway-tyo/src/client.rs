@@ -2,12 +2,13 @@
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use futures_util::task::AtomicWaker;
 use laneway_node::budget::ConnectionCharge;
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
+use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use socketioxide::extract::{AckSender, SocketRef};
@@ -26,7 +27,8 @@ use crate::session::CONTROL_BYTES_MAX;
 
 /// Bytes that may wait for one socket, in each direction.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 20;
-/// What any socket may have in a frame, unprocessed or unsent: one event other than a message, with its framing.
+/// What any socket may have in a frame, unprocessed or unsent: one event other than a message, with its
+/// framing.
 pub(crate) const SMALL_BYTES: usize = CONTROL_BYTES_MAX + 1_024;
 const CHUNK_BYTES: usize = 262_144;
 /// A session without its connections, which a polling client need not keep open.
@@ -167,7 +169,8 @@ impl Client {
             .map_or(Ok(()), |admission| admission.check(auth))
     }
 
-    /// Tells a client that has lost its access why, and closes its socket. Returns false if it was closed already.
+    /// Tells a client that has lost its access why, and closes its socket. Returns false if it was closed
+    /// already.
     pub(crate) fn revoke(&self, auth: &AuthSettings) -> bool {
         let (Err(error), false) = (self.check_access(auth), self.is_closed()) else {
             return false;
@@ -263,7 +266,8 @@ impl Client {
         }
     }
 
-    /// Sends a message that is not stored. It cannot wait for memory, so the socket is closed as one that is too slow.
+    /// Sends a message that is not stored. It cannot wait for memory, so the socket is closed as one that is
+    /// too slow.
     pub(crate) fn deliver_plain(&self, events: &[String], envelope: &RawValue) {
         if self.flow.has_room_for(events.len() * envelope.get().len()) {
             self.deliver(events, envelope);

@@ -1,10 +1,10 @@
 //! Sends one subscription's queue to its socket.
 //!
-//! A message stays in flight during its ACK timeout and its retry delay, so a late ACK still counts. It is then returned and
-//! received again, which raises the replicated attempt count.
+//! A message stays in flight during its ACK timeout and its retry delay, so a late ACK still counts. It is
+//! then returned and received again, which raises the replicated attempt count.
 //!
-//! A last attempt that follows a disconnect is sent alone, and a further disconnect dead-letters it. So a message that crashes
-//! its consumer stops, and its neighbours do not.
+//! A last attempt that follows a disconnect is sent alone, and a further disconnect dead-letters it. So a
+//! message that crashes its consumer stops, and its neighbours do not.
 
 mod isolation;
 mod settle;

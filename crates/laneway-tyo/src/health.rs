@@ -1,5 +1,5 @@
-//! Keeps clients away from a node that cannot store their messages. The published clients never learn of a failed PRODUCE,
-//! so a closed connection is the only way to send them elsewhere.
+//! Keeps clients away from a node that cannot store their messages. The published clients never learn of a
+//! failed PRODUCE, so a closed connection is the only way to send them elsewhere.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -96,7 +96,8 @@ impl Broker {
         }
     }
 
-    /// Like [`retry`], but outlasts a lost quorum. For messages that have arrived, which nobody will send again.
+    /// Like [`retry`], but outlasts a lost quorum. For messages that have arrived, which nobody will send
+    /// again.
     pub(crate) async fn retry_through_outage<T, F: Future<Output = Result<T>>>(
         &self,
         request: impl Fn() -> F,

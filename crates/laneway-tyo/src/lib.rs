@@ -1,11 +1,12 @@
 //! The tyo-mq protocol: push delivery over Socket.IO with ACKs, retries and dead letters.
 //!
-//! `transport` hands each socket's events to its `session`, in order. A session routes messages through the `directory`,
-//! which `peers` keeps current on all nodes. Plain messages go straight to a socket. Durable ones go to the `store`, from
-//! which `delivery` sends them. `health` closes sockets when the node cannot store, or when their `admission` has ended.
+//! `transport` hands each socket's events to its `session`, in order. A session routes messages through the
+//! `directory`, which `peers` keeps current on all nodes. Plain messages go straight to a socket. Durable
+//! ones go to the `store`, from which `delivery` sends them. `health` closes sockets when the node cannot
+//! store, or when their `admission` has ended.
 //!
-//! **Invariants.** A durable message is committed before it is delivered or confirmed. Its attempt count is in the log;
-//! only timers are local. Dead-lettering and replay are one log entry each.
+//! **Invariants.** A durable message is committed before it is delivered or confirmed. Its attempt count is
+//! in the log; only timers are local. Dead-lettering and replay are one log entry each.
 
 mod admission;
 mod auth;

@@ -1,15 +1,17 @@
 //! One ordered stream to each other node: directory changes, and plain messages for its sockets.
 //!
-//! A failed call is not repeated, so plain messages arrive at most once. The next call carries all of this node's registrations.
+//! A failed call is not repeated, so plain messages arrive at most once. The next call carries all of this
+//! node's registrations.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use laneway_node::background::Task;
 use laneway_node::relay::RelayHandler;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};

@@ -14,7 +14,8 @@ use crate::store::{
     PROJECT, Record, TTL_MS_DEFAULT, decode, encode, holds_dead_letters, realm_of, subscription_of,
 };
 
-/// Call it on every node, whether or not that node serves the protocol: any node may lead a realm's partition.
+/// Call it on every node, whether or not that node serves the protocol: any node may lead a realm's
+/// partition.
 pub fn register_realms(node: &Node) {
     node.message_queues().set_realm_format(&Format);
 }

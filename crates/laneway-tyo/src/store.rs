@@ -1,4 +1,5 @@
-//! Replicated state: a registry entry and a queue per durable subscription, a dead-letter queue per realm, and used nonces.
+//! Replicated state: a registry entry and a queue per durable subscription, a dead-letter queue per realm,
+//! and used nonces.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -82,7 +83,8 @@ pub(crate) fn holds_dead_letters(queue: &Queue) -> bool {
     queue.name.starts_with(DEAD_LETTER_PREFIX)
 }
 
-/// Repeats an idempotent request over a failover. Clients expect no response to most events, so they would not.
+/// Repeats an idempotent request over a failover. Clients expect no response to most events, so they would
+/// not.
 pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(request: impl Fn() -> F) -> Result<T> {
     let started = Instant::now();
     loop {
@@ -146,7 +148,8 @@ impl Store {
         self.registry.get(SUBSCRIPTIONS, subscription).is_some()
     }
 
-    /// Stores the subscription and returns its queue. The queue comes first, since producers act on the entry at once.
+    /// Stores the subscription and returns its queue. The queue comes first, since producers act on the entry
+    /// at once.
     pub(crate) async fn save(&self, subscription: &Subscription) -> Result<Arc<Queue>> {
         let (id, value) = (subscription.id(), encode(subscription));
         let queue = self

@@ -40,7 +40,8 @@ use frames::FrameScanner;
 use stream::MeteredStream;
 
 const BUFFER_PACKETS_MAX: usize = 262_144;
-/// Unprocessed bytes of a socket that is not trusted. Reading pauses far earlier, but polling can open more connections.
+/// Unprocessed bytes of a socket that is not trusted. Reading pauses far earlier, but polling can open more
+/// connections.
 const UNTRUSTED_BYTES_MAX: usize = 1 << 20;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,7 +50,8 @@ const SPARES_MAX: usize = 64;
 const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 
-/// Serves tyo-mq clients until `shutdown`, then closes their connections and stores the events that have arrived.
+/// Serves tyo-mq clients until `shutdown`, then closes their connections and stores the events that have
+/// arrived.
 pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown: impl Future<Output = ()>) {
     let (stop, stopped) = oneshot::channel();
     let serving = run(listener, Arc::new(Broker::new(node, options)), stopped);

@@ -35,7 +35,8 @@ static BLOCKED: LazyLock<[IpNet; 17]> = LazyLock::new(|| {
     .map(|range| range.parse().expect("these are valid ranges"))
 });
 
-/// The addresses that webhooks may connect to. The default blocks loopback, link-local, multicast and cloud metadata addresses.
+/// The addresses that webhooks may connect to. The default blocks loopback, link-local, multicast and cloud
+/// metadata addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AddressPolicy {
     allowed: Vec<IpNet>,
@@ -81,7 +82,8 @@ impl AddressPolicy {
         Ok(())
     }
 
-    /// Blocks an address that this node listens on, even if it is allowed: a request from there would count as local.
+    /// Blocks an address that this node listens on, even if it is allowed: a request from there would count
+    /// as local.
     #[doc(hidden)]
     pub fn deny_listener(&mut self, listen: SocketAddr) {
         self.listeners.push(listen);

@@ -14,7 +14,8 @@ const DEFAULT_POLICY: RetryPolicy = RetryPolicy {
     delay_seconds_max: 600,
 };
 
-/// The delay after a failed receive. It is at least a second, or rejected messages would be retried in a busy loop.
+/// The delay after a failed receive. It is at least a second, or rejected messages would be retried in a busy
+/// loop.
 pub(crate) fn delay_seconds(
     policy: Option<RetryPolicy>,
     receive_count: u32,

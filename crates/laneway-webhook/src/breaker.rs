@@ -11,7 +11,8 @@ use crate::sender::{Cause, SendError};
 /// Failed connections, or gateway errors, in a row that open the breaker.
 const CONNECT_FAILURES_MAX: u32 = 5;
 
-/// Different messages that open it by failing in a row. Fewer may be poison messages, which must not delay the others.
+/// Different messages that open it by failing in a row. Fewer may be poison messages, which must not delay
+/// the others.
 const FAILED_MESSAGES_MAX: usize = 100;
 
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -48,7 +49,8 @@ impl Breaker {
         }
     }
 
-    /// Ends any wait. An open breaker stays open until its probe succeeds, because the receiver may still be down.
+    /// Ends any wait. An open breaker stays open until its probe succeeds, because the receiver may still be
+    /// down.
     pub(crate) fn retry_now(&mut self, now: Instant) {
         self.held_until = None;
         self.open = self.open.map(|_| (now, PROBE_INTERVAL_MIN));

@@ -26,7 +26,8 @@ pub struct Options {
     pub policy: AddressPolicy,
     /// Concurrent requests and idle connections together.
     pub requests_max: usize,
-    /// Pays for messages in flight. Webhooks take at most half, so that silent receivers cannot stop other consumers.
+    /// Pays for messages in flight. Webhooks take at most half, so that silent receivers cannot stop other
+    /// consumers.
     pub budget: ResponseBudget,
     /// How long a shutdown waits for responses.
     pub shutdown_timeout: Duration,
@@ -74,8 +75,8 @@ impl Dispatcher {
         self.outbound.clone()
     }
 
-    /// Stops receiving, and waits for requests in flight. After the shutdown timeout it cancels them and releases their
-    /// messages. Call it before the node shuts down.
+    /// Stops receiving, and waits for requests in flight. After the shutdown timeout it cancels them and
+    /// releases their messages. Call it before the node shuts down.
     pub async fn shutdown(self) {
         drop(self.stop);
         if let Err(error) = self.task.await {
@@ -132,7 +133,8 @@ fn reconcile(context: &Context, workers: &mut Consumers<Worker>) {
     let messages = context.node.message_queues();
     let assigned = messages.assigned_subscriptions();
     let ids: BTreeSet<_> = assigned.iter().map(|(_, subscription)| subscription.id).collect();
-    // A worker that cannot deliver reports only once, so its status must outlast a brief loss of the assignment.
+    // A worker that cannot deliver reports only once, so its status must outlast a brief loss of the
+    // assignment.
     messages
         .deliveries()
         .statuses()

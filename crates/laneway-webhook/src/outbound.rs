@@ -1,4 +1,5 @@
-//! The node's HTTP client with its shares, for other layers that POST under the same address rules and limits.
+//! The node's HTTP client with its shares, for other layers that POST under the same address rules and
+//! limits.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};

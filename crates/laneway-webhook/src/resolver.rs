@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::sync::{Semaphore, watch};
 
@@ -15,7 +16,8 @@ const LOOKUPS_MAX: usize = 64;
 
 type Lookup = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
-/// The running lookups. Concurrent requests to one host share a lookup, so a name server that hangs holds one thread per host.
+/// The running lookups. Concurrent requests to one host share a lookup, so a name server that hangs holds one
+/// thread per host.
 #[derive(Debug)]
 pub(crate) struct Lookups {
     running: Mutex<BTreeMap<String, watch::Receiver<Option<Lookup>>>>,
@@ -33,7 +35,7 @@ impl Default for Lookups {
 
 impl Lookups {
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, watch::Receiver<Option<Lookup>>>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     fn join_or_start(self: &Arc<Self>, host: &str) -> watch::Receiver<Option<Lookup>> {
@@ -80,7 +82,8 @@ pub(crate) fn is_exhaustion(error: &io::Error) -> bool {
 /// The client connects to exactly the addresses that were checked, so DNS rebinding cannot bypass the policy.
 pub(crate) struct CheckedResolver {
     pub(crate) policy: AddressPolicy,
-    /// Whether it serves URLs with a port that this node listens on. The client does not tell a resolver the port.
+    /// Whether it serves URLs with a port that this node listens on. The client does not tell a resolver the
+    /// port.
     pub(crate) is_listen_port: bool,
     pub(crate) lookups: Arc<Lookups>,
 }

@@ -13,10 +13,12 @@ use crate::address::{AddressPolicy, UrlError};
 use crate::backoff::retry_after_seconds;
 use crate::resolver::{CheckedResolver, Lookups, is_exhaustion};
 
-/// Shorter than common keep-alive timeouts, because a connection that closes just as it is reused costs an attempt.
+/// Shorter than common keep-alive timeouts, because a connection that closes just as it is reused costs an
+/// attempt.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The client goes on connecting in the background when a request gets a reused connection first. This ends such attempts.
+/// The client goes on connecting in the background when a request gets a reused connection first. This ends
+/// such attempts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits on reading a response body, which is read only so that the connection can be reused.
@@ -148,12 +150,14 @@ impl Sender {
         })
     }
 
-    /// An IP address in the URL never reaches the resolver, and the policy may have changed since the URL was accepted.
+    /// An IP address in the URL never reaches the resolver, and the policy may have changed since the URL was
+    /// accepted.
     pub(crate) fn check_url(&self, url: &str) -> Result<Url, SendError> {
         Ok(self.policy.parse_url_with_credentials(url)?)
     }
 
-    /// Returns the status if a 2xx arrives within `timeout`. The client sends a URL's user and password as Basic authentication.
+    /// Returns the status if a 2xx arrives within `timeout`. The client sends a URL's user and password as
+    /// Basic authentication.
     pub(crate) async fn post(
         &self,
         url: &str,

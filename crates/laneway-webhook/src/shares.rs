@@ -1,8 +1,9 @@
 //! Divides a node's requests, and the memory of their messages, among projects and subscriptions.
 //!
-//! A request in flight cannot be taken back, so no one may take everything. A subscription gets more only while its own use
-//! plus its project's is below twice what is free. Alone it can reach half of the total, and a project two thirds; the limits
-//! fall as others take their part, until equals have equal shares. Idle subscriptions hold nothing.
+//! A request in flight cannot be taken back, so no one may take everything. A subscription gets more only
+//! while its own use plus its project's is below twice what is free. Alone it can reach half of the total,
+//! and a project two thirds; the limits fall as others take their part, until equals have equal shares. Idle
+//! subscriptions hold nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

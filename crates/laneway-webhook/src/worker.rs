@@ -2,13 +2,14 @@
 
 mod attempt;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::Node;
 use laneway_node::budget::{Charge, ResponseBudget};
 use laneway_node::internal::consumer::{Credit, Handler, Options, Task, Visibility};
 use laneway_node::messages::{ErrorCode, Queue, QueueRef, QueueType, ReceivedMessage, Subscription};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -67,7 +68,8 @@ impl Handler for Worker {
         let requests = u32::try_from(room.requests).unwrap_or(u32::MAX).min(tasks_free);
         Credit {
             messages_max: match self.queue.queue_type {
-                // A larger batch could hold several messages of one group, which must not be sent concurrently.
+                // A larger batch could hold several messages of one group, which must not be sent
+                // concurrently.
                 QueueType::Fifo => 1,
                 QueueType::Standard if self.allowance() == Allowance::Probe => BATCH_MAX,
                 QueueType::Standard => requests.min(BATCH_MAX),
@@ -94,7 +96,8 @@ impl Handler for Worker {
         let (count, is_probe) = match self.start_batch() {
             Allowance::All => (batch.len().min(room.requests as usize), false),
             Allowance::Probe => {
-                // Probing with the least tried message spreads the receives that an outage costs, and passes poison messages.
+                // Probing with the least tried message spreads the receives that an outage costs, and passes
+                // poison messages.
                 batch.sort_by_key(|received| received.message.receive_count);
                 (1, true)
             }
@@ -154,7 +157,7 @@ impl Worker {
     }
 
     fn breaker(&self) -> MutexGuard<'_, Breaker> {
-        self.breaker.lock().unwrap_or_else(PoisonError::into_inner)
+        self.breaker.lock()
     }
 
     fn allowance(&self) -> Allowance {
@@ -162,7 +165,7 @@ impl Worker {
     }
 
     fn report(&self, result: Result<u16, &SendError>) {
-        let mut reporter = self.reporter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reporter = self.reporter.lock();
         reporter.record(&self.context.node, &self.queue, self.subscription.id, result);
     }
 
@@ -187,7 +190,8 @@ impl Worker {
         allowance
     }
 
-    /// The dispatcher notices a pause late. This linearizable read keeps a message sent after the pause from being delivered.
+    /// The dispatcher notices a pause late. This linearizable read keeps a message sent after the pause from
+    /// being delivered.
     async fn is_paused_or_deleted(&self) -> bool {
         let queue = QueueRef::from(&*self.queue);
         let read = self

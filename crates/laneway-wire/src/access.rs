@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct CreateKey {
     /// A label of 1 to 80 bytes.
     pub name: String,
-    /// One or more of admin, operator, producer, consumer, queues-read-only, read-only, read-write and write-only.
+    /// One or more of admin, operator, producer, consumer, queues-read-only, read-only, read-write and
+    /// write-only.
     pub roles: Vec<String>,
     /// Default: the caller's project.
     pub project: Option<String>,
@@ -57,8 +58,9 @@ pub struct AuditEvent {
     /// `key:<id> (<name>)`, `jwt:<sub>`, `master-key`, `tyo-mq` or `anonymous`.
     pub actor: String,
     pub project: String,
-    /// peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, subscription.change, configure, seek, stream.reset,
-    /// lock.free, job.cancel, workflow.cancel, schedule, key.create, key.revoke, quota.set, rate.change or cluster.change.
+    /// peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, subscription.change,
+    /// configure, seek, stream.reset, lock.free, job.cancel, workflow.cancel, schedule, key.create,
+    /// key.revoke, quota.set, rate.change or cluster.change.
     pub action: String,
     /// A queue, topic or lock name, a key id, a workflow id or a project. Empty if the action spans queues.
     pub target: String,
@@ -83,8 +85,8 @@ pub struct AuditList {
 pub struct NewKey {
     /// A label of 1 to 80 bytes.
     pub name: String,
-    /// Any of admin, operator, producer, consumer, queues-read-only (QueuesReadOnlyAccess), read-only (ReadOnlyAccess),
-    /// read-write and write-only.
+    /// Any of admin, operator, producer, consumer, queues-read-only (QueuesReadOnlyAccess), read-only
+    /// (ReadOnlyAccess), read-write and write-only.
     #[serde(default)]
     pub roles: Vec<String>,
     /// Single permissions, such as `queues.messages.send`, or prefixes such as `queues.redrives.*`.

@@ -75,8 +75,8 @@ pub enum AckStatus {
 }
 
 impl AckStatus {
-    /// Reads a status word: none, `completed`, `success`, `acked` and `ok` are completed; `retry`; `dlq`; any other word
-    /// is failed, which loses nothing. Letter case is ignored.
+    /// Reads a status word: none, `completed`, `success`, `acked` and `ok` are completed; `retry`; `dlq`; any
+    /// other word is failed, which loses nothing. Letter case is ignored.
     pub fn from_word(word: Option<&str>) -> Self {
         word.map_or(Self::Completed, |word| Self::known(word).unwrap_or(Self::Failed))
     }
@@ -128,7 +128,8 @@ pub struct AckResult<'a> {
     pub dlq: bool,
     /// It was settled before.
     pub noop: bool,
-    /// Of a group that gets only the newest message of each lane: how many older ones were settled along with it.
+    /// Of a group that gets only the newest message of each lane: how many older ones were settled along with
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflated: Option<u64>,
 }

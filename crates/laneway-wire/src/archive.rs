@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 pub mod codes {
     /// 503: the node is a standby, so the client should try its next address.
     pub const STANDBY: &str = "standby";
-    /// 503 to clients after a hand-over or a promotion. 409 to a resume, hand-over or promotion that a promotion preceded.
+    /// 503 to clients after a hand-over or a promotion. 409 to a resume, hand-over or promotion that a
+    /// promotion preceded.
     pub const SUPERSEDED: &str = "superseded";
     /// 409: the old cluster wrote a point within the last three intervals, and has not handed over.
     pub const SOURCE_ALIVE: &str = "source_alive";
@@ -17,7 +18,8 @@ pub mod codes {
     pub const NO_ARCHIVE: &str = "no_archive";
     /// 409: the node serves, so it cannot be promoted.
     pub const NOT_STANDBY: &str = "not_standby";
-    /// 409: the standby has no point yet, lags behind the archive, has damaged data, or lacks an encryption key.
+    /// 409: the standby has no point yet, lags behind the archive, has damaged data, or lacks an encryption
+    /// key.
     pub const NO_POINT: &str = "no_point";
 }
 
@@ -117,10 +119,12 @@ pub struct PromoteRequest {
     /// Only check and report.
     #[serde(default)]
     pub dry_run: bool,
-    /// Promote although the old cluster still writes points, or the standby lacks points or an encryption key.
+    /// Promote although the old cluster still writes points, or the standby lacks points or an encryption
+    /// key.
     #[serde(default)]
     pub force: bool,
-    /// Promote what the node has if the archive is unreachable. The old cluster is not fenced, and the new one needs a new prefix.
+    /// Promote what the node has if the archive is unreachable. The old cluster is not fenced, and the new
+    /// one needs a new prefix.
     #[serde(default)]
     pub without_fence: bool,
 }

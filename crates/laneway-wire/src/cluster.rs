@@ -62,7 +62,8 @@ pub struct ClusterMember {
     pub generation: String,
     /// It votes; one that does not is catching up.
     pub voter: bool,
-    /// Index of the last entry that it is known to have; only the group's leader knows, and only while the node responds.
+    /// Index of the last entry that it is known to have; only the group's leader knows, and only while the
+    /// node responds.
     pub matched: Option<u64>,
 }
 

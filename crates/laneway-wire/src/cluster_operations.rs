@@ -15,9 +15,11 @@ pub struct ClusterOperations {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ClusterOperation {
-    /// The kind, followed by a node's number or a backup's id if it has one: `add-node-4`, `grow`, `backup-17`.
+    /// The kind, followed by a node's number or a backup's id if it has one: `add-node-4`, `grow`,
+    /// `backup-17`.
     pub id: String,
-    /// `add-node`, `replace-node`, `remove-node`, `drain`, `configure`, `grow`, `backup`, or `rebalance` for moves that nobody asked for.
+    /// `add-node`, `replace-node`, `remove-node`, `drain`, `configure`, `grow`, `backup`, or `rebalance` for
+    /// moves that nobody asked for.
     pub kind: String,
     /// The node that it changes, or that sends the backup.
     pub node: Option<u16>,

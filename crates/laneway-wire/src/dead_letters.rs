@@ -86,7 +86,8 @@ pub struct BulkTasks {
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct LetterReplay {
-    /// The text of a new payload, in the form of a dead letter's `preview`. Lane queues and realms need JSON text.
+    /// The text of a new payload, in the form of a dead letter's `preview`. Lane queues and realms need JSON
+    /// text.
     pub payload: Option<String>,
     /// In a lane queue, deliver the message only to the consumer group that failed it.
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]

@@ -60,7 +60,8 @@ pub struct LetterDetailsPage {
     pub next_cursor: Option<String>,
 }
 
-/// The keys of a lane's ack that describe its error. They are read in a pass of their own, and only if an ack fails.
+/// The keys of a lane's ack that describe its error. They are read in a pass of their own, and only if an ack
+/// fails.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -1,5 +1,5 @@
-//! `GET /api/v1/status`, `/status/analytics`, `/analytics/system-metrics`, `/analytics/worker-metrics`: what dashboards draw.
-//! And `/system/maintenance`, a switch that they show.
+//! `GET /api/v1/status`, `/status/analytics`, `/analytics/system-metrics`, `/analytics/worker-metrics`: what
+//! dashboards draw. And `/system/maintenance`, a switch that they show.
 
 use std::borrow::Cow;
 

@@ -24,8 +24,8 @@ pub struct Caller {
     pub project: String,
     /// False if the node requires no credentials.
     pub authenticated: bool,
-    /// Any of send, peek, update, purge, replay, listRedrives, cancelRedrives, listSubscriptions, manageSubscriptions, monitor, delete,
-    /// listSchedules, manageSchedules, readState and writeState.
+    /// Any of send, peek, update, purge, replay, listRedrives, cancelRedrives, listSubscriptions,
+    /// manageSubscriptions, monitor, delete, listSchedules, manageSchedules, readState and writeState.
     pub permissions: Vec<String>,
 }
 

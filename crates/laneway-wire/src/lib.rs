@@ -1,10 +1,12 @@
-//! Request and answer bodies of Laneway's HTTP API, shared by the gateway and the Rust client. Data only, one file per verb.
+//! Request and answer bodies of Laneway's HTTP API, shared by the gateway and the Rust client. Data only, one
+//! file per verb.
 //!
-//! **Invariants.** Key names are those of the Queen contract, odd casing included; they never change. Unknown keys are
-//! ignored, `null` for an optional field is the same as absence. Payloads are raw JSON text ([`serde_json::value::RawValue`])
-//! and are never re-encoded. Nothing here buffers a document generically (no `flatten`, no `untagged`): that would limit the
-//! depth of payloads to serde_json's recursion limit. A body is an object, and so is each element of its arrays: [`Object`].
-//! No response type rejects an unknown key: see `input/tolerant.rs`.
+//! **Invariants.** Key names are those of the Queen contract, odd casing included; they never change. Unknown
+//! keys are ignored, `null` for an optional field is the same as absence. Payloads are raw JSON text
+//! ([`serde_json::value::RawValue`]) and are never re-encoded. Nothing here buffers a document generically
+//! (no `flatten`, no `untagged`): that would limit the depth of payloads to serde_json's recursion limit. A
+//! body is an object, and so is each element of its arrays: [`Object`]. No response type rejects an unknown
+//! key: see `input/tolerant.rs`.
 //!
 //! Deliberately absent: validation (names, ranges), transport, and anything of the broker's internals.
 

@@ -21,21 +21,24 @@ pub const WANT_POSITION_HEADER: &str = "x-laneway-want-position";
 /// With this header, a pop or receive that returns messages also returns `hints`.
 pub const WANT_HINTS_HEADER: &str = "x-laneway-want-hints";
 
-/// Identifies a worker on its receives and lease renewals. The value is form-encoded, with `id`, `host`, `pid` and
-/// `concurrency`, and for a lane queue also `queue` and `group`.
+/// Identifies a worker on its receives and lease renewals. The value is form-encoded, with `id`, `host`,
+/// `pid` and `concurrency`, and for a lane queue also `queue` and `group`.
 pub const WORKER_HEADER: &str = "x-laneway-worker";
 
-/// Request header that keeps Queen's routes from creating a lane queue with the name of a message queue. A transaction
-/// then sends to the message queue, and a push, pop or timer fails with `wrong_queue_kind`. Its only value is `1`.
+/// Request header that keeps Queen's routes from creating a lane queue with the name of a message queue. A
+/// transaction then sends to the message queue, and a push, pop or timer fails with `wrong_queue_kind`. Its
+/// only value is `1`.
 pub const CHECK_KIND_HEADER: &str = "laneway-check-kind";
 
-/// Response header with the entries of the log that the answer rests on: `partition/term/index`, separated by commas.
+/// Response header with the entries of the log that the answer rests on: `partition/term/index`, separated by
+/// commas.
 pub const POSITION_HEADER: &str = "x-laneway-position";
 
 /// Response header that reports input which was accepted but may not do what the client meant.
 pub const WARNING_HEADER: &str = "laneway-warning";
 
-/// Response header of a partial listing: the partitions that it leaves out, separated by commas, such as `0,3,catalog`.
+/// Response header of a partial listing: the partitions that it leaves out, separated by commas, such as
+/// `0,3,catalog`.
 pub const MISSING_PARTITIONS_HEADER: &str = "laneway-missing-partitions";
 
 /// Request header that makes a listing fail instead of leaving partitions out; its only value is `1`.

@@ -38,7 +38,8 @@ pub struct FoundMessage {
     pub priority: u8,
     pub unique_key: Option<String>,
     pub expires_at: Option<String>,
-    /// One entry in a message queue. In a lane queue one for each consumer group, at most 100, those in trouble first.
+    /// One entry in a message queue. In a lane queue one for each consumer group, at most 100, those in
+    /// trouble first.
     pub progress: Vec<MessageProgress>,
 }
 

@@ -56,7 +56,8 @@ fn strict_document(version: &str) -> Value {
     document
 }
 
-/// No route refers to these any more, but programs whose client was generated from an earlier document name them.
+/// No route refers to these any more, but programs whose client was generated from an earlier document name
+/// them.
 fn add_released_schemas(generator: &mut SchemaGenerator) {
     generator.subschema_for::<ApiKey>();
     generator.subschema_for::<AuditEvent>();

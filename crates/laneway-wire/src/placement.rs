@@ -3,7 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// An idempotent change of the cluster's layout. Unknown keys are rejected, so that a misspelled `dryRun` changes nothing.
+/// An idempotent change of the cluster's layout. Unknown keys are rejected, so that a misspelled `dryRun`
+/// changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[serde(deny_unknown_fields)]

@@ -1,12 +1,14 @@
 //! `GET /api/v1/pop/...`
 //!
-//! The gateway writes these answers by hand, so that payloads are not copied; its tests compare them with these types.
+//! The gateway writes these answers by hand, so that payloads are not copied; its tests compare them with
+//! these types.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// Response to a pop that found something. Nothing found is 204 without a body, unless `conflation` is reported.
+/// Response to a pop that found something. Nothing found is 204 without a body, unless `conflation` is
+/// reported.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PopResponse {
     /// Always true.

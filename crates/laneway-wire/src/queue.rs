@@ -1,4 +1,5 @@
-//! `GET /api/v1/resources/queues`, `GET` and `DELETE /api/v1/resources/queues/:queue`, `GET /api/v1/status/queues`
+//! `GET /api/v1/resources/queues`, `GET` and `DELETE /api/v1/resources/queues/:queue`,
+//! `GET /api/v1/status/queues`
 
 use std::borrow::Cow;
 

@@ -13,10 +13,12 @@ pub struct QuotaPatch {
     /// Default: half of `queues_max`; no limit for the project `default`, or on a cluster upgraded from 0.2.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub queues: Given<u64>,
-    /// Lanes of all kinds of queue, FIFO groups included. Default: half of `lanes_max` where `queues` has a default.
+    /// Lanes of all kinds of queue, FIFO groups included. Default: half of `lanes_max` where `queues` has a
+    /// default.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub lanes: Given<u64>,
-    /// Bytes of stored messages and of the records of jobs and workflows, counting one replica. Default: no limit.
+    /// Bytes of stored messages and of the records of jobs and workflows, counting one replica. Default: no
+    /// limit.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub stored_bytes: Given<u64>,
     /// Webhook subscriptions. Default: no limit.

@@ -30,7 +30,8 @@ pub struct RecoverResponse {
     pub groups: Vec<RecoveredGroup>,
     /// How many groups still have a quorum.
     pub healthy_groups: usize,
-    /// At most so many changes of queues and consumer groups that partitions have seen are missing from the catalog.
+    /// At most so many changes of queues and consumer groups that partitions have seen are missing from the
+    /// catalog.
     pub catalog_changes_lost: u64,
     /// Queues whose creation the catalog lost. They are deleted with their messages.
     pub lost_queues: Vec<String>,

@@ -1,7 +1,7 @@
 //! The forms in which earlier releases described a queue and the controls of a lane queue.
 //!
-//! Programs still use them, so they stay as they are. A new field goes only into the flat type that they convert
-//! to, which also documents their fields.
+//! Programs still use them, so they stay as they are. A new field goes only into the flat type that they
+//! convert to, which also documents their fields.
 
 mod extract;
 
@@ -247,7 +247,8 @@ pub struct ControlsPatch {
 pub struct WithOnExhausted<T> {
     #[serde(flatten)]
     pub settings: T,
-    /// In a request, `None` keeps the current value. In a response, it means that the queue has no such option.
+    /// In a request, `None` keeps the current value. In a response, it means that the queue has no such
+    /// option.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_exhausted: Option<OnExhausted>,
 }

@@ -4,8 +4,8 @@
 //! method "path" => handler, Permission, "metric label", doc("summary").body::<Request>().json::<Response>();
 //! ```
 //!
-//! A table is a macro because two crates read it. This crate expands the schemas for the OpenAPI document, and
-//! `laneway-http` expands the handlers, permissions and labels, which clients must not depend on.
+//! A table is a macro because two crates read it. This crate expands the schemas for the OpenAPI document,
+//! and `laneway-http` expands the handlers, permissions and labels, which clients must not depend on.
 
 use std::sync::LazyLock;
 

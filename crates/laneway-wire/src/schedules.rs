@@ -60,7 +60,8 @@ pub struct ScheduleSpec {
     /// Five fields, or six with seconds first, or a name such as `@hourly`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cron: Option<String>,
-    /// Whole seconds between runs, from 1 to 366 days. They count from the second in which the schedule was created or resumed.
+    /// Whole seconds between runs, from 1 to 366 days. They count from the second in which the schedule was
+    /// created or resumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "whole_seconds")]
     pub every: Option<u32>,
@@ -106,7 +107,8 @@ impl ScheduleSpec {
         }
     }
 
-    /// Fills in `timeZone`, `missed` and `paused` as a response does, so that two definitions can be compared.
+    /// Fills in `timeZone`, `missed` and `paused` as a response does, so that two definitions can be
+    /// compared.
     #[must_use]
     pub fn with_defaults(mut self) -> Self {
         self.time_zone.get_or_insert_with(|| "UTC".to_owned());
@@ -163,7 +165,8 @@ pub struct Schedule {
     /// The definition as it was given, with its defaults filled in.
     #[serde(flatten, deserialize_with = "input::tolerant::flattened")]
     pub spec: ScheduleSpec,
-    /// Whether the message's body and attributes are left out, because the caller may not read them or this node cannot decrypt them.
+    /// Whether the message's body and attributes are left out, because the caller may not read them or this
+    /// node cannot decrypt them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub message_hidden: bool,
     /// When it was created.

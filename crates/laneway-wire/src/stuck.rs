@@ -19,7 +19,8 @@ pub struct StuckLane {
     pub consumer_group: Option<String>,
     /// ready, leased, backoff, delayed, paused, exhausted or parked.
     pub state: String,
-    /// The head's offset, which a message queue calls `seq`. Pass it to an action, so that it cannot reach another message.
+    /// The head's offset, which a message queue calls `seq`. Pass it to an action, so that it cannot reach
+    /// another message.
     pub offset: u64,
     /// In a lane queue, the transaction id. Null if the message cannot be read.
     pub message_id: Option<String>,

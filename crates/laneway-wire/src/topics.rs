@@ -65,7 +65,8 @@ pub struct TopicRequest {
     /// At most 50. They replace all earlier tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<BTreeMap<String, String>>,
-    /// The attributes of SNS that have no field here, such as `DeliveryPolicy`. They replace all earlier ones.
+    /// The attributes of SNS that have no field here, such as `DeliveryPolicy`. They replace all earlier
+    /// ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sns_attributes: Option<BTreeMap<String, String>>,
 }
@@ -148,15 +149,17 @@ pub struct PublishMessage {
     /// At most 100, of which a raw copy in a queue can carry 10. Filters see them as strings.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
-    /// Attributes that filters see as numbers. They count towards the same limits, and no name may be in both objects.
-    /// Each is 0, or has at most 38 significant digits and a magnitude from 1e-128 to 1e126.
+    /// Attributes that filters see as numbers. They count towards the same limits, and no name may be in both
+    /// objects. Each is 0, or has at most 38 significant digits and a magnitude from 1e-128 to 1e126.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub number_attributes: BTreeMap<String, AttributeNumber>,
-    /// Required on FIFO topics. It is the lane in a lane queue. A standard topic passes it on to message queues as the tenant.
+    /// Required on FIFO topics. It is the lane in a lane queue. A standard topic passes it on to message
+    /// queues as the tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub group_id: Option<String>,
-    /// The same id within 5 minutes is a duplicate. Required on a FIFO topic without `contentBasedDeduplication`.
+    /// The same id within 5 minutes is a duplicate. Required on a FIFO topic without
+    /// `contentBasedDeduplication`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub dedup_id: Option<String>,
@@ -197,7 +200,8 @@ pub struct TopicRetryPolicy {
     pub max_delay: Option<u32>,
 }
 
-/// Creates or updates a subscription. An absent field takes its default on creation and is unchanged by an update.
+/// Creates or updates a subscription. An absent field takes its default on creation and is unchanged by an
+/// update.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
@@ -230,7 +234,8 @@ pub struct TopicSubscriptionRequest {
     /// Only `DeliveryPolicy`, as in SNS. Changing it also sets `retry`, unless that is given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sns_attributes: Option<BTreeMap<String, String>>,
-    /// On creation with `url` only: the URL is asked to confirm, as in SNS, and gets no messages until it has. Default false.
+    /// On creation with `url` only: the URL is asked to confirm, as in SNS, and gets no messages until it
+    /// has. Default false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub pending: Option<bool>,

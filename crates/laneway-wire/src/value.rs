@@ -117,7 +117,8 @@ impl<'de: 'a, 'a> Deserialize<'de> for LaneName<'a> {
     }
 }
 
-/// A JSON number without a fraction; what is beyond `i64` saturates, so that a range check can name the field.
+/// A JSON number without a fraction; what is beyond `i64` saturates, so that a range check can name the
+/// field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Int(pub i64);
 
@@ -210,8 +211,9 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Given<T> {
     }
 }
 
-/// A value read from a JSON object and nothing else. What serde derives for a struct also takes an array of its fields in
-/// order, which no request means: bodies, and the objects in their arrays, are read through this.
+/// A value read from a JSON object and nothing else. What serde derives for a struct also takes an array of
+/// its fields in order, which no request means: bodies, and the objects in their arrays, are read through
+/// this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Object<T>(pub T);

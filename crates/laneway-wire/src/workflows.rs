@@ -65,7 +65,8 @@ words! {
 }
 
 words! {
-    /// A step runs if all steps in its `after` have `succeeded`, if one has `failed`, or once they have `ended`.
+    /// A step runs if all steps in its `after` have `succeeded`, if one has `failed`, or once they have
+    /// `ended`.
     #[derive(Default)]
     #[non_exhaustive]
     When { #[default] Succeeded = "succeeded", Failed = "failed", Ended = "ended" }

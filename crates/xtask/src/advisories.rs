@@ -1,5 +1,5 @@
-//! Checks the locked dependencies of all three languages against the OSV database, which includes the advisories of RustSec,
-//! GitHub and PyPA.
+//! Checks the locked dependencies of all three languages against the OSV database, which includes the
+//! advisories of RustSec, GitHub and PyPA.
 
 use std::path::Path;
 

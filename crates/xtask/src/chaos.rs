@@ -9,8 +9,8 @@ use crate::repo::{binary, release_binary, run, say};
 
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
-    /// As `chaos matrix` takes them: --fault F, --workload W, --minutes M, --smoke, --list, --seed N, --nodes N, --hosts
-    /// loopback|own, --every-pair, --keep, --binary FILE.
+    /// As `chaos matrix` takes them: --fault F, --workload W, --minutes M, --smoke, --list, --seed N, --nodes
+    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
     options: Vec<String>,
 }

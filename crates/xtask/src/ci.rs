@@ -1,7 +1,8 @@
 //! Runs the steps of `.ci/run` or of the release check.
 //!
-//! The workspace is compiled once, in the profile `ci`, and every step runs those binaries. Tests of real clusters spend much of
-//! their time waiting, so two series of them run at once, and the steps that only compute run beside them at the lowest priority.
+//! The workspace is compiled once, in the profile `ci`, and every step runs those binaries. Tests of real
+//! clusters spend much of their time waiting, so two series of them run at once, and the steps that only
+//! compute run beside them at the lowest priority.
 
 mod output;
 pub(crate) mod steps;
@@ -54,7 +55,8 @@ enum Phase {
 #[derive(Clone, Copy)]
 enum Program {
     Cargo(&'static str),
-    /// `cargo check` of one package. It reuses the dependencies that `api` compiles, which have the same features.
+    /// `cargo check` of one package. It reuses the dependencies that `api` compiles, which have the same
+    /// features.
     Check(&'static str),
     Xtask(&'static str),
 }

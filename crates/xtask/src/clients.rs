@@ -33,7 +33,8 @@ const KILL_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub(crate) struct ClientsArgs {
-    /// Only against so many nodes: 1, or 3 to 9 [default: one, then three]. The tyo-mq and SQS clients always get three.
+    /// Only against so many nodes: 1, or 3 to 9 [default: one, then three]. The tyo-mq and SQS clients always
+    /// get three.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
     /// This `laneway` instead of a release build made now.
@@ -124,7 +125,8 @@ fn with_several(python: &Path, binary: &Path, nodes: u16) -> Result<usize> {
     Ok(runs)
 }
 
-/// The scripts for one node at node 1, again and again, while one of the others is killed every five seconds. Each leads some partition.
+/// The scripts for one node at node 1, again and again, while one of the others is killed every five seconds.
+/// Each leads some partition.
 fn under_kills(python: &Path, cluster: &mut Cluster, nodes: u16) -> Result<usize> {
     let url = cluster.urls()[0].to_owned();
     let scripts = scripts(SCRIPTS)?;
@@ -165,8 +167,8 @@ fn script_of(python: &Path, script: &Path) -> Command {
     command
 }
 
-/// Runs a script that has nodes killed: to its line `kill N` node N is killed, and when that serves again, `ready N` is its
-/// next line of input. Other lines are printed.
+/// Runs a script that has nodes killed: to its line `kill N` node N is killed, and when that serves again,
+/// `ready N` is its next line of input. Other lines are printed.
 fn run_and_kill(command: &mut Command, cluster: &mut Cluster) -> Result<()> {
     let mut script = command
         .stdin(Stdio::piped())

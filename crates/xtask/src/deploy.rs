@@ -27,7 +27,8 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Args, Debug)]
 pub(crate) struct DeployArgs {
-    /// Also install the chart on a Kubernetes control plane. Needs etcd, kube-apiserver, kube-controller-manager, kubectl and openssl.
+    /// Also install the chart on a Kubernetes control plane. Needs etcd, kube-apiserver,
+    /// kube-controller-manager, kubectl and openssl.
     #[arg(long)]
     kubernetes: bool,
     /// Also build and run the Dockerfile. Needs root, buildah and debootstrap.

@@ -26,10 +26,12 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(Args, Debug)]
 pub(crate) struct DistArgs {
-    /// Also install each package and run its broker, run a job in Python and in Node, and package the published crates.
+    /// Also install each package and run its broker, run a job in Python and in Node, and package the
+    /// published crates.
     #[arg(long)]
     check: bool,
-    /// Build for this operating system on another processor, such as aarch64-unknown-linux-gnu. That needs --no-pgo.
+    /// Build for this operating system on another processor, such as aarch64-unknown-linux-gnu. That needs
+    /// --no-pgo.
     #[arg(long, value_name = "TRIPLE")]
     target: Option<String>,
     /// Package a plain release build, which is quicker to build and takes more CPU to run.

@@ -10,7 +10,8 @@ use spdx::{Expression, ParseMode};
 
 use crate::repo::{self, say};
 
-/// Licences that allow shipping the binary under Apache-2.0. MPL-2.0 also needs a link to the source, which the notices give.
+/// Licences that allow shipping the binary under Apache-2.0. MPL-2.0 also needs a link to the source, which
+/// the notices give.
 const ALLOWED: &[&str] = &[
     "Apache-2.0",
     "BSD-2-Clause",

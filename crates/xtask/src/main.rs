@@ -1,7 +1,7 @@
 //! Repository tasks: `cargo xtask --help`.
 //!
-//! The scripts of this repository are written in Rust, so that they need only the pinned toolchain and are checked like all
-//! other code. Nothing shipped depends on this crate.
+//! The scripts of this repository are written in Rust, so that they need only the pinned toolchain and are
+//! checked like all other code. Nothing shipped depends on this crate.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -43,25 +43,29 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Checks what no compiler checks: format, dependency arrows, module layers, top-level folders, mutant patches, golden
-    /// files, doc links, log-message style, the configuration reference, the shared build. Lists the largest files. Seconds.
+    /// Checks what no compiler checks: format, dependency arrows, module layers, top-level folders, mutant
+    /// patches, golden files, doc links, log-message style, the configuration reference, the shared build.
+    /// Lists the largest files. Seconds.
     Tidy,
-    /// Runs ruff and mypy on Python files, tsc and eslint on JavaScript files. Installs the tools under `target/`.
+    /// Runs ruff and mypy on Python files, tsc and eslint on JavaScript files. Installs the tools under
+    /// `target/`.
     LintScripts,
     /// Compares the public Rust API of the published crates with the previous release. Needs the git history.
     Api,
-    /// Runs the previous release's examples, `ctl` and library scenarios against this tree, and upgrades three nodes from it
-    /// under load.
+    /// Runs the previous release's examples, `ctl` and library scenarios against this tree, and upgrades
+    /// three nodes from it under load.
     ///
     /// Builds both versions, so it is not part of CI. Needs what `walkthrough` and `libraries` need.
     Upgrade(release::UpgradeArgs),
     /// Checks the licence of every crate that the broker is built from.
     Licenses,
-    /// Type-checks the workspace for macOS on Arm. Needs `micromamba` and `pip`, and installs its tools under `target/`.
+    /// Type-checks the workspace for macOS on Arm. Needs `micromamba` and `pip`, and installs its tools under
+    /// `target/`.
     Platforms,
     /// Builds the wheels, npm packages, archive and Debian package of one platform in `target/dist/`.
     ///
-    /// Needs npm, `python3` with `venv`, what `pgo` needs, and on Linux `zig` and `dpkg-deb`. See docs/install.md.
+    /// Needs npm, `python3` with `venv`, what `pgo` needs, and on Linux `zig` and `dpkg-deb`. See
+    /// docs/install.md.
     Dist(dist::DistArgs),
     /// Builds the profile-guided binary of the packages and the image. Needs `llvm-profdata`.
     Pgo {
@@ -74,51 +78,63 @@ enum Task {
     ///
     /// Needs curl, and credentials for cargo, uv, npm, docker, helm and gh.
     Publish(publish::PublishArgs),
-    /// Lints and renders the Compose file, Helm chart and alert rules, and runs their commands as processes on loopback.
+    /// Lints and renders the Compose file, Helm chart and alert rules, and runs their commands as processes
+    /// on loopback.
     ///
     /// Also lints the GitHub workflows. Needs helm, docker-compose 2 or later, promtool, actionlint and curl.
     DeployCheck(deploy::DeployArgs),
     /// Fuzzes one parser with libFuzzer until the time is up. Needs a C++ compiler.
     ///
-    /// Starts from `crates/laneway-fuzz/corpus/TARGET/` and the golden files. A panic, a hang or an abort ends the run with exit
-    /// code 1; the input is then in `target/fuzz/TARGET/`, and `--input FILE` runs it again.
+    /// Starts from `crates/laneway-fuzz/corpus/TARGET/` and the golden files. A panic, a hang or an abort
+    /// ends the run with exit code 1; the input is then in `target/fuzz/TARGET/`, and `--input FILE` runs it
+    /// again.
     Fuzz(fuzz::FuzzArgs),
-    /// Runs the published Python client (PyPI `queen-mq` 2.6.0) against a release build: one node, each node of three, one of them
-    /// while another is killed every five seconds, and with the addresses of all three while each of them is killed once.
+    /// Runs the published Python client (PyPI `queen-mq` 2.6.0) against a release build: one node, each node
+    /// of three, one of them while another is killed every five seconds, and with the addresses of all three
+    /// while each of them is killed once.
     ///
-    /// Needs `python3` with `venv` and, the first time, the package index. The virtual environment stays under `target/`.
+    /// Needs `python3` with `venv` and, the first time, the package index. The virtual environment stays
+    /// under `target/`.
     Clients(clients::ClientsArgs),
-    /// Runs the live tests of Queen's Rust and Python clients on three nodes. They are fetched into `target/`.
+    /// Runs the live tests of Queen's Rust and Python clients on three nodes. They are fetched into
+    /// `target/`.
     ///
     /// Needs `python3` with `venv`. It takes about ten minutes, so it is not part of CI.
     QueenSuites(queen_suites::QueenSuitesArgs),
-    /// Tests Laneway's own Rust, Python and TypeScript libraries: one list of scenarios on three nodes, then each package's
-    /// linters and tests, and an example after installing it from its archive and from the last commit.
+    /// Tests Laneway's own Rust, Python and TypeScript libraries: one list of scenarios on three nodes, then
+    /// each package's linters and tests, and an example after installing it from its archive and from the
+    /// last commit.
     ///
     /// Needs curl, git, npm, and `python3` with `venv`. Tools are installed under `target/`.
     Libraries(libraries::LibrariesArgs),
-    /// Tests the web console in Chromium against three nodes. Needs `npm`, and `chromium` on the path or in `CHROMIUM`.
+    /// Tests the web console in Chromium against three nodes. Needs `npm`, and `chromium` on the path or in
+    /// `CHROMIUM`.
     Console,
-    /// Faults against a release build under load: kills, losses of power, cut networks, bad disks, wrong clocks.
+    /// Faults against a release build under load: kills, losses of power, cut networks, bad disks, wrong
+    /// clocks.
     ///
-    /// Every fault runs with a workload, on hosts that are made for the nodes on this machine; that needs root. Without root, or
-    /// without a program that a fault needs, it says what is missing and runs the rest. `--list` names faults and workloads,
-    /// `--smoke` is a run of a few minutes that needs no rights. See docs/testing.md.
+    /// Every fault runs with a workload, on hosts that are made for the nodes on this machine; that needs
+    /// root. Without root, or without a program that a fault needs, it says what is missing and runs the
+    /// rest. `--list` names faults and workloads, `--smoke` is a run of a few minutes that needs no rights.
+    /// See docs/testing.md.
     #[command(disable_help_flag = true)]
     Chaos(chaos::ChaosArgs),
     /// Benchmarks a release build, alone or beside NATS JetStream. See docs/benchmarks.md.
     #[command(disable_help_flag = true)]
     Bench(bench::BenchArgs),
-    /// Applies each patch in `crates/xtask/mutants/` to a scratch copy and expects the test that it names to fail.
+    /// Applies each patch in `crates/xtask/mutants/` to a scratch copy and expects the test that it names to
+    /// fail.
     Mutants(mutants::MutantsArgs),
     /// Runs simulated clusters of real nodes, deterministically, under faults: one process for each seed.
     ///
-    /// Begins with the seeds of `crates/laneway-sim/seeds.txt`. A seed that fails is printed with the command that runs it again.
+    /// Begins with the seeds of `crates/laneway-sim/seeds.txt`. A seed that fails is printed with the command
+    /// that runs it again.
     Sim(sim::SimArgs),
     /// Runs the `sh` blocks of README.md, verbatim, in a fresh directory and compares what they print.
     ///
-    /// A block after `<!-- walkthrough: skip -->` is left out. A `json` or `text` block after an `sh` block is the expected
-    /// output; ids and times in it are placeholders. Needs bash, curl, and the ports 6632 to 6634 and 7632 to 7634.
+    /// A block after `<!-- walkthrough: skip -->` is left out. A `json` or `text` block after an `sh` block
+    /// is the expected output; ids and times in it are placeholders. Needs bash, curl, and the ports 6632 to
+    /// 6634 and 7632 to 7634.
     Walkthrough {
         /// Print what each block printed.
         #[arg(long)]
@@ -128,7 +144,8 @@ enum Task {
     ConfigReference,
     /// Runs the steps of `.ci/run`, or only those named.
     Ci(ci::CiArgs),
-    /// Runs the slow checks that a release must pass besides `.ci/run`, or only those named. Takes hours on two cores.
+    /// Runs the slow checks that a release must pass besides `.ci/run`, or only those named. Takes hours on
+    /// two cores.
     ///
     /// Needs the git history, and what `.ci/run` installs.
     ReleaseCheck(ci::CiArgs),

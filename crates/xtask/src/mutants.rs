@@ -1,4 +1,5 @@
-//! Mutation testing: each patch in `crates/xtask/mutants/` breaks the broker in one way and names the test that must notice.
+//! Mutation testing: each patch in `crates/xtask/mutants/` breaks the broker in one way and names the test
+//! that must notice.
 
 mod patch;
 
@@ -173,7 +174,8 @@ fn test_command(tree: &Path, test: &Test) -> Command {
         .args(test.target.split(' '))
         .args(["--", &test.name])
         .env("CARGO_TARGET_DIR", repo::target_dir())
-        // Cargo caches workspace crates per wrapper. So dependencies are shared with ordinary builds, and mutated crates are not.
+        // Cargo caches workspace crates per wrapper. So dependencies are shared with ordinary builds, and
+        // mutated crates are not.
         .env("RUSTC_WORKSPACE_WRAPPER", "env")
         .env("CARGO_INCREMENTAL", "1")
         .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")

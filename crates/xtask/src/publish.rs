@@ -1,5 +1,5 @@
-//! Publishes a release. It makes every check before the first upload and skips what a registry already has, so it can be run
-//! again after a failure.
+//! Publishes a release. It makes every check before the first upload and skips what a registry already has,
+//! so it can be run again after a failure.
 
 mod artifacts;
 mod registries;
@@ -26,7 +26,8 @@ pub(crate) struct PublishArgs {
     /// Make every check, which reads from the registries, and print the uploads instead of running them.
     #[arg(long)]
     dry_run: bool,
-    /// Only compare the tag with the versions in the source and with the changelog. The tag need not exist yet.
+    /// Only compare the tag with the versions in the source and with the changelog. The tag need not exist
+    /// yet.
     #[arg(long)]
     versions_only: bool,
     /// The release workflow's artifacts, each in a folder of its own.

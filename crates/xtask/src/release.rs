@@ -42,7 +42,8 @@ fn binary() -> Result<PathBuf> {
     program("release/laneway", "--release --package laneway-server")
 }
 
-/// The path of one of the previous release's programs. It is built only if it is missing, because its source never changes.
+/// The path of one of the previous release's programs. It is built only if it is missing, because its source
+/// never changes.
 fn program(path_in_target: &str, build_options: &str) -> Result<PathBuf> {
     let root = source()?;
     let path = root.join("target").join(path_in_target);

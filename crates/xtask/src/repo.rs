@@ -96,8 +96,8 @@ pub(crate) fn cargo() -> Command {
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root());
-    // `cargo run` sets these for xtask. The build script of ring watches them, so passing them on would rebuild ring and
-    // its dependants whenever a task follows a plain cargo command.
+    // `cargo run` sets these for xtask. The build script of ring watches them, so passing them on would
+    // rebuild ring and its dependants whenever a task follows a plain cargo command.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

@@ -31,7 +31,8 @@ const SEEDS_FOR_ALL_FAULTS: usize = 100;
 pub(crate) struct SimArgs {
     /// How many seeds, after those of crates/laneway-sim/seeds.txt.
     seeds: Option<usize>,
-    /// The first seed; without a number of seeds the only one, and seeds.txt is left out. Drawn from the time when not given.
+    /// The first seed; without a number of seeds the only one, and seeds.txt is left out. Drawn from the time
+    /// when not given.
     #[arg(long)]
     seed: Option<u64>,
     /// 3 or 5, and with --overlap 4 or 5; without it the seed decides.
@@ -52,13 +53,15 @@ pub(crate) struct SimArgs {
     /// Splits partitions in every run. Of three consecutive seeds, two cut the power at each step of a split.
     #[arg(long)]
     splits: bool,
-    /// Overlaps splits, moves, rebuilds, membership changes, redrives, backups, restores and recoveries, with three replicas.
+    /// Overlaps splits, moves, rebuilds, membership changes, redrives, backups, restores and recoveries, with
+    /// three replicas.
     #[arg(long, conflicts_with = "splits")]
     overlap: bool,
     /// Also publishes to topics, and checks their fan-out to queues.
     #[arg(long, conflicts_with_all = ["splits", "overlap"])]
     topics: bool,
-    /// Breaks the archive's store while leaders change and partitions split, then checks restores and the fence.
+    /// Breaks the archive's store while leaders change and partitions split, then checks restores and the
+    /// fence.
     #[arg(long, conflicts_with_all = ["splits", "overlap", "topics"])]
     archive: bool,
     /// Runs each seed twice and compares the traces.
@@ -70,7 +73,8 @@ pub(crate) struct SimArgs {
     /// Writes the trace of the run to this file.
     #[arg(long, value_name = "FILE", requires = "seed")]
     trace: Option<PathBuf>,
-    /// The trace holds openraft's events, too. They tell the machine's own time, so that traces of one seed differ in them.
+    /// The trace holds openraft's events, too. They tell the machine's own time, so that traces of one seed
+    /// differ in them.
     #[arg(long, requires = "seed")]
     deep: bool,
     /// Writes the history that the oracle judges to this file.

@@ -5,6 +5,7 @@ use anyhow::{Result, bail};
 use crate::repo::{self, cargo, say};
 
 mod arrows;
+mod comment_width;
 mod file_size;
 mod golden;
 mod largest;
@@ -16,12 +17,13 @@ mod top_level;
 
 /// Runs every check, prints each breach on a line and the largest files; fails when there was a breach.
 pub(crate) fn run() -> Result<()> {
-    let checks: [(&str, Check); 10] = [
+    let checks: [(&str, Check); 11] = [
         ("dependency arrows", arrows::check),
         ("module layers", layers::check),
         ("shared build", shared_build::check),
         ("top-level folders", top_level::check),
         ("file sizes", file_size::check),
+        ("comment width", comment_width::check),
         ("mutant patches", crate::mutants::check),
         ("golden files", golden::check),
         ("doc links", links::check),

@@ -1,4 +1,5 @@
-//! Pages that newcomers follow, run as they would: every `sh` block of a page in order, in one shell, in a fresh folder.
+//! Pages that newcomers follow, run as they would: every `sh` block of a page in order, in one shell, in a
+//! fresh folder.
 
 use std::fs;
 use std::io::Write;
@@ -49,7 +50,8 @@ pub(crate) fn run_all(show: bool) -> Result<()> {
     Ok(())
 }
 
-/// Runs pages of the tree at `root` with `program` as `laneway`. Returns the blocks that went wrong, as `page:line`.
+/// Runs pages of the tree at `root` with `program` as `laneway`. Returns the blocks that went wrong, as
+/// `page:line`.
 pub(crate) fn wrong_blocks(root: &Path, pages: &[&str], program: &Path, show: bool) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for page in pages {
@@ -132,8 +134,8 @@ fn script_text(blocks: &[Block]) -> String {
     text
 }
 
-/// `laneway` and `cargo` for the blocks. They run outside of the repository, so cargo is told where the manifest is. A program, not a shell
-/// function, so that `$!` is the broker.
+/// `laneway` and `cargo` for the blocks. They run outside of the repository, so cargo is told where the
+/// manifest is. A program, not a shell function, so that `$!` is the broker.
 fn write_programs(program: &Path, folder: &Path) -> Result<PathBuf> {
     let bin = folder.join("bin");
     fs::create_dir_all(&bin)?;
@@ -179,8 +181,8 @@ fn difference(block: &Block, output: Option<&Output>) -> Option<String> {
     (wanted != got).then(|| format!("the page shows\n{wanted}\nand it printed\n{got}"))
 }
 
-/// Output with what differs from run to run made equal: UUIDs, times, long numbers, process ids; blank space and line ends of
-/// JSON.
+/// Output with what differs from run to run made equal: UUIDs, times, long numbers, process ids; blank space
+/// and line ends of JSON.
 fn normal(text: &str) -> String {
     let mut normal = String::new();
     let (mut word, mut previous) = (String::new(), String::new());

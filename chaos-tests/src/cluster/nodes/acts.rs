@@ -59,8 +59,8 @@ impl Nodes {
             .context("the nodes find each other without relays")
     }
 
-    /// All of these lose their power at one moment: their processes are gone, and what they had not synced. Their disks are up
-    /// again when this returns. Gives the moment.
+    /// All of these lose their power at one moment: their processes are gone, and what they had not synced.
+    /// Their disks are up again when this returns. Gives the moment.
     pub(crate) fn lose_power(&mut self, nodes: &[u16]) -> anyhow::Result<Instant> {
         let at = Instant::now();
         for node in nodes {
@@ -175,8 +175,8 @@ impl Nodes {
             .iter()
             .find(|(key, _)| key == "FAKETIME_TIMESTAMP_FILE");
         let (_, file) = file.context("the node has no clock of its own")?;
-        // In place and of one length, so that whoever reads it finds the old or the new text. A new file in its place would
-        // make the disk of all nodes' images sync.
+        // In place and of one length, so that whoever reads it finds the old or the new text. A new file in
+        // its place would make the disk of all nodes' images sync.
         OpenOptions::new()
             .write(true)
             .open(file)?

@@ -1,4 +1,5 @@
-//! Notices that an object which a restore needs was deleted or damaged, as by a lifecycle rule. It runs beside the points.
+//! Notices that an object which a restore needs was deleted or damaged, as by a lifecycle rule. It runs
+//! beside the points.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! The archiver on the catalog's leader. Each round reads the archive's head, then the fence, and appends what is due.
+//! The archiver on the catalog's leader. Each round reads the archive's head, then the fence, and appends
+//! what is due.
 //!
-//! An append succeeds only directly after the head that was read. So a deposed leader, or one that missed a promotion, changes nothing
-//! on the strength of what it read before.
+//! An append succeeds only directly after the head that was read. So a deposed leader, or one that missed a
+//! promotion, changes nothing on the strength of what it read before.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,8 @@ const HURRIED_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause after a failed base. Each attempt makes a snapshot of every partition.
 const BASE_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
-/// After this many failed cuts in a row the archive is failing, as when commits take longer than a cut may pause writes.
+/// After this many failed cuts in a row the archive is failing, as when commits take longer than a cut may
+/// pause writes.
 const FAILED_CUTS_MAX: u32 = 3;
 
 /// How a round ended, if nothing failed.
@@ -180,7 +182,8 @@ impl Leader {
         }
     }
 
-    /// Notes the archive's directory, and deletes a fulfilled request. After a failure the next round tries again.
+    /// Notes the archive's directory, and deletes a fulfilled request. After a failure the next round tries
+    /// again.
     async fn update_catalog(&self) {
         let mut updated = self.context.remember_directory(&self.head).await;
         let request = self.archive().base_request();
@@ -193,7 +196,8 @@ impl Leader {
     }
 
     async fn hand_over(&mut self, row: FenceRow) -> Result<Outcome, Failure> {
-        // The cluster serves again only after a resume is recorded, so an earlier leader's hand-over still holds.
+        // The cluster serves again only after a resume is recorded, so an earlier leader's hand-over still
+        // holds.
         if !self.head.handed_over() {
             self.archive().seal().await?;
             let outcome = self.ship().await?;
@@ -317,7 +321,8 @@ impl Leader {
         }
     }
 
-    /// Gives the base its series once its moment is known, and records it once it is uploaded. False if the append lost.
+    /// Gives the base its series once its moment is known, and records it once it is uploaded. False if the
+    /// append lost.
     async fn advance_base(&mut self) -> Result<bool, Failure> {
         let current = self.series();
         let Some(upload) = &mut self.base else {

@@ -1,5 +1,5 @@
-//! Reads the archive's head on every node. So any node that reaches the store learns of a promotion, and a leader of the catalog
-//! that does not reach it is replaced by a node that does.
+//! Reads the archive's head on every node. So any node that reaches the store learns of a promotion, and a
+//! leader of the catalog that does not reach it is replaced by a node that does.
 
 use laneway_node::background::Task;
 use laneway_node::internal::archive::Fence;

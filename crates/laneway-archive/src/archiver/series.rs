@@ -68,12 +68,14 @@ impl Series {
         }
     }
 
-    /// Whether logs that end at `indexes` continue what was shipped. After a growth or a recovery they do not.
+    /// Whether logs that end at `indexes` continue what was shipped. After a growth or a recovery they do
+    /// not.
     pub(super) fn leads_to(&self, indexes: &[u64], note: &str) -> bool {
         self.has_same_logs(indexes, note) && self.shipped.iter().zip(indexes).all(|(from, to)| from <= to)
     }
 
-    /// Whether a moment at `indexes` lies in the logs that this series ships, before or after its newest point.
+    /// Whether a moment at `indexes` lies in the logs that this series ships, before or after its newest
+    /// point.
     pub(super) fn has_same_logs(&self, indexes: &[u64], note: &str) -> bool {
         self.note == note && self.shipped.len() == indexes.len()
     }

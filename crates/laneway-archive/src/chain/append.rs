@@ -21,9 +21,11 @@ pub enum Appended {
 }
 
 impl Chain {
-    /// Creates the record after `head`. After [`Error::Store`] it may exist, or appear later; the next call finds out.
+    /// Creates the record after `head`. After [`Error::Store`] it may exist, or appear later; the next call
+    /// finds out.
     ///
-    /// `time` is the moment of a point or base. It is raised if an earlier state has a later time, as after a clock's step back.
+    /// `time` is the moment of a point or base. It is raised if an earlier state has a later time, as after a
+    /// clock's step back.
     pub async fn append(
         &self,
         head: &mut Head,

@@ -1,4 +1,5 @@
-//! Checks, a little at a time, that the newest point can still be restored. It reads records, and only lists their data.
+//! Checks, a little at a time, that the newest point can still be restored. It reads records, and only lists
+//! their data.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -43,7 +44,8 @@ impl Chain {
         self.check_listed(names::POINTS, &uploads).await
     }
 
-    /// Fails unless every object of `uploads` exists. Their names are close together, so one listing usually covers them.
+    /// Fails unless every object of `uploads` exists. Their names are close together, so one listing usually
+    /// covers them.
     async fn check_listed(&self, prefix: &str, uploads: &[&Data]) -> Result<(), Error> {
         let mut wanted = BTreeSet::new();
         for data in uploads {

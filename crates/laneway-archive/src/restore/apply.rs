@@ -23,8 +23,8 @@ const ENTRY_BYTES_MIN: usize = 128;
 /// Batches and commits that are decoded ahead.
 const PREFETCH: usize = 2;
 
-/// Unpacks the base of `plan` for a standby, or an older one that is still newer than the standby's state. If that state
-/// `is_damaged`, the older base's points need only reach it.
+/// Unpacks the base of `plan` for a standby, or an older one that is still newer than the standby's state. If
+/// that state `is_damaged`, the older base's points need only reach it.
 ///
 /// It fails soon after `cancel` resolves.
 pub(crate) async fn unpack(
@@ -60,7 +60,8 @@ pub(crate) async fn adopt(follower: &mut Follower, plan: &Plan, base: Unpacked) 
 
 /// Applies the points up to record `last`, and returns whether it has applied them all.
 ///
-/// It starts no point after `time_max`, and stops at once if `interrupt` resolves. Either leaves the follower at a whole point.
+/// It starts no point after `time_max`, and stops at once if `interrupt` resolves. Either leaves the follower
+/// at a whole point.
 pub(crate) async fn apply_points(
     chain: &Chain,
     follower: &mut Follower,

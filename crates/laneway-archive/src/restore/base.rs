@@ -10,7 +10,8 @@ use laneway_node::internal::follower::{Unpacked, Unpacker};
 use super::RestoreError;
 use crate::{Chain, Error, Plan, format_time};
 
-/// Unpacks the base of `plan`. While that is damaged, replaces `plan` with one through the next older base, if that `is_useful`.
+/// Unpacks the base of `plan`. While that is damaged, replaces `plan` with one through the next older base,
+/// if that `is_useful`.
 ///
 /// It fails soon after `cancel` resolves.
 pub(super) async fn unpack_or_older(

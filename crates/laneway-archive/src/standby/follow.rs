@@ -282,8 +282,8 @@ async fn interrupted(
     receive(inbox, slot).await;
 }
 
-/// Why a standby that has read every record up to `head` is not at its newest point. Numbers alone do not tell, because those
-/// of deleted records are used again.
+/// Why a standby that has read every record up to `head` is not at its newest point. Numbers alone do not
+/// tell, because those of deleted records are used again.
 fn mismatch(head: &Head, own: &Progress) -> Option<Error> {
     if head.number() < own.record {
         let why = "the archive lacks records that this standby has applied: check archive.url";

@@ -1,4 +1,5 @@
-//! Promotion: check, fence the old cluster in the archive, apply all that came before, and become a new cluster.
+//! Promotion: check, fence the old cluster in the archive, apply all that came before, and become a new
+//! cluster.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::{Appended, Body, Error, Head, format_time};
 /// A store that takes longer to give its head counts as unreachable.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long the checks may catch up while the old cluster may still serve. The rest is applied after the fence.
+/// How long the checks may catch up while the old cluster may still serve. The rest is applied after the
+/// fence.
 const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 
 /// A cluster that has written a record within this many intervals is alive.
@@ -90,7 +92,8 @@ impl Runner {
         Ok(head)
     }
 
-    /// Reads all the standby's files, and fails if one is damaged. Returns the problem with a key that they need.
+    /// Reads all the standby's files, and fails if one is damaged. Returns the problem with a key that they
+    /// need.
     async fn verify_data(&mut self, request: &PromoteRequest) -> Result<Option<String>, RequestError> {
         let defects = self.follower.verify().await.map_err(no_point)?;
         self.set_damage(defects.damage);
@@ -180,7 +183,8 @@ impl Runner {
         !self.head.handed_over() && seen.elapsed() < window && (saw_arrival || age < window)
     }
 
-    /// Returns why the standby is not at the archive's newest point. Fails if the request does not allow losing that.
+    /// Returns why the standby is not at the archive's newest point. Fails if the request does not allow
+    /// losing that.
     async fn apply_for_promotion(
         &mut self,
         request: &PromoteRequest,

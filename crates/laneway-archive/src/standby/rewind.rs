@@ -1,6 +1,7 @@
 //! Finds where a standby continues after records that it has applied were deleted.
 //!
-//! The archiver then uses their numbers again, for points that begin before the standby's position and end after it.
+//! The archiver then uses their numbers again, for points that begin before the standby's position and end
+//! after it.
 
 use laneway_node::internal::follower::Progress;
 

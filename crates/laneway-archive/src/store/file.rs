@@ -1,7 +1,7 @@
 //! A store in a directory, which may be on a network file system.
 //!
-//! An object is written under a temporary name and then hard-linked, which is atomic and fails if the name exists.
-//! Only the owner has access, and also the group if the root has the setgid bit.
+//! An object is written under a temporary name and then hard-linked, which is atomic and fails if the name
+//! exists. Only the owner has access, and also the group if the root has the setgid bit.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -124,7 +124,8 @@ impl Store for FileStore {
 }
 
 impl Directory {
-    /// Like a bucket, the root's parent must exist. Otherwise a typo or a missing mount would fill the local disk.
+    /// Like a bucket, the root's parent must exist. Otherwise a typo or a missing mount would fill the local
+    /// disk.
     fn check_root(&self) -> io::Result<()> {
         if found(fs::metadata(&self.root))?.is_some() {
             self.has_existed.store(true, Ordering::Relaxed);

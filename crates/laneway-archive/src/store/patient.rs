@@ -18,7 +18,8 @@ const DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// Repeats failed reads with exponential backoff.
 ///
-/// Until a read has succeeded it waits only for an overloaded store, so that a wrong address or credential fails at once.
+/// Until a read has succeeded it waits only for an overloaded store, so that a wrong address or credential
+/// fails at once.
 #[derive(Debug)]
 pub(crate) struct PatientStore {
     store: Arc<dyn Store>,

@@ -12,8 +12,8 @@ use crate::error::Error;
 /// Few and short: they save a long upload from one lost request. The callers deal with an outage.
 const RETRY_DELAYS_MS: [u64; 2] = [50, 250];
 
-/// Even a healthy store loses requests. MinIO closes the connection after a rejected write without saying so, and the next
-/// request may already be on it.
+/// Even a healthy store loses requests. MinIO closes the connection after a rejected write without saying so,
+/// and the next request may already be on it.
 #[derive(Clone, Debug)]
 pub struct RetryingStore(pub Arc<dyn Store>);
 

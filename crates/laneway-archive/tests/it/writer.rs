@@ -1,7 +1,7 @@
 //! A stand-in for a cluster with one partition, and the stores to test it on.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use laneway_storage::backup::{BackupEncoder, BackupHeader, Record};
 use laneway_storage::checkpoint::MANIFEST_NAME;
 use laneway_storage::snapshot::{SnapshotFile, SnapshotOffer};
 use laneway_storage::wal::WalEntry;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) const GROUPS: [PartitionId; 2] = [PartitionId(0), PartitionId::CATALOG];
@@ -107,7 +108,7 @@ impl Writer {
                 .write_entries(group, (from[slot] + 1..=to[slot]).map(entry).collect())
                 .await?;
         }
-        self.history.lock().unwrap().insert(at(seconds), to.clone());
+        self.history.lock().insert(at(seconds), to.clone());
         Ok(Point {
             series: self.series,
             from,
@@ -138,7 +139,7 @@ impl Writer {
         let indexes = indexes_at(seconds);
         let mut writer = self.chain.base_writer(&self.head, self.cluster, at(seconds));
         writer.write(&backup(at(seconds), &indexes)).await?;
-        self.history.lock().unwrap().insert(at(seconds), indexes.clone());
+        self.history.lock().insert(at(seconds), indexes.clone());
         Ok(Body::Base(Base {
             series: self.series,
             indexes,
@@ -240,7 +241,8 @@ pub(crate) async fn ranges(chain: &Chain) -> Vec<(WallTime, WallTime)> {
     ranges.iter().map(|range| (range.from, range.to)).collect()
 }
 
-/// Restores each base, and the last point before the next base or the range's end. Together they read every listed object.
+/// Restores each base, and the last point before the next base or the range's end. Together they read every
+/// listed object.
 pub(crate) async fn assert_listed_times_restore(chain: &Chain, history: &History) {
     let index = chain.index().await.unwrap();
     assert_eq!(index.fault(), None);
@@ -251,7 +253,7 @@ pub(crate) async fn assert_listed_times_restore(chain: &Chain, history: &History
             let (reached, indexes) = restore(chain, Some(time)).await.unwrap();
             assert!((range.from..=time).contains(&reached));
             assert!(reached == time || time < range.to);
-            assert_eq!(Some(&indexes), history.lock().unwrap().get(&reached));
+            assert_eq!(Some(&indexes), history.lock().get(&reached));
         }
     }
 }

@@ -42,7 +42,8 @@ impl Relay {
         Self { delay, chunks }
     }
 
-    /// The loopback address under which nodes reach each other. Ports stay the same, because Erlang requires that.
+    /// The loopback address under which nodes reach each other. Ports stay the same, because Erlang requires
+    /// that.
     pub(super) fn host(&self) -> Ipv4Addr {
         Ipv4Addr::new(127, 0, 0, if self.delay.is_zero() { 1 } else { 2 })
     }

@@ -17,9 +17,9 @@ pub struct LanewayError {
 }
 
 impl LanewayError {
-    /// The broker's code, such as `unauthorized`. The client's own are `invalid_argument`, `connection_failed`,
-    /// `no_response`, `bad_response`, `delivery_timeout`, `shutdown_timeout`, `closed`, `wrong_type`, `lock_lost` and
-    /// `lock_timeout`.
+    /// The broker's code, such as `unauthorized`. The client's own are `invalid_argument`,
+    /// `connection_failed`, `no_response`, `bad_response`, `delivery_timeout`, `shutdown_timeout`, `closed`,
+    /// `wrong_type`, `lock_lost` and `lock_timeout`.
     pub fn code(&self) -> &str {
         &self.code
     }

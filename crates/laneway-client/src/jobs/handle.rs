@@ -93,7 +93,8 @@ impl<R> JobHandle<R> {
         }
     }
 
-    /// Cancels the job, or returns false if it has succeeded. A running handler stops at its next renewal or progress.
+    /// Cancels the job, or returns false if it has succeeded. A running handler stops at its next renewal or
+    /// progress.
     pub async fn cancel(&self) -> Result<bool, LanewayError> {
         let cancel = |client: Client| async move { client.cancel_job(&self.id).await };
         was_cancelled(self.cluster.request(cancel).await)
@@ -121,7 +122,8 @@ impl WorkflowHandle {
         self.read(Duration::ZERO).await
     }
 
-    /// Waits until the workflow has ended, also without success, or is parked. Dropping the future cancels nothing.
+    /// Waits until the workflow has ended, also without success, or is parked. Dropping the future cancels
+    /// nothing.
     pub async fn wait(&self) -> Result<Workflow, LanewayError> {
         let has_stopped = |workflow: &Workflow| workflow.state != WorkflowState::Running;
         self.cluster

@@ -27,7 +27,8 @@ const ATTEMPTS_MAX: u32 = 10;
 const BACKOFF_SECONDS_MAX: u32 = 3600;
 const DEAD_LETTER_SECONDS: u32 = 14 * 24 * 3600;
 
-/// A job of one queue, with arguments `A` and a result `R`. Cheap to clone; share one, so that sends travel together.
+/// A job of one queue, with arguments `A` and a result `R`. Cheap to clone; share one, so that sends travel
+/// together.
 ///
 /// A missing queue is created with exponential backoff, 10 attempts and the dead-letter queue `<queue>-dead`.
 #[derive(Debug)]
@@ -70,7 +71,8 @@ impl Queue {
         match self.cluster.retry(None, deadline, read).await {
             Ok(queue) => return Ok(queue.redrive.is_some()),
             Err(error) if is_missing(&error) => {}
-            // A key may use a queue that it cannot read, so other errors are left to the caller's own request.
+            // A key may use a queue that it cannot read, so other errors are left to the caller's own
+            // request.
             Err(_) => return Ok(true),
         }
         for settings in &safe_settings(&self.name) {
@@ -86,7 +88,8 @@ impl Queue {
 }
 
 impl Cluster {
-    /// Makes a request for jobs of these queues. If one is missing, it creates that and makes the request again.
+    /// Makes a request for jobs of these queues. If one is missing, it creates that and makes the request
+    /// again.
     pub(crate) async fn creating_queues<T, F>(
         &self,
         queues: BTreeSet<&str>,
@@ -145,7 +148,8 @@ impl<A: Serialize, R> NamedJob<A, R> {
         Ok(handle)
     }
 
-    /// The job as a message, for a [`Transaction`](crate::Transaction) or a [`Producer`]. These create no queue.
+    /// The job as a message, for a [`Transaction`](crate::Transaction) or a [`Producer`]. These create no
+    /// queue.
     pub fn message(&self, arguments: &A) -> Result<NewMessage, LanewayError> {
         let message = NewMessage::raw(self.encode(arguments)?);
         Ok(message.attribute(NAME_ATTRIBUTE, self.name()).keep(KEEP))

@@ -10,7 +10,8 @@ use crate::LanewayError;
 /// Each holds a connection until its job ends.
 const LONG_POLLS_MAX: usize = 64;
 
-/// Further waits take turns at reads that return at once, so that slow jobs cannot hide the end of the others.
+/// Further waits take turns at reads that return at once, so that slow jobs cannot hide the end of the
+/// others.
 const SHORT_POLLS_MAX: usize = 8;
 
 /// A node that hangs is noticed after this time plus the request timeout.

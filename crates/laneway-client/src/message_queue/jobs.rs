@@ -8,14 +8,16 @@ use super::MessageQueue;
 use crate::ClientError;
 
 impl MessageQueue {
-    /// Like [`Self::send`], with job controls. An invalid control fails the whole request, and nothing is stored.
+    /// Like [`Self::send`], with job controls. An invalid control fails the whole request, and nothing is
+    /// stored.
     pub async fn send_jobs(&self, messages: Vec<JobMessage>) -> Result<SendResponse, ClientError> {
         let mut batch = JobBatch::default();
         batch.messages = messages;
         self.client.post(&self.path(&["messages"]), &batch).await
     }
 
-    /// Deletes a waiting message. Fails with `in_flight` if it is being worked on, and with `message_not_found` if it is gone.
+    /// Deletes a waiting message. Fails with `in_flight` if it is being worked on, and with
+    /// `message_not_found` if it is gone.
     pub async fn cancel(&self, message_id: &str) -> Result<(), ClientError> {
         self.client.delete(&self.path(&["messages", message_id])).await
     }

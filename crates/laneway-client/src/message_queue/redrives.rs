@@ -7,7 +7,8 @@ use super::MessageQueue;
 use crate::ClientError;
 
 impl MessageQueue {
-    /// Starts moving this dead-letter queue's messages in the background. Drops those older than their destination's retention.
+    /// Starts moving this dead-letter queue's messages in the background. Drops those older than their
+    /// destination's retention.
     pub async fn start_redrive(&self, request: &RedriveRequest) -> Result<Redrive, ClientError> {
         self.client.post(&self.path(&["redrives"]), request).await
     }

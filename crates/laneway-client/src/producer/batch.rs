@@ -1,7 +1,7 @@
 //! The messages of one request, and its retries.
 //!
-//! A retry repeats the request unchanged under the same id. The broker then stores nothing twice, even in a queue that does
-//! not deduplicate, and needs no dedup id for each message.
+//! A retry repeats the request unchanged under the same id. The broker then stores nothing twice, even in a
+//! queue that does not deduplicate, and needs no dedup id for each message.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -87,7 +87,8 @@ impl Batch {
         None
     }
 
-    /// Retries until every message has its result. A rejected batch is halved until the message at fault is alone.
+    /// Retries until every message has its result. A rejected batch is halved until the message at fault is
+    /// alone.
     pub(super) async fn recover(self, error: LanewayError) {
         let mut pending = vec![(self, Some(error))];
         while let Some((mut batch, failed)) = pending.pop() {
@@ -187,8 +188,8 @@ impl Batch {
     }
 }
 
-/// One invalid message, or one new lane over a quota, makes the broker reject all. An earlier attempt with invalid
-/// content stored nothing either, but one before the quota was reached may have.
+/// One invalid message, or one new lane over a quota, makes the broker reject all. An earlier attempt with
+/// invalid content stored nothing either, but one before the quota was reached may have.
 fn may_blame_one_message(error: &LanewayError) -> bool {
     matches!(error.status(), Some(400 | 413)) || error.code() == "limit_reached" && !error.outcome_unknown()
 }

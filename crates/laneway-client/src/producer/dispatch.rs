@@ -1,7 +1,8 @@
 //! The producer's task: it forms requests from the lanes that have none in flight.
 //!
-//! Small requests leave in rounds, one after the other. The senders that a round's responses wake then share the next round,
-//! where sending to each node as soon as it is free would split them into ever smaller requests and log entries.
+//! Small requests leave in rounds, one after the other. The senders that a round's responses wake then share
+//! the next round, where sending to each node as soon as it is free would split them into ever smaller
+//! requests and log entries.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -48,7 +49,8 @@ enum Event {
 
 struct Dispatcher {
     queue: Queue,
-    /// Waiting messages. A key is here while it is in a node's `ready` or has a request in flight, and never both.
+    /// Waiting messages. A key is here while it is in a node's `ready` or has a request in flight, and never
+    /// both.
     lanes: HashMap<Key, VecDeque<Item>>,
     nodes: Vec<Node>,
     retrying: usize,

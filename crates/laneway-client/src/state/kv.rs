@@ -18,8 +18,8 @@ use crate::{Client, Cluster, LanewayError};
 
 /// The keys of one namespace.
 ///
-/// A write returns a [`Conflict`] if its condition fails. It is never repeated after an unknown outcome, because it could
-/// then count twice or overwrite a later value.
+/// A write returns a [`Conflict`] if its condition fails. It is never repeated after an unknown outcome,
+/// because it could then count twice or overwrite a later value.
 #[derive(Clone, Debug)]
 pub struct Kv {
     cluster: Cluster,
@@ -180,8 +180,8 @@ impl Kv {
         )
     }
 
-    /// Adds `delta` and returns the sum, which must be within `bounds`, such as `..` or `0..=100`. A missing key starts
-    /// from 0, and only then gets `expiry`.
+    /// Adds `delta` and returns the sum, which must be within `bounds`, such as `..` or `0..=100`. A missing
+    /// key starts from 0, and only then gets `expiry`.
     pub async fn incr(
         &self,
         key: &str,

@@ -27,8 +27,8 @@ pub struct Lock {
     timeout: Option<Duration>,
 }
 
-/// The right to a lock for some time. One from [`Lock::acquire`] does not renew itself, and if it is dropped it lasts
-/// until it expires.
+/// The right to a lock for some time. One from [`Lock::acquire`] does not renew itself, and if it is dropped
+/// it lasts until it expires.
 #[derive(Debug)]
 #[must_use = "a permit that is not released blocks others until it expires"]
 pub struct Permit {
@@ -60,19 +60,22 @@ impl Cluster {
 }
 
 impl Lock {
-    /// Sets the number of permits, from 1 to 1,024. It is not stored, so all users must give the same. The default is 1.
+    /// Sets the number of permits, from 1 to 1,024. It is not stored, so all users must give the same. The
+    /// default is 1.
     pub fn limit(mut self, permits: u32) -> Self {
         self.limit = permits;
         self
     }
 
-    /// Names the holder. Callers with the same owner share one permit, so the default is a new random one for each acquire.
+    /// Names the holder. Callers with the same owner share one permit, so the default is a new random one for
+    /// each acquire.
     pub fn owner(mut self, owner: &str) -> Self {
         self.owner = Some(owner.to_owned());
         self
     }
 
-    /// Takes a permit for `ttl`, rounded up to whole seconds. If none is free, it returns `None` without waiting.
+    /// Takes a permit for `ttl`, rounded up to whole seconds. If none is free, it returns `None` without
+    /// waiting.
     pub async fn acquire(&self, ttl: Duration) -> Result<Option<Permit>, LanewayError> {
         let mut permit = Permit {
             cluster: self.cluster.clone(),
@@ -110,9 +113,11 @@ impl Permit {
         Instant::now() < self.held_until
     }
 
-    /// Extends it by its `ttl` from now, and changes the token. Fails with the code `lock_lost` if it is no longer held.
+    /// Extends it by its `ttl` from now, and changes the token. Fails with the code `lock_lost` if it is no
+    /// longer held.
     ///
-    /// Transient failures are retried until it expires. After one, the token may be outdated until a renewal succeeds.
+    /// Transient failures are retried until it expires. After one, the token may be outdated until a renewal
+    /// succeeds.
     pub async fn renew(&mut self) -> Result<(), LanewayError> {
         let deadline = self.held_until.min(Instant::now() + RETRY_TIMEOUT);
         self.is_token_unsure = true;
@@ -130,7 +135,8 @@ impl Permit {
         self.unlock().await
     }
 
-    /// Frees it. False means that it was no longer held. If this fails or is cancelled, it can be called again.
+    /// Frees it. False means that it was no longer held. If this fails or is cancelled, it can be called
+    /// again.
     pub async fn unlock(&mut self) -> Result<bool, LanewayError> {
         if self.is_token_unsure
             && let Err(error) = self.renew().await

@@ -13,7 +13,8 @@ use crate::failover::unique_id;
 use crate::path::push_segment;
 use crate::{Client, ClientError, Cluster, LanewayError};
 
-/// The timers of one lane queue. A change is never repeated after an unknown outcome, because the timer may have fired since.
+/// The timers of one lane queue. A change is never repeated after an unknown outcome, because the timer may
+/// have fired since.
 #[derive(Clone, Debug)]
 pub struct Timers {
     cluster: Cluster,
@@ -79,7 +80,8 @@ impl Timers {
         self.cluster.request(peek).await
     }
 
-    /// Lists up to `limit` (at most 1,000) pending timers whose keys sort after `after`, without their payloads.
+    /// Lists up to `limit` (at most 1,000) pending timers whose keys sort after `after`, without their
+    /// payloads.
     pub async fn list(&self, after: Option<&str>, limit: u32) -> Result<Page<Timer>, LanewayError> {
         let list = |client: Client| async move { client.list_timers(&self.queue, after, limit).await };
         self.cluster.request(list).await
@@ -87,7 +89,8 @@ impl Timers {
 }
 
 impl NewTimer {
-    /// A timer that pushes `payload` after `delay`, which may be up to 90 days. `key` names it within its queue.
+    /// A timer that pushes `payload` after `delay`, which may be up to 90 days. `key` names it within its
+    /// queue.
     pub fn new(
         key: &str,
         delay: Duration,

@@ -1,6 +1,7 @@
 //! The class and stack trace of a handler's error.
 //!
-//! `Failure::Error` is released with only a text, so the conversion that `?` makes leaves the rest in a task-local.
+//! `Failure::Error` is released with only a text, so the conversion that `?` makes leaves the rest in a
+//! task-local.
 
 use std::any::{Any, type_name};
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -50,7 +51,8 @@ impl Details {
         });
     }
 
-    /// Runs a handler. Returns its output unless it panicked, and the text and details of its last error or its panic.
+    /// Runs a handler. Returns its output unless it panicked, and the text and details of its last error or
+    /// its panic.
     pub(super) async fn watch<T>(handler: impl Future<Output = T>) -> (Option<T>, Option<(String, Self)>) {
         let watched = async {
             match AssertUnwindSafe(handler).catch_unwind().await {

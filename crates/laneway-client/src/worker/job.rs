@@ -34,7 +34,8 @@ impl From<Message> for Job {
 }
 
 impl Job {
-    /// The job's id. A message that was sent without `keep`, as by a schedule, has no id and stores no result.
+    /// The job's id. A message that was sent without `keep`, as by a schedule, has no id and stores no
+    /// result.
     pub fn id(&self) -> Option<&str> {
         self.record().map(|record| record.id.as_str())
     }

@@ -83,7 +83,8 @@ impl Lease {
 }
 
 impl Queue {
-    /// A message to call a handler with in a test. Its transactions commit to the [`Recording`], without a request.
+    /// A message to call a handler with in a test. Its transactions commit to the [`Recording`], without a
+    /// request.
     pub fn test_message(&self, message: NewMessage) -> (Message, Recording) {
         let ((body, lane, attributes), recording) = (message.into_delivered(), Recording::default());
         let mut lease = Lease::new(Arc::new(self.worker()), lane, WorkerHints::default());
@@ -140,25 +141,27 @@ impl Message {
         serde_json::from_str(self.body())
     }
 
-    /// Whether the worker has lost the message or given it up. For work that dropping the handler's future does not stop,
-    /// such as a blocking thread.
+    /// Whether the worker has lost the message or given it up. For work that dropping the handler's future
+    /// does not stop, such as a blocking thread.
     pub fn is_lease_lost(&self) -> bool {
         *self.lease.lost.borrow()
     }
 }
 
-/// Why a handler did not finish its message. `?` makes one from any error, and each but `Postpone` uses an attempt.
+/// Why a handler did not finish its message. `?` makes one from any error, and each but `Postpone` uses an
+/// attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The queue's retry policy applies, or else the worker's backoff. The text becomes the dead letter's reason.
+    /// The queue's retry policy applies, or else the worker's backoff. The text becomes the dead letter's
+    /// reason.
     Error(String),
     /// Deliver it again after this time, at most 12 hours. Its lane or FIFO group waits too.
     RetryAfter(Duration),
     /// Dead-letter it now, with this reason. In a message queue without a dead-letter queue it is an `Error`.
     DeadLetter(String),
-    /// The worker keeps it for this time, at most an hour, and then returns it without using an attempt. Its lane or FIFO
-    /// group waits too.
+    /// The worker keeps it for this time, at most an hour, and then returns it without using an attempt. Its
+    /// lane or FIFO group waits too.
     Postpone(Duration),
 }
 

@@ -13,7 +13,8 @@ use super::{Failure, Message, Worker, stop_signal};
 use crate::jobs::named::{NAME_ATTRIBUTE, decode_arguments};
 use crate::{LanewayError, NamedJob};
 
-/// Runs the named jobs of one message queue. An unknown name fails the attempt, so that a newer worker can take it.
+/// Runs the named jobs of one message queue. An unknown name fails the attempt, so that a newer worker can
+/// take it.
 #[must_use = "a worker does nothing until it runs"]
 pub struct JobWorker {
     worker: Worker,
@@ -44,7 +45,8 @@ impl Worker {
 }
 
 impl JobWorker {
-    /// Adds a job's handler. Arguments that do not decode, or a result of more than 64 KiB, dead-letter the job at once.
+    /// Adds a job's handler. Arguments that do not decode, or a result of more than 64 KiB, dead-letter the
+    /// job at once.
     pub fn job<A, R, F>(
         mut self,
         job: &NamedJob<A, R>,

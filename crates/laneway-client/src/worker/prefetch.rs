@@ -89,7 +89,8 @@ impl Prefetch {
         (count > 0).then_some(count)
     }
 
-    /// Whether a second message of a FIFO group would be a prefetch that is not allowed, and the broker can leave it out.
+    /// Whether a second message of a FIFO group would be a prefetch that is not allowed, and the broker can
+    /// leave it out.
     pub(super) fn wants_one_per_group(&self) -> bool {
         self.hints.one_per_group && self.fixed.map_or(!self.hints.may_prefetch, |fixed| fixed == 0)
     }
@@ -112,7 +113,8 @@ impl Prefetch {
             .clamp(1, DEPTH_MAX)
     }
 
-    /// If no handler finishes for this long, waiting messages go back. Those that the user asked for never do.
+    /// If no handler finishes for this long, waiting messages go back. Those that the user asked for never
+    /// do.
     pub(super) fn stall_timeout(&self) -> Option<Duration> {
         self.fixed.is_none().then(|| STALL + self.handler_time * 2)
     }

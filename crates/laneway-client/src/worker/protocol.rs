@@ -1,4 +1,5 @@
-//! A worker's requests, for both kinds of queue. Each function here makes one attempt, which is safe to repeat.
+//! A worker's requests, for both kinds of queue. Each function here makes one attempt, which is safe to
+//! repeat.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ const FINAL_ACK_ERRORS: [&str; 4] = [
     "dlq rejected",
 ];
 
-/// The messages of one response that belong to one lane or FIFO group, or a single message of a standard queue.
+/// The messages of one response that belong to one lane or FIFO group, or a single message of a standard
+/// queue.
 pub(super) struct Run {
     pub(super) lease: Lease,
     pub(super) messages: Vec<Content>,
@@ -56,7 +58,8 @@ pub(super) struct Ack {
 pub(super) type Verdict = Result<(), LanewayError>;
 
 impl Worker {
-    /// Receives up to `count` messages, and returns a verdict for each of `acks`. Without acks it is a long poll.
+    /// Receives up to `count` messages, and returns a verdict for each of `acks`. Without acks it is a long
+    /// poll.
     pub(super) async fn receive(
         self: &Arc<Self>,
         mut client: Client,
@@ -134,7 +137,8 @@ impl Worker {
         }
     }
 
-    /// Fails the message at `index` if there is a `failure`, and returns all others from there on without using an attempt.
+    /// Fails the message at `index` if there is a `failure`, and returns all others from there on without
+    /// using an attempt.
     pub(super) async fn give_back(
         &self,
         client: Client,
@@ -157,7 +161,8 @@ impl Worker {
                     ..lane_ack(lease, index, status)
                 }
             });
-            // A failure ends the lease by itself, unless a transaction with an unknown outcome has settled its message.
+            // A failure ends the lease by itself, unless a transaction with an unknown outcome has settled
+            // its message.
             let retry = (rest < lease.receipts.len()).then(|| lane_ack(lease, rest, AckStatus::Retry));
             let mut request = json!(self.batch(failed.into_iter().chain(retry)));
             if let Some((_, Some(details))) = failure {
@@ -233,7 +238,8 @@ impl Worker {
             .await?;
         let verdicts: Vec<_> = results.into_iter().map(verdict).collect();
         for ((lease, index), verdict) in held().zip(&verdicts) {
-            // The receipt of a handled message ends with its ack, and that of the running one with its transaction.
+            // The receipt of a handled message ends with its ack, and that of the running one with its
+            // transaction.
             let is_committing = lease.in_transaction.load(SeqCst);
             let ended = lease.handled.load(SeqCst) + usize::from(is_committing);
             if verdict
@@ -247,8 +253,8 @@ impl Worker {
         all_decided(verdicts)
     }
 
-    /// A renewal only counts lanes. An ack for an id that no message has changes nothing, and its error tells whether
-    /// the lane is still leased.
+    /// A renewal only counts lanes. An ack for an id that no message has changes nothing, and its error tells
+    /// whether the lane is still leased.
     async fn find_lost(&self, client: &Client, leases: &[&Lease]) -> Result<(), LanewayError> {
         let unknown = unique_id();
         let probes = leases.iter().map(|lease| AckItem {
@@ -331,7 +337,8 @@ impl Worker {
 }
 
 impl Lease {
-    /// Sends the running job's latest progress, unless the broker has it. Only this function retries by itself.
+    /// Sends the running job's latest progress, unless the broker has it. Only this function retries by
+    /// itself.
     pub(super) async fn send_progress(&self) {
         if self.reports.unsent_progress().is_none() {
             return;

@@ -44,7 +44,8 @@ pub(super) enum Phase {
     Cancelling,
 }
 
-/// What a run tells the scheduler. An ack and the end of its run come together, so that the ack can travel with a receive.
+/// What a run tells the scheduler. An ack and the end of its run come together, so that the ack can travel
+/// with a receive.
 pub(super) struct Progress {
     pub(super) ack: Option<Ack>,
     pub(super) ended: Option<Usage>,

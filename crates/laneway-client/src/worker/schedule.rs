@@ -28,7 +28,8 @@ const LANE_BATCH_MAX: usize = 1_000;
 /// Responses and retries that may be unsettled, for example because their lanes wait for a `RetryAfter`.
 const TASKS_MAX: usize = 20_000;
 
-/// A stop waits until the long poll is this old. A younger one may have messages on their way, which must be given back.
+/// A stop waits until the long poll is this old. A younger one may have messages on their way, which must be
+/// given back.
 const POLL_GRACE: Duration = Duration::from_millis(250);
 
 enum Event {

@@ -134,13 +134,15 @@ impl Outgoing {
 }
 
 impl<'a> Transaction<'a> {
-    /// Adds a message to push. If only a message queue has the name, it goes there, with its lane as the group.
+    /// Adds a message to push. If only a message queue has the name, it goes there, with its lane as the
+    /// group.
     pub fn push(mut self, push: Push) -> Self {
         self.sends.push(Ok(Outgoing::Push(push)));
         self
     }
 
-    /// Adds a message for a queue of either kind. A dedup id that the queue already has fails the commit with `duplicate`.
+    /// Adds a message for a queue of either kind. A dedup id that the queue already has fails the commit with
+    /// `duplicate`.
     pub fn send(mut self, queue: &Queue, message: NewMessage) -> Self {
         self.sends.push(match queue.kind {
             Kind::Lane => message.into_push(&queue.name).map(Outgoing::Push),
@@ -219,8 +221,8 @@ impl<'a> Transaction<'a> {
 
     /// Commits, unless a KV condition or a guard fails. The message is then still the handler's to settle.
     ///
-    /// Transient failures are retried for up to a minute, if that cannot commit twice. Return an error from the handler,
-    /// also one with an unknown outcome: the message comes again only if nothing was committed.
+    /// Transient failures are retried for up to a minute, if that cannot commit twice. Return an error from
+    /// the handler, also one with an unknown outcome: the message comes again only if nothing was committed.
     pub async fn try_commit(self) -> Result<Result<(), Conflict>, LanewayError> {
         let (lease, index) = (&self.message.lease, self.message.index);
         let (queue, receipt) = (&lease.worker.queue, &lease.receipts[index]);
@@ -260,7 +262,8 @@ impl<'a> Transaction<'a> {
         };
         let cluster = &queue.cluster;
         lease.in_transaction.store(true, SeqCst);
-        // Only a lane's last ack ends its lease. While that lives, the broker accepts a repeated ack and commits again.
+        // Only a lane's last ack ends its lease. While that lives, the broker accepts a repeated ack and
+        // commits again.
         let outcome = if queue.kind == Kind::Message || index + 1 == lease.receipts.len() {
             cluster
                 .retry(None, Some(Instant::now() + RETRY_TIMEOUT), commit)

@@ -362,7 +362,8 @@ impl CatalogMachine {
         )
     }
 
-    /// Takes a row of a checkpoint into a new machine. Nothing else may be called before [`Self::finish_load`].
+    /// Takes a row of a checkpoint into a new machine. Nothing else may be called before
+    /// [`Self::finish_load`].
     pub fn load_row(&mut self, key: CatalogRowKey, row: Option<CatalogRow>) {
         self.loading = true;
         match row {

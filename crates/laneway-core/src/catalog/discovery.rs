@@ -1,6 +1,8 @@
-//! Selecting queues by namespace or task, and the hidden queues in which version 0.1 recorded such subscriptions.
+//! Selecting queues by namespace or task, and the hidden queues in which version 0.1 recorded such
+//! subscriptions.
 //!
-//! Hidden queues now arise only while an old log is replayed. The first [`super::GroupCommand`] converts them to subscription rows.
+//! Hidden queues now arise only while an old log is replayed. The first [`super::GroupCommand`] converts them
+//! to subscription rows.
 
 use super::{CatalogMachine, Subscription};
 use crate::ids::QueueId;
@@ -63,7 +65,8 @@ pub(super) fn is_younger(row: &QueueRow, since: &GroupRow) -> bool {
 }
 
 impl CatalogMachine {
-    /// Replaces each hidden queue by subscriptions, and registers their groups on the queues created since they subscribed.
+    /// Replaces each hidden queue by subscriptions, and registers their groups on the queues created since
+    /// they subscribed.
     pub(super) fn migrate_hidden_queues(&mut self) {
         let names = self.names.range(format!("{HIDDEN_QUEUE}{NAMES_BEGIN}")..);
         let hidden = names.take_while(|(name, _)| Discovery::is_queue(name));
@@ -107,7 +110,8 @@ impl CatalogMachine {
         Some((queue, self.group(queue, group)?))
     }
 
-    /// Where a group starts on a queue on which it is being registered: where its pop says, unless it was waiting for such a queue.
+    /// Where a group starts on a queue on which it is being registered: where its pop says, unless it was
+    /// waiting for such a queue.
     pub(super) fn start_on(&self, row: &QueueRow, group: &str, start: GroupStart) -> GroupStart {
         let is_awaited = |by| {
             let discovery = self.discovery(by, group);
@@ -120,8 +124,9 @@ impl CatalogMachine {
         }
     }
 
-    /// The group was deleted on this queue, and its next pop there is to be a first one: what would have discovered the queue begins anew.
-    /// On others that were still to be discovered the group starts as it would have, and gets only the newest messages if it did here.
+    /// The group was deleted on this queue, and its next pop there is to be a first one: what would have
+    /// discovered the queue begins anew. On others that were still to be discovered the group starts as it
+    /// would have, and gets only the newest messages if it did here.
     pub(super) fn discover_anew(&mut self, queue: QueueId, group: &str, conflates: bool) {
         let row = self.tables.queues[&queue].clone();
         if Discovery::is_queue(&row.name) {

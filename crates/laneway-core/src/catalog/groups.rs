@@ -1,4 +1,5 @@
-//! The life cycle of consumer groups after their registration: deletion, resumption by a waiting pop, and expiry.
+//! The life cycle of consumer groups after their registration: deletion, resumption by a waiting pop, and
+//! expiry.
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +16,8 @@ use crate::time::WallTime;
 /// How long a group's deletion is remembered; much longer than the longest long poll.
 pub const GROUP_DELETION_SECONDS: u64 = 600;
 
-/// An unlisted queue is deleted when no pop has named it for this long. Its groups lose their start, so this outlasts a consumer's outage.
+/// An unlisted queue is deleted when no pop has named it for this long. Its groups lose their start, so this
+/// outlasts a consumer's outage.
 const UNLISTED_IDLE_SECONDS: u64 = 7 * 24 * 3_600;
 
 /// Rows of each kind that one [`GroupCommand::Expire`] deletes.
@@ -42,8 +44,8 @@ pub enum GroupCommand {
         /// The group's name.
         group: String,
     },
-    /// Registers the group of a running pop so that it misses nothing: at the group's deletion or the queue's creation, if that
-    /// happened after `seen`. An existing registration wins.
+    /// Registers the group of a running pop so that it misses nothing: at the group's deletion or the queue's
+    /// creation, if that happened after `seen`. An existing registration wins.
     Resume {
         /// The queue's name.
         queue: String,
@@ -60,7 +62,8 @@ pub enum GroupCommand {
     Expire,
 }
 
-/// What the catalog keeps about a group beside its registrations. Variants are numbered by their order and only ever appended.
+/// What the catalog keeps about a group beside its registrations. Variants are numbered by their order and
+/// only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum GroupRecord {
     /// See [`GroupCommand::Subscribe`].
@@ -119,7 +122,8 @@ impl RecordIndex {
 }
 
 impl QueueRow {
-    /// Whether a pop should send [`GroupCommand::Renew`]. While a queue is unlisted, `created` is its last renewal.
+    /// Whether a pop should send [`GroupCommand::Renew`]. While a queue is unlisted, `created` is its last
+    /// renewal.
     pub fn needs_renewal(&self, now: WallTime) -> bool {
         !self.listed && self.created.plus_seconds(UNLISTED_SECONDS_MIN / 2) <= now
     }

@@ -17,14 +17,15 @@ const ROW_BYTES: u64 = 512;
 /// A new queue or group without its names, here or in one partition.
 const QUEUE_BYTES: u64 = 3072;
 
-/// Begins the metadata entries that hold a queue's own settings, such as its limits. There are few, and they are short.
+/// Begins the metadata entries that hold a queue's own settings, such as its limits. There are few, and they
+/// are short.
 const SETTING_PREFIX: &str = "laneway.";
 
 /// Metadata beyond this size makes the copy in a kept reply count.
 const KEPT_METADATA_BYTES_MAX: u64 = 4096;
 
-/// The registry tables that hold callers' data. Operators and the cluster itself write all others, and must be able to when
-/// memory is full.
+/// The registry tables that hold callers' data. Operators and the cluster itself write all others, and must
+/// be able to when memory is full.
 const CALLER_TABLES: &[Table] = &[
     tables::TYO_SUBSCRIPTIONS,
     tables::TYO_ENROLMENTS,
@@ -51,7 +52,8 @@ impl CatalogTables {
 
 #[doc(hidden)]
 impl CatalogMachine {
-    /// The estimated memory of the machine, in bytes. It takes time only for the rows that changed since the last call.
+    /// The estimated memory of the machine, in bytes. It takes time only for the rows that changed since the
+    /// last call.
     pub fn measure_memory(&mut self) -> u64 {
         let tables = &self.tables;
         self.tracker.gauge.settle(|key| tables.weight(key))

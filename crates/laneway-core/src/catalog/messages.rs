@@ -1,7 +1,7 @@
 //! Message queues in the catalog, with their redrives and subscriptions.
 //!
-//! Their names are separate from those of lane queues. Every change gives the queue's row a new version, so partitions
-//! and gateways follow one kind of change.
+//! Their names are separate from those of lane queues. Every change gives the queue's row a new version, so
+//! partitions and gateways follow one kind of change.
 
 mod queues;
 mod redrives;

@@ -1,7 +1,7 @@
 //! Reconciles the catalog with the partitions after a recovery.
 //!
-//! A partition ignores a change whose version it has seen, and keeps what the lost changes did to it. So a catalog that
-//! went back in time moves past their versions, and sends all of its rows again.
+//! A partition ignores a change whose version it has seen, and keeps what the lost changes did to it. So a
+//! catalog that went back in time moves past their versions, and sends all of its rows again.
 
 #[cfg(test)]
 mod tests;

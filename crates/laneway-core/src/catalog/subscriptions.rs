@@ -1,6 +1,7 @@
 //! Consumer groups that subscribe to a namespace or task.
 //!
-//! The command that creates a matching queue also registers these groups, so they get its first message whether or not a pop is running.
+//! The command that creates a matching queue also registers these groups, so they get its first message
+//! whether or not a pop is running.
 
 use std::collections::BTreeMap;
 
@@ -101,7 +102,8 @@ impl CatalogMachine {
         }
     }
 
-    /// A new version that changes nothing in partitions. They must still reach it, so it is sent as a deletion on queue 0, which never exists.
+    /// A new version that changes nothing in partitions. They must still reach it, so it is sent as a
+    /// deletion on queue 0, which never exists.
     fn advance_version(&mut self) -> CatalogVersion {
         self.add_group_tombstone(QueueId(0), "")
     }

@@ -1,4 +1,5 @@
-//! Recognizes commands that would change nothing. Applications declare their queues at every start, and need no log entry for it.
+//! Recognizes commands that would change nothing. Applications declare their queues at every start, and need
+//! no log entry for it.
 
 use std::sync::Arc;
 

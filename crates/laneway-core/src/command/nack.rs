@@ -10,8 +10,9 @@ pub const REASON_UNACKED: &str = "Not acknowledged before a later message of its
 
 /// An [`Ack`] with a failed or dead-letter item.
 ///
-/// When the cursor moves past the failed message, the unacknowledged messages before it are dead-lettered, even in a
-/// queue that drops failed messages. A plain [`Ack`] settles them, and must keep doing so for stored logs.
+/// When the cursor moves past the failed message, the unacknowledged messages before it are dead-lettered,
+/// even in a queue that drops failed messages. A plain [`Ack`] settles them, and must keep doing so for
+/// stored logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nack {
     /// The items.
@@ -23,8 +24,8 @@ pub struct Nack {
 /// What the machine cannot look up when it dead-letters messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NackContext {
-    /// Transaction ids of the batch's unacknowledged messages, by ascending offset. A message that is missing here is
-    /// still dead-lettered, with an empty id on its row.
+    /// Transaction ids of the batch's unacknowledged messages, by ascending offset. A message that is missing
+    /// here is still dead-lettered, with an empty id on its row.
     pub unacked: Vec<(Offset, String)>,
     /// Only the newest message was delivered. The older ones are superseded, so they are not dead-lettered.
     pub conflated: bool,

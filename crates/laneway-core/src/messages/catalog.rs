@@ -39,7 +39,8 @@ pub struct NewQueue {
     pub name: String,
     pub queue_type: QueueType,
     pub settings: QueuePatch,
-    /// An existing queue matches if the given settings do. Otherwise the others must also have their defaults.
+    /// An existing queue matches if the given settings do. Otherwise the others must also have their
+    /// defaults.
     pub compare_given_only: bool,
     /// Gives a standard queue one lane, so that first deliveries come in sent order.
     pub single_lane: bool,

@@ -19,7 +19,8 @@ use crate::time::WallTime;
 pub enum MessageCommand {
     /// A catalog change. Deletion is `Command::DeleteQueue`, as for lane queues.
     PutQueue(Arc<Queue>),
-    /// Frees settled payloads, empty lanes, and lanes of purged or deleted queues, a bounded number at a time.
+    /// Frees settled payloads, empty lanes, and lanes of purged or deleted queues, a bounded number at a
+    /// time.
     Trim,
     /// An operation on one queue.
     Queue {
@@ -122,7 +123,8 @@ pub enum Operation {
         target: QueueId,
         messages: Vec<DeadLetterCopy>,
     },
-    /// Redrive, step 1: hides the next messages up to and including `through`, unless a batch is already held.
+    /// Redrive, step 1: hides the next messages up to and including `through`, unless a batch is already
+    /// held.
     Hold {
         redrive: ResourceId,
         through: Position,
@@ -196,12 +198,14 @@ pub struct SendItem {
 }
 
 impl SendItem {
-    /// The dedup row that records this item's result. A row has no room for `duplicate`, so the key carries it.
+    /// The dedup row that records this item's result. A row has no room for `duplicate`, so the key carries
+    /// it.
     pub fn result_key(&self, duplicate: bool) -> Option<u128> {
         self.retry_key.map(|key| key ^ u128::from(duplicate))
     }
 
-    /// How long that row counts. A duplicate's row has the time of the original message, so it must last longer.
+    /// How long that row counts. A duplicate's row has the time of the original message, so it must last
+    /// longer.
     pub fn result_window_seconds(duplicate: bool) -> u64 {
         IDEMPOTENCY_WINDOW_SECONDS + if duplicate { DEDUP_WINDOW_SECONDS } else { 0 }
     }

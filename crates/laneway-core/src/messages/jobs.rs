@@ -1,4 +1,5 @@
-//! Commands and rows of job controls: due times, priorities, unique keys, expiry and limits. All need feature level 3.
+//! Commands and rows of job controls: due times, priorities, unique keys, expiry and limits. All need feature
+//! level 3.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -35,7 +36,8 @@ pub(crate) const SCHEDULED: DeliveryState = DeliveryState::Delayed(LeaseTime(u64
 /// The due time of a message that waits for the earlier one with its unique key.
 pub(crate) const NOT_DUE: WallTime = WallTime(u64::MAX);
 
-/// The lane group of a message with this FIFO group or tenant. Moves keep the group, and thereby the priority.
+/// The lane group of a message with this FIFO group or tenant. Moves keep the group, and thereby the
+/// priority.
 pub fn lane_group(priority: u8, key: &str) -> String {
     match priority {
         0 => key.to_owned(),
@@ -43,8 +45,8 @@ pub fn lane_group(priority: u8, key: &str) -> String {
     }
 }
 
-/// The group of a [`SendLane`] whose messages are stored in `group` as dead letters of `source`. Needs feature
-/// level 4.
+/// The group of a [`SendLane`] whose messages are stored in `group` as dead letters of `source`. Needs
+/// feature level 4.
 pub fn dead_letter_group(source: QueueId, group: &str) -> String {
     format!("{DEAD_LETTER_PREFIX}{source}:{group}")
 }
@@ -98,7 +100,8 @@ impl Delivery {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobOperation {
-    /// A send with one [`JobItem`] for each item. One that has a unique key or a source is alone in its `SendLane`.
+    /// A send with one [`JobItem`] for each item. One that has a unique key or a source is alone in its
+    /// `SendLane`.
     Send(SendBatch, Vec<JobItem>),
     Receive(Receive, Grant),
     /// Rejects grants with a lower token from now on.
@@ -110,7 +113,8 @@ pub enum JobOperation {
     Expire,
     /// Like [`Operation::Expire`], and counts the messages.
     Retention(Vec<ExpiredPrefix>),
-    /// Like [`Operation::Import`], or with the flag `ImportUnexpired`. Rejects a message whose unique key is taken.
+    /// Like [`Operation::Import`], or with the flag `ImportUnexpired`. Rejects a message whose unique key is
+    /// taken.
     Import(Import, bool, Vec<MovedKey>),
     /// Like [`Operation::Transfer`], but leaves a message whose unique key is taken.
     Transfer(Vec<Transfer>, Vec<MovedKey>),
@@ -118,10 +122,11 @@ pub enum JobOperation {
     ForgetSource(u128),
     /// Deletes delayed messages whose replacement is due, a bounded number at a time. Needs feature level 4.
     Supersede,
-    /// Like `Send`, with the seconds for which each item's job record is kept, if it is a job. Needs feature level 4.
+    /// Like `Send`, with the seconds for which each item's job record is kept, if it is a job. Needs feature
+    /// level 4.
     SendKept(SendBatch, Vec<JobItem>, Vec<Option<u32>>),
-    /// Settles with at most one frame for each receipt: an ack's is the job's result, and any other's is its progress.
-    /// Needs feature level 4.
+    /// Settles with at most one frame for each receipt: an ack's is the job's result, and any other's is its
+    /// progress. Needs feature level 4.
     Report(Settle, Vec<Option<Block>>),
     /// Settles messages that a reader found to be too old, so an ack fails their jobs. Needs feature level 4.
     SettleExpired(Settle),
@@ -247,7 +252,8 @@ pub enum Unchanged {
     DeadLetter,
 }
 
-/// The row of a message that has a unique key or a time to live, or whose place no longer follows from its id.
+/// The row of a message that has a unique key or a time to live, or whose place no longer follows from its
+/// id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Job {
     pub tag: u64,

@@ -1,7 +1,8 @@
-//! The queue settings that are text in [`super::Settings::metadata`], because the stored settings cannot gain a field.
+//! The queue settings that are text in [`super::Settings::metadata`], because the stored settings cannot gain
+//! a field.
 //!
-//! A new setting is one row of the table below. `apply` reads these entries, so a row's key and the way that its
-//! text is parsed never change. Text that does not parse counts as no value.
+//! A new setting is one row of the table below. `apply` reads these entries, so a row's key and the way that
+//! its text is parsed never change. Text that does not parse counts as no value.
 
 use std::marker::PhantomData;
 
@@ -142,7 +143,8 @@ impl QueuePatch {
         self.metadata.get(flag.key()).map(Option::is_some)
     }
 
-    /// The feature level and the name of each setting that the patch gives a value. Removing one needs no level.
+    /// The feature level and the name of each setting that the patch gives a value. Removing one needs no
+    /// level.
     #[doc(hidden)]
     pub fn required_levels(&self) -> Vec<(u16, &'static str)> {
         let is_set = |key: &str| self.metadata.get(key).is_some_and(Option::is_some);

@@ -17,7 +17,8 @@ const STANDARD_LANES: u64 = 64;
 /// Distance between their slots. It is prime, so they fall evenly on the partitions.
 const STANDARD_SLOT_STRIDE: u64 = 79;
 
-/// Public id of a message queue, redrive or subscription: a UUIDv7 that ends in the catalog version of its creation.
+/// Public id of a message queue, redrive or subscription: a UUIDv7 that ends in the catalog version of its
+/// creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ResourceId(pub u128);
 
@@ -145,7 +146,8 @@ pub struct Settings {
     pub retry: Option<RetryPolicy>,
     /// Retention in the dead-letter queue counts from the move instead of the send.
     pub dead_letter_resets_age: bool,
-    /// Tags and policies that protocol adapters store. The engine reads only the entries that begin with `laneway.`.
+    /// Tags and policies that protocol adapters store. The engine reads only the entries that begin with
+    /// `laneway.`.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -245,7 +247,8 @@ impl Queue {
         self.queue_type == QueueType::Fifo
     }
 
-    /// Whether an exhausted message stays at the head of its group, instead of moving to the dead-letter queue.
+    /// Whether an exhausted message stays at the head of its group, instead of moving to the dead-letter
+    /// queue.
     #[doc(hidden)]
     pub fn parks(&self) -> bool {
         self.is_fifo() && self.get(Setting::ON_EXHAUSTED).is_some()

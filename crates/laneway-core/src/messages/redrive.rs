@@ -107,8 +107,8 @@ pub struct Redrive {
 pub struct ActiveRedrive {
     pub id: ResourceId,
     pub destination: Option<QueueId>,
-    /// The destination's only slot, if it has just one. Copied here so that a retried batch is routed like the first
-    /// attempt even after the destination is deleted.
+    /// The destination's only slot, if it has just one. Copied here so that a retried batch is routed like
+    /// the first attempt even after the destination is deleted.
     pub destination_slot: Option<Slot>,
     pub as_new_messages: bool,
     /// No new batch may start.

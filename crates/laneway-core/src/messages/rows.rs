@@ -61,8 +61,8 @@ impl Position {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Age {
     pub since: WallTime,
-    /// The offset it had then, which orders the messages of one batch. From feature level 4 it may also hold a
-    /// tag of the message's id.
+    /// The offset it had then, which orders the messages of one batch. From feature level 4 it may also hold
+    /// a tag of the message's id.
     pub rank: Offset,
 }
 
@@ -245,7 +245,8 @@ pub enum MessageState {
 }
 
 impl DeliveryState {
-    /// A prepared transaction will acknowledge the message. It still counts as in flight, and no deadline ends that.
+    /// A prepared transaction will acknowledge the message. It still counts as in flight, and no deadline
+    /// ends that.
     #[doc(hidden)]
     pub const PREPARED: Self = Self::InFlight(LeaseTime(u64::MAX));
 

@@ -18,7 +18,8 @@ pub const WORKFLOW_QUEUES_MAX: usize = 100;
 /// Records of jobs and workflows per partition at which new ones are rejected.
 pub const RECORDS_MAX: usize = 2_000_000;
 
-/// What a job's record counts towards its project's stored bytes, beside its error and values. It is about its memory.
+/// What a job's record counts towards its project's stored bytes, beside its error and values. It is about
+/// its memory.
 pub const JOB_RECORD_BYTES: u64 = 512;
 
 /// The same for a job of a workflow, which has more index entries.
@@ -182,7 +183,8 @@ impl Plan {
         WORKFLOW_RECORD_BYTES + STEP_RECORD_BYTES * self.steps.len() as u64
     }
 
-    /// Whether `step` waits for `other`, directly or through further steps. A step in a cycle waits for itself.
+    /// Whether `step` waits for `other`, directly or through further steps. A step in a cycle waits for
+    /// itself.
     pub fn waits_for(&self, step: u8, other: u8) -> bool {
         let (mut seen, mut pending) = ([false; 256], vec![step]);
         while let Some(next) = pending.pop() {

@@ -1,10 +1,11 @@
 //! Acks: cursor arithmetic, the retry budget, and what ends a lease.
 //!
-//! An item is looked up among the messages that the cursor has not passed and retention has not deleted. One that
-//! retention has taken out of a leased batch is unresolvable and the rest of the target goes on, but for one case: the
-//! lowest signal is on it and asks to file it. Its payload is gone, so nothing moves, the lease stays, and all items are
-//! answered [`AckedItem::DeadLetterRejected`]: passing over it would lose a message that somebody wanted kept.
-//! Source: wire contract §2.3.1, with §5's choices that no message above the head is filed, and what a lost one is answered.
+//! An item is looked up among the messages that the cursor has not passed and retention has not deleted. One
+//! that retention has taken out of a leased batch is unresolvable and the rest of the target goes on, but for
+//! one case: the lowest signal is on it and asks to file it. Its payload is gone, so nothing moves, the lease
+//! stays, and all items are answered [`AckedItem::DeadLetterRejected`]: passing over it would lose a message
+//! that somebody wanted kept. Source: wire contract §2.3.1, with §5's choices that no message above the head
+//! is filed, and what a lost one is answered.
 
 mod unleased;
 
@@ -161,7 +162,8 @@ impl PartitionMachine {
                 verdict
             }
         };
-        // The cursor can already be beyond `end`: a group that starts in the future skips pushes while a transaction holds its lane.
+        // The cursor can already be beyond `end`: a group that starts in the future skips pushes while a
+        // transaction holds its lane.
         assert!(
             (state.cursor..=end.max(state.cursor)).contains(&verdict.cursor),
             "lane {}: an ack moves cursor {} to {}, but may only advance it up to {end}",
@@ -393,7 +395,8 @@ fn prefix(items: &[AckItem], found: &[Found], cursor: Offset, end: Option<Offset
     }
 }
 
-/// Whether the last message of a batch is completed after retention has deleted it: nothing is left that could end the lease.
+/// Whether the last message of a batch is completed after retention has deleted it: nothing is left that
+/// could end the lease.
 fn completes_deleted(items: &[AckItem], found: &[Found], lease: Lease) -> bool {
     items.iter().zip(found).any(|(item, found)| {
         let is_last = matches!(found, Found::Deleted(offset) if offset.plus(1) >= lease.batch_end);

@@ -1,8 +1,8 @@
 //! Messages that are addressed to one consumer group: replays of a dead letter for the group that failed it.
 //!
-//! Such a message is in its lane like any other, and a row names its group. The batches of all other groups end before it,
-//! and their cursors skip it. The row stays until the message is deleted, so this also holds after a seek and for groups
-//! that are created later.
+//! Such a message is in its lane like any other, and a row names its group. The batches of all other groups
+//! end before it, and their cursors skip it. The row stays until the message is deleted, so this also holds
+//! after a seek and for groups that are created later.
 
 use std::ops::Range;
 
@@ -14,7 +14,8 @@ use crate::ids::{LaneId, Offset};
 use crate::rows::{LaneRow, RowKey};
 
 impl PartitionMachine {
-    /// Addresses the next message of a lane. Call it before the append, which makes the lane ready for its readers.
+    /// Addresses the next message of a lane. Call it before the append, which makes the lane ready for its
+    /// readers.
     pub(super) fn address_next(&mut self, lane: LaneId, group: String) {
         let offset = self.tables.lanes[&lane].tail;
         self.touch(RowKey::Addressee(lane, offset));

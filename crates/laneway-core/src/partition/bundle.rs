@@ -1,9 +1,10 @@
 //! Transactions: acks and pushes that take effect together or not at all.
 //!
-//! One partition: check, then carry out. Several: each checks its part and *holds* what that rests on. A held (lane, group) has
-//! a lease that does not lapse, and whoever else wants to settle it or to move its cursor is refused for the moment; retention
-//! stops at it; transaction ids are reserved. So the decision can be carried out whenever it comes. Only the deletion of a
-//! queue or a group is not held up: what was to be done there is then done as if it had been a moment earlier.
+//! One partition: check, then carry out. Several: each checks its part and *holds* what that rests on. A held
+//! (lane, group) has a lease that does not lapse, and whoever else wants to settle it or to move its cursor
+//! is refused for the moment; retention stops at it; transaction ids are reserved. So the decision can be
+//! carried out whenever it comes. Only the deletion of a queue or a group is not held up: what was to be done
+//! there is then done as if it had been a moment earlier.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ use crate::rows::{BundleRow, BundleState, Held, Lease, Prepared, RowKey};
 use crate::settings::HIDDEN_QUEUE;
 use crate::time::LeaseTime;
 
-/// Lanes that prepared parts may bear in a slot beyond what it had room for when they were checked: more than fit their bytes.
+/// Lanes that prepared parts may bear in a slot beyond what it had room for when they were checked: more than
+/// fit their bytes.
 const SPARE_LANES: u32 = 1 << 20;
 
 /// What a prepared part counts for beside its messages.
@@ -241,7 +243,8 @@ impl PartitionMachine {
         self.tables.bundles.insert(id, row);
     }
 
-    /// Keeps the lease from lapsing; where there is none, keeps others from taking one. `None` when it is held already.
+    /// Keeps the lease from lapsing; where there is none, keeps others from taking one. `None` when it is
+    /// held already.
     fn hold(
         &mut self,
         id: BundleId,

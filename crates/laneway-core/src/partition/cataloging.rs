@@ -1,10 +1,11 @@
 //! Catalog changes as each partition takes them, in the catalog's order.
 //!
-//! A row may also ride on a push, and come late: after its queue was deleted. It is known for what it is without a memory
-//! of deleted queues. A partition at catalog version V has the row of every live queue that has not changed since V, so an
-//! unknown queue whose row has a version up to V is deleted, or that row is outdated; and the row of a deleted queue is
-//! older than its deletion. So a tombstone stands only while rows await their sweep. (The version of the *row* counts, not
-//! the queue's id: of an old queue that changed lately a partition may learn late.)
+//! A row may also ride on a push, and come late: after its queue was deleted. It is known for what it is
+//! without a memory of deleted queues. A partition at catalog version V has the row of every live queue that
+//! has not changed since V, so an unknown queue whose row has a version up to V is deleted, or that row is
+//! outdated; and the row of a deleted queue is older than its deletion. So a tombstone stands only while rows
+//! await their sweep. (The version of the *row* counts, not the queue's id: of an old queue that changed
+//! lately a partition may learn late.)
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,8 @@ impl PartitionMachine {
         outcome
     }
 
-    /// Takes a queue's row if it is newer than the one here, or, of an unknown queue, than the catalog changes `seen`.
+    /// Takes a queue's row if it is newer than the one here, or, of an unknown queue, than the catalog
+    /// changes `seen`.
     pub(super) fn take_row(&mut self, row: &QueueRow, seen: CatalogVersion, effects: &mut Vec<Effect>) {
         let id = row.id;
         let old = self.tables.queues.get(&id);
@@ -46,7 +48,8 @@ impl PartitionMachine {
         }
     }
 
-    /// Evaluates all lanes of a queue after a change of what it holds back. What was ripe by the old delay stays ripe.
+    /// Evaluates all lanes of a queue after a change of what it holds back. What was ripe by the old delay
+    /// stays ripe.
     fn hold_anew(&mut self, queue: QueueId, old: Holds, new: Holds, effects: &mut Vec<Effect>) {
         let wall = self.wall();
         let lanes: Vec<LaneId> = self.index.queues[&queue].lanes.iter().copied().collect();
@@ -91,8 +94,8 @@ impl PartitionMachine {
         if !self.advance(register.group.version) {
             return outcome;
         }
-        // The row may be older than what is known here and have changed since, further on in the changes. It is of a live queue: a
-        // deletion would have come before the registration.
+        // The row may be older than what is known here and have changed since, further on in the changes. It
+        // is of a live queue: a deletion would have come before the registration.
         self.take_row(&register.queue, CatalogVersion(0), &mut outcome.effects);
         let id = register.queue.id;
         let Some(index) = self.index.queues.get_mut(&id) else {

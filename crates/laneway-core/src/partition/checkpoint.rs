@@ -57,13 +57,14 @@ pub enum LoadError {
 impl PartitionMachine {
     /// Cuts a checkpoint here: of all rows, or of those changed since the last cut.
     ///
-    /// Costs nothing; the rows as of now come out of [`Self::checkpoint_step`] however `apply` goes on. A cut whose
-    /// steps are not done is abandoned first.
+    /// Costs nothing; the rows as of now come out of [`Self::checkpoint_step`] however `apply` goes on. A cut
+    /// whose steps are not done is abandoned first.
     pub fn begin_checkpoint(&mut self, full: bool) {
         self.tracker.begin(full);
     }
 
-    /// The next rows (at most `rows_max`, at least one looked at) of the checkpoint, in key order; done if none is in progress.
+    /// The next rows (at most `rows_max`, at least one looked at) of the checkpoint, in key order; done if
+    /// none is in progress.
     pub fn checkpoint_step(&mut self, rows_max: usize) -> CheckpointStep {
         let Self { tables, tracker, .. } = self;
         tracker.step(rows_max, |after| tables.keys_after(after), |key| tables.row(key))

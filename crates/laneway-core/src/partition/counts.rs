@@ -1,7 +1,7 @@
 //! Counts of lanes, queues and the partition.
 //!
-//! Each queue keeps sums over its lanes. A lane about to change is taken out of them, and put back when the command (or
-//! the head of the entry) is through.
+//! Each queue keeps sums over its lanes. A lane about to change is taken out of them, and put back when the
+//! command (or the head of the entry) is through.
 
 use std::ops::AddAssign;
 
@@ -16,14 +16,16 @@ use crate::rows::{GroupState, LaneRow, Lease, Standing};
 
 /// Counts of a lane as the wire contract derives them (§2.8), at the last stamps.
 ///
-/// The reference cursor is the lowest one of the named groups; without any, that of queue mode; without that, 0.
+/// The reference cursor is the lowest one of the named groups; without any, that of queue mode; without
+/// that, 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaneCounts {
     /// Retained messages.
     pub total: u64,
     /// Those from the reference cursor on, less `processing`.
     pub pending: u64,
-    /// Messages in the largest batch under a live lease: groups often lease the same ones, and their sum would hide a backlog.
+    /// Messages in the largest batch under a live lease: groups often lease the same ones, and their sum
+    /// would hide a backlog.
     pub processing: u64,
     /// `total` less `pending` less `processing`.
     pub completed: u64,
@@ -48,8 +50,8 @@ pub struct QueueCounts {
     pub completed: u64,
     /// Dead letters.
     pub dead_letters: u64,
-    /// Per lane the most that any one group has neither settled nor leased, of the named groups; without any, of queue
-    /// mode; without that, all retained messages.
+    /// Per lane the most that any one group has neither settled nor leased, of the named groups; without any,
+    /// of queue mode; without that, all retained messages.
     pub ready_messages: u64,
     /// Lanes that at least one group can claim.
     pub ready_lanes: u64,
@@ -147,9 +149,11 @@ impl PartitionMachine {
         }
     }
 
-    /// Whether a lane is stuck for the group `name`: its first unsettled batch has failed, or came back unsettled.
+    /// Whether a lane is stuck for the group `name`: its first unsettled batch has failed, or came back
+    /// unsettled.
     ///
-    /// The lane stays stuck while the batch is delivered again. Metrics, the overview and the list of lanes all use this.
+    /// The lane stays stuck while the batch is delivered again. Metrics, the overview and the list of lanes
+    /// all use this.
     #[doc(hidden)]
     pub fn is_stuck(&self, lane: LaneId, view: LaneView<'_>, name: &str, group: GroupView) -> bool {
         let first = group.cursor.max(view.head);

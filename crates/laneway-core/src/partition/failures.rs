@@ -48,7 +48,8 @@ impl PartitionMachine {
         }
     }
 
-    /// From when the controls allow a delivery. `None` if the queue is paused, or the lane exhausted or parked.
+    /// From when the controls allow a delivery. `None` if the queue is paused, or the lane exhausted or
+    /// parked.
     pub(super) fn allowed_from(&self, id: LaneId, lane: &LaneRow, group: GroupNumber) -> Option<WallTime> {
         let expiries = self.failures_of(id, group).and_then(|failures| failures.expiries);
         let is_stopped = self.controls(lane.queue).paused

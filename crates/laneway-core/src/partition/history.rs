@@ -1,7 +1,7 @@
 //! Records failures in the histories of [`crate::history`].
 //!
-//! **Invariants.** A history belongs to an unsettled message, to a dead letter of a lane queue, or to a lane that awaits its
-//! sweep. Nothing else in the machine depends on one.
+//! **Invariants.** A history belongs to an unsettled message, to a dead letter of a lane queue, or to a lane
+//! that awaits its sweep. Nothing else in the machine depends on one.
 
 use std::ops::Range;
 

@@ -1,4 +1,5 @@
-//! An operator's actions on the head of a lane. Each names the head, so a repeat never reaches the next message.
+//! An operator's actions on the head of a lane. Each names the head, so a repeat never reaches the next
+//! message.
 
 use std::ops::Range;
 
@@ -96,7 +97,8 @@ impl PartitionMachine {
         if lease.is_some() {
             return Intervened::Leased;
         }
-        // If a later message of the batch failed, those before it go one at a time, so that it becomes the head.
+        // If a later message of the batch failed, those before it go one at a time, so that it becomes the
+        // head.
         let nack = self
             .failures_of(lane, group)
             .and_then(|failures| failures.nack.as_ref());

@@ -26,8 +26,8 @@ impl PartitionMachine {
         })
     }
 
-    /// Answers from what was kept, or runs the command and keeps its answer. A refusal changed nothing and is not kept: a
-    /// repeat is judged anew, and may succeed.
+    /// Answers from what was kept, or runs the command and keeps its answer. A refusal changed nothing and is
+    /// not kept: a repeat is judged anew, and may succeed.
     pub(super) fn answered(
         &mut self,
         request: Option<&RequestKey>,

@@ -33,7 +33,8 @@ impl PartitionMachine {
         }
     }
 
-    /// Starts a lease, or changes the deadline or batch end of the present one. A lease with another id must be ended first.
+    /// Starts a lease, or changes the deadline or batch end of the present one. A lease with another id must
+    /// be ended first.
     pub(super) fn set_lease(&mut self, lane: LaneId, group: GroupNumber, lease: Lease) {
         let old = self.lane_mut(lane).groups[group.at()]
             .lease
@@ -64,7 +65,8 @@ impl PartitionMachine {
         self.answered(extend.request.as_ref(), |machine| machine.extend_all(extend))
     }
 
-    /// The deadline of a lease that begins now. One so long that it could pass for a held one ends a moment earlier.
+    /// The deadline of a lease that begins now. One so long that it could pass for a held one ends a moment
+    /// earlier.
     pub(super) fn deadline(&self, lease_ms: u64) -> LeaseTime {
         self.now().plus_ms(lease_ms).min(LeaseTime(Lease::HELD.0 - 1))
     }

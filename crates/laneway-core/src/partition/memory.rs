@@ -25,7 +25,8 @@ const ITEM_BYTES: u64 = 32;
 /// The indexes of a queue or a group.
 const INDEX_BYTES: u64 = 1024;
 
-/// A record of the state store without its key, or its share of a kept reply. Either may be the first row of its kind.
+/// A record of the state store without its key, or its share of a kept reply. Either may be the first row of
+/// its kind.
 const RECORD_BYTES: u64 = 512;
 
 impl WeighedKey for RowKey {
@@ -102,7 +103,8 @@ fn lane_bytes(lane: &LaneRow) -> u64 {
 
 #[doc(hidden)]
 impl PartitionMachine {
-    /// The estimated memory of the machine, in bytes. It takes time only for the rows that changed since the last call.
+    /// The estimated memory of the machine, in bytes. It takes time only for the rows that changed since the
+    /// last call.
     pub fn measure_memory(&mut self) -> u64 {
         let tables = &self.tables;
         self.tracker.gauge.settle(|key| tables.weight(key))
@@ -154,7 +156,8 @@ impl PartitionMachine {
         Growth::New(self.new_lane_bytes(queue, lane) + ROW_BYTES + ITEM_BYTES * count(items))
     }
 
-    /// Whether a push takes memory beyond its kept reply. Messages that join a lane without a delay only take disk space.
+    /// Whether a push takes memory beyond its kept reply. Messages that join a lane without a delay only take
+    /// disk space.
     pub fn push_adds_rows(&self, queue: QueueId, lane: &str) -> bool {
         let row = self.tables.queues.get(&queue);
         self.lane_id(queue, lane).is_none()

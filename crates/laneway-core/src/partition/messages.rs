@@ -1,10 +1,10 @@
 //! Message queues in a partition.
 //!
-//! They share the log, the stamps, the checkpoints and the payload store with lane queues, but have their own tables
-//! and lane ids, so no lane command can reach them.
+//! They share the log, the stamps, the checkpoints and the payload store with lane queues, but have their own
+//! tables and lane ids, so no lane command can reach them.
 //!
-//! **Invariants.** Unread messages have no rows. [`Engine::edit_page`] is the only way to change a delivery record, and
-//! [`Engine::refresh`] follows every change of a lane. Indexes are a function of the rows alone.
+//! **Invariants.** Unread messages have no rows. [`Engine::edit_page`] is the only way to change a delivery
+//! record, and [`Engine::refresh`] follows every change of a lane. Indexes are a function of the rows alone.
 
 mod checkpoint;
 mod dead_letter;

@@ -1,4 +1,5 @@
-//! Rejects commands for slots that a split gave away. A misrouted push would create a second lane of the same name.
+//! Rejects commands for slots that a split gave away. A misrouted push would create a second lane of the same
+//! name.
 
 use super::PartitionMachine;
 use crate::command::{Bundle, Command, Nack, Push, WithNacks};

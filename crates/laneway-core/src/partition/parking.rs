@@ -1,7 +1,7 @@
 //! Parked lanes of lane queues. See [`crate::parking`].
 //!
-//! **Invariants.** A lane is parked only in a queue that parks, and only on a message that the group has not settled.
-//! It is then not deliverable, so it is in no index and costs no work.
+//! **Invariants.** A lane is parked only in a queue that parks, and only on a message that the group has not
+//! settled. It is then not deliverable, so it is in no index and costs no work.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +103,8 @@ impl PartitionMachine {
             let retries_used = self.tables.lanes[&id].groups[group.at()].retries_used;
             self.park(id, group, offset, error, retries_used.saturating_add(1));
         } else {
-            // The earlier messages of its batch were not acknowledged. They go first, so that it parks at the head.
+            // The earlier messages of its batch were not acknowledged. They go first, so that it parks at the
+            // head.
             self.isolate(id, group, first..offset.plus(1));
             self.lane_mut(id).groups[group.at()].retries_used = 0;
         }

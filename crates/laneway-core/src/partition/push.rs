@@ -63,7 +63,8 @@ impl PartitionMachine {
         Ok(PlannedPush { lane, items, tail })
     }
 
-    /// Carries a planned push out, whose frames are in `block` of the entry. There must be room if it needs a new lane.
+    /// Carries a planned push out, whose frames are in `block` of the entry. There must be room if it needs a
+    /// new lane.
     pub(super) fn store(
         &mut self,
         push: &Push,
@@ -145,7 +146,8 @@ impl PartitionMachine {
         id
     }
 
-    /// Adds messages at the tail of a live lane, stamped with the entry's wall time; returns the first offset.
+    /// Adds messages at the tail of a live lane, stamped with the entry's wall time; returns the first
+    /// offset.
     pub(super) fn append(&mut self, id: LaneId, count: u32, effects: &mut Vec<Effect>) -> Offset {
         let wall = self.wall();
         let holds = self.holds(self.tables.lanes[&id].queue);
@@ -165,7 +167,8 @@ impl PartitionMachine {
         first
     }
 
-    /// A group that starts at a time still to come, and has nothing before the new messages, passes over them.
+    /// A group that starts at a time still to come, and has nothing before the new messages, passes over
+    /// them.
     fn pass_early(&mut self, id: LaneId, group: GroupNumber, first: Offset) {
         let lane = &self.tables.lanes[&id];
         let start = self.index.queues[&lane.queue].groups[group.at()].start;

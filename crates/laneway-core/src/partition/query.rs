@@ -62,7 +62,8 @@ impl PartitionMachine {
         self.group_number(queue, group).is_some()
     }
 
-    /// A group's registration on a live queue. Its version is that of the first one since the group was last deleted.
+    /// A group's registration on a live queue. Its version is that of the first one since the group was last
+    /// deleted.
     pub fn registration(&self, queue: QueueId, group: &str) -> Option<&GroupRow> {
         let number = self.group_number(queue, group)?;
         self.tables.groups.get(&(queue, number.0))
@@ -151,7 +152,8 @@ impl PartitionMachine {
 
     /// Whether a claim in an entry stamped `now` would find something.
     ///
-    /// Costs up to [`super::Limits::expire_max`] steps when leases have lapsed or lanes have ripened since the last entry.
+    /// Costs up to [`super::Limits::expire_max`] steps when leases have lapsed or lanes have ripened since
+    /// the last entry.
     pub fn claimable(&self, queue: QueueId, group: &str, lane: Option<LaneId>, now: Stamps) -> bool {
         let Some(number) = self.group_number(queue, group) else {
             return false;
@@ -301,7 +303,8 @@ impl PartitionMachine {
             .map(|pin| &self.tables.dead_letters[&pin.2])
     }
 
-    /// Offsets of live lanes that dead letters or message queues hold; one that several hold comes several times.
+    /// Offsets of live lanes that dead letters or message queues hold; one that several hold comes several
+    /// times.
     pub fn pins(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
         self.index
             .pins
@@ -311,7 +314,8 @@ impl PartitionMachine {
             .chain(self.tables.state.pins(self.messages().values()))
     }
 
-    /// Every lane with its head, ascending, those that await a sweep included: what stores must still know of.
+    /// Every lane with its head, ascending, those that await a sweep included: what stores must still know
+    /// of.
     pub fn heads(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
         self.tables
             .lanes

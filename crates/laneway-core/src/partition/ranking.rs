@@ -41,7 +41,8 @@ impl StuckRanking {
         self.parked
     }
 
-    /// Each lane after whether its worst head is parked and that head's backlog: parked ones first, then by backlog.
+    /// Each lane after whether its worst head is parked and that head's backlog: parked ones first, then by
+    /// backlog.
     pub fn worst_first(&self) -> impl Iterator<Item = ((bool, u64), LaneId)> {
         self.order.iter().map(|(worst, lane)| (worst.0, *lane))
     }

@@ -1,7 +1,8 @@
 //! Reclaiming empty lanes.
 //!
-//! Clients save offsets by lane name, and so do dedup rows. A name must therefore never reuse an offset. Instead of a row
-//! per reclaimed lane, each (queue, slot) keeps the highest reclaimed tail, and its new lanes start there.
+//! Clients save offsets by lane name, and so do dedup rows. A name must therefore never reuse an offset.
+//! Instead of a row per reclaimed lane, each (queue, slot) keeps the highest reclaimed tail, and its new
+//! lanes start there.
 
 use std::collections::BTreeSet;
 

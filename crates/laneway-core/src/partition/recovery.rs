@@ -12,14 +12,16 @@ use crate::time::{Stamps, WallTime};
 /// More dead letters than the lost entries can have filed.
 const IDS_SKIPPED: u64 = 1 << 32;
 
-/// A partition that lost everything does not know its last id, so skipped ids also follow the clock at this rate.
+/// A partition that lost everything does not know its last id, so skipped ids also follow the clock at this
+/// rate.
 const IDS_PER_MS: u64 = 64;
 
 /// Leaves half of the 48 bits of a sequence free, whatever the clock says.
 const IDS_BY_CLOCK_MAX: u64 = 1 << 47;
 
 impl PartitionMachine {
-    /// The first checkpoint of a partition that comes back empty. `split` is the latest one that it took part in.
+    /// The first checkpoint of a partition that comes back empty. `split` is the latest one that it took part
+    /// in.
     #[doc(hidden)]
     pub fn empty_rows(partition: PartitionId, split: Option<Split>, now: WallTime) -> Vec<(RowKey, Row)> {
         let mut machine = Self::new(partition, Limits::default());
@@ -34,7 +36,8 @@ impl PartitionMachine {
         keys.filter_map(|key| Some((key, tables.row(key)?))).collect()
     }
 
-    /// Deleted queues of both kinds that still have rows here. They cannot be brought back until those are gone.
+    /// Deleted queues of both kinds that still have rows here. They cannot be brought back until those are
+    /// gone.
     #[doc(hidden)]
     pub fn deleted_queues(&self) -> Vec<QueueId> {
         let of_lanes = self.tables.tombstones.keys().copied();

@@ -48,7 +48,8 @@ impl LaneScan {
         self.next.is_none()
     }
 
-    /// Visits the next lanes until `budget`, which must not be 0, is spent. A lane costs 10, plus 1 per consumer group.
+    /// Visits the next lanes until `budget`, which must not be 0, is spent. A lane costs 10, plus 1 per
+    /// consumer group.
     pub fn step<'a>(
         &mut self,
         machine: &'a PartitionMachine,

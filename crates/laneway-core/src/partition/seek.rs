@@ -75,7 +75,8 @@ impl PartitionMachine {
         self.refresh(id, group, effects);
     }
 
-    /// A group that was to start at a time still to come has started: it no longer passes over what is pushed until then.
+    /// A group that was to start at a time still to come has started: it no longer passes over what is pushed
+    /// until then.
     fn end_wait(&mut self, queue: QueueId, group: GroupNumber) {
         let waits = |start| matches!(start, GroupStart::At(at) if at > self.wall());
         if waits(self.index.queues[&queue].groups[group.at()].start) {

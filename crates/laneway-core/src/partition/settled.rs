@@ -1,4 +1,5 @@
-//! The form in which a replica holds the reply to an ack that ended a lease. A busy partition holds a minute's worth.
+//! The form in which a replica holds the reply to an ack that ended a lease. A busy partition holds a
+//! minute's worth.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -1,7 +1,8 @@
 //! Splitting a partition.
 //!
-//! A row that belongs to a slot moves with it. The other rows are copied: queues, groups, and the recorded replies, whose
-//! keys reveal no slot. Totals stay with the parent, so their sums over the cluster do not change.
+//! A row that belongs to a slot moves with it. The other rows are copied: queues, groups, and the recorded
+//! replies, whose keys reveal no slot. Totals stay with the parent, so their sums over the cluster do not
+//! change.
 
 use super::PartitionMachine;
 use crate::controls::ControlKey;
@@ -13,7 +14,8 @@ use crate::slots::{Split, SplitReply};
 use crate::state::StateKey;
 
 impl PartitionMachine {
-    /// The cluster's partition count after the latest split here, or 0. Smaller slot tables are wrong about this partition.
+    /// The cluster's partition count after the latest split here, or 0. Smaller slot tables are wrong about
+    /// this partition.
     pub fn split_epoch(&self) -> u16 {
         self.tables.split.map_or(0, Split::count)
     }
@@ -33,7 +35,8 @@ impl PartitionMachine {
         }
     }
 
-    /// The child's first checkpoint. It must be durable before the split's entry is applied, which deletes the rows here.
+    /// The child's first checkpoint. It must be durable before the split's entry is applied, which deletes
+    /// the rows here.
     pub fn child_rows(&self, split: Split) -> impl Iterator<Item = (RowKey, Row)> + '_ {
         let table = split.table();
         let rows = self.tables.keys_after(None).filter_map(move |key| {

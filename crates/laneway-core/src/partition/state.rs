@@ -1,7 +1,8 @@
 //! Applies the commands of the state store.
 //!
-//! A transaction is evaluated first, which changes nothing, and then committed. One that spans partitions is evaluated when it is
-//! prepared, and holds its keys until the decision, so its results are final. It shares the keys that it only reads.
+//! A transaction is evaluated first, which changes nothing, and then committed. One that spans partitions is
+//! evaluated when it is prepared, and holds its keys until the decision, so its results are final. It shares
+//! the keys that it only reads.
 
 mod cursors;
 mod evaluate;
@@ -113,7 +114,8 @@ impl PartitionMachine {
         outcome
     }
 
-    /// The error is the reply. Acks and pushes are checked first, because clients must hear of their failures first.
+    /// The error is the reply. Acks and pushes are checked first, because clients must hear of their failures
+    /// first.
     fn check_transaction(
         &mut self,
         lanes: &LaneWork,
@@ -149,7 +151,8 @@ impl PartitionMachine {
         self.put_state_row(key, StateRow::Prepared(Arc::new(prepared)));
     }
 
-    /// Frees the keys of a prepared transaction. If it commits, `payload_at` is where its payload is in the entry's blob.
+    /// Frees the keys of a prepared transaction. If it commits, `payload_at` is where its payload is in the
+    /// entry's blob.
     pub(super) fn finish_state(
         &mut self,
         id: BundleId,

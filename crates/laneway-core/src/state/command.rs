@@ -100,7 +100,8 @@ pub enum Action {
         delay_ms: u64,
         error: String,
     },
-    /// The key of this and of `Holders` is the prefix of a lock's permits. Neither they nor `Renew` may be part of a prepare.
+    /// The key of this and of `Holders` is the prefix of a lock's permits. Neither they nor `Renew` may be
+    /// part of a prepare.
     Acquire {
         owner: Option<String>,
         ttl_seconds: u64,
@@ -178,11 +179,13 @@ pub enum Extent {
     Batch,
     /// No message. The lease ends, and no retry is used.
     Nothing,
-    /// The next messages. The last of them must be at one of the offsets in `last`, so that a repeat settles no further ones.
+    /// The next messages. The last of them must be at one of the offsets in `last`, so that a repeat settles
+    /// no further ones.
     Next { count: u64, last: Vec<Offset> },
 }
 
-/// Leases lanes without a backlog, each with an empty batch, so that one stream runner can close their windows.
+/// Leases lanes without a backlog, each with an empty batch, so that one stream runner can close their
+/// windows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdleClaim {
     pub lease_id: LeaseId,

@@ -30,7 +30,8 @@ impl Kind {
     }
 }
 
-/// `kind ‖ scope ‖ NUL ‖ name`, so that the keys of a scope are adjacent and sorted by name. A scope has no NUL.
+/// `kind ‖ scope ‖ NUL ‖ name`, so that the keys of a scope are adjacent and sorted by name. A scope has no
+/// NUL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key(Box<str>);
 
@@ -92,7 +93,8 @@ impl Key {
         Some(StreamScope::parse(scope)?.lane)
     }
 
-    /// Stream state lives with its lane, and all permits of a lock share a slot. Golden-tested: it never changes.
+    /// Stream state lives with its lane, and all permits of a lock share a slot. Golden-tested: it never
+    /// changes.
     pub fn slot(&self) -> Slot {
         if let Some(lane) = self.lane() {
             return lane.slot();

@@ -21,7 +21,8 @@ pub enum Clock {
     Due,
 }
 
-/// Identifies one version of a record. Ids sort by deadline, so the rows need no further index for expiry or firing.
+/// Identifies one version of a record. Ids sort by deadline, so the rows need no further index for expiry or
+/// firing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RecordId {
     pub clock: Clock,

@@ -12,7 +12,8 @@ use crate::gateway::Gateway;
 
 /// Records a receive in the background, so that consuming never depends on a write to the catalog.
 ///
-/// `source` tells the caller's queues apart. `describe` gives the event's target and detail, and runs only if needed.
+/// `source` tells the caller's queues apart. `describe` gives the event's target and detail, and runs only if
+/// needed.
 pub(crate) fn record_receive<F>(gateway: &Gateway, source: &str, describe: impl FnOnce() -> F)
 where
     F: Future<Output = (String, String)> + Send + 'static,

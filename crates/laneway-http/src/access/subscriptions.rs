@@ -4,7 +4,8 @@ use laneway_node::access::{Denied, Permission, Principal};
 use laneway_topics::internal::Endpoint;
 use laneway_webhook::internal::redact_url;
 
-/// The rights needed to make, change or delete a subscription. It reads the topic's messages and writes them elsewhere.
+/// The rights needed to make, change or delete a subscription. It reads the topic's messages and writes them
+/// elsewhere.
 pub(crate) fn check_subscription(
     caller: &Principal,
     topic: &str,

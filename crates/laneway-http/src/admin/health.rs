@@ -32,7 +32,8 @@ pub(crate) async fn ready(gateway: Gateway, _: Request) -> Result<Response, ApiE
     Ok(probe(&gateway, gateway.node.readiness()))
 }
 
-/// For an orchestrator: whether the node can do its share. The loss of some partitions must not take every node out of service.
+/// For an orchestrator: whether the node can do its share. The loss of some partitions must not take every
+/// node out of service.
 pub(crate) async fn node_ready(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     Ok(probe(&gateway, gateway.node.own_readiness()))
 }

@@ -124,7 +124,8 @@ pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, A
     Ok(page.into_response())
 }
 
-/// Whether `Accept` prefers text (as Prometheus does) to JSON. A bare `*/*` gets JSON, which the published clients read.
+/// Whether `Accept` prefers text (as Prometheus does) to JSON. A bare `*/*` gets JSON, which the published
+/// clients read.
 fn prefers_text(headers: &HeaderMap) -> bool {
     let (mut text, mut json) = (0.0f32, 0.0f32);
     for value in headers

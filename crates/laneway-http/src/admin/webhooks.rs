@@ -25,7 +25,8 @@ pub(super) fn totals(page: &mut Page, messages: &Messages) {
     }
 }
 
-/// Every subscription that is not paused and whose node reports an attempt. Without one, 0 failures would read as healthy.
+/// Every subscription that is not paused and whose node reports an attempt. Without one, 0 failures would
+/// read as healthy.
 #[rustfmt::skip]
 pub(super) async fn subscriptions(page: &mut Page, messages: &Messages) {
     let mut all = messages.local_subscriptions();

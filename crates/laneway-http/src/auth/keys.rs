@@ -1,6 +1,7 @@
 //! Parses the keys that verify JWTs.
 //!
-//! Text that looks like a public key is parsed or rejected, and never used as an HMAC secret: anyone could sign tokens with it.
+//! Text that looks like a public key is parsed or rejected, and never used as an HMAC secret: anyone could
+//! sign tokens with it.
 
 use std::fmt;
 

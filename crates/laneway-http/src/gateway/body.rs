@@ -34,7 +34,8 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are decompressed before the limits are checked and other tasks may run.
 const GZIP_STEP_BYTES: u64 = 256 * 1024;
 
-/// When the memory is full, essential bodies of up to this size are paid from a reserve, which is a fraction of the total.
+/// When the memory is full, essential bodies of up to this size are paid from a reserve, which is a fraction
+/// of the total.
 const ESSENTIAL_BYTES_MAX: usize = 256 * 1024;
 const RESERVE_SHARE: u64 = 32;
 
@@ -98,7 +99,8 @@ impl BodyReader {
 
     /// Receives a whole body.
     ///
-    /// Errors: 413 over the bound of one body, 429 over the bound of all, 408 without progress, 400 on a broken transfer.
+    /// Errors: 413 over the bound of one body, 429 over the bound of all, 408 without progress, 400 on a
+    /// broken transfer.
     pub(crate) async fn read(
         &self,
         headers: &HeaderMap,
@@ -211,7 +213,8 @@ impl BodyReader {
         Ok(Received { bytes, length, held })
     }
 
-    /// Unpacks a zstd frame that a body holds, of `bytes` bytes by its word. They count as if they had been received.
+    /// Unpacks a zstd frame that a body holds, of `bytes` bytes by its word. They count as if they had been
+    /// received.
     ///
     /// Errors: as [`BodyReader::read`] for the bounds, 400 for a frame that holds something else.
     pub(crate) fn unpack(
@@ -235,8 +238,8 @@ impl BodyReader {
         u64::try_from(self.body_bytes_max).unwrap_or(u64::MAX)
     }
 
-    /// Has a body count for `bytes` more. Errors: as [`BodyReader::read`] for the bounds; what a body takes beyond its own bytes has
-    /// the bound of a body.
+    /// Has a body count for `bytes` more. Errors: as [`BodyReader::read`] for the bounds; what a body takes
+    /// beyond its own bytes has the bound of a body.
     pub(crate) fn charge(&self, received: &mut Received, bytes: u64) -> Result<(), ApiError> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         received.length = received.length.saturating_add(bytes);
@@ -312,8 +315,8 @@ fn is_gzip(headers: &HeaderMap, body: &[u8]) -> bool {
     body.starts_with(b"\x1f\x8b") && encoding.is_some_and(|name| name.to_ascii_lowercase().contains("gzip"))
 }
 
-/// Receives and drops the rest of a refused body: closing a connection with unread bytes would reset it, and its sender
-/// might never see the answer.
+/// Receives and drops the rest of a refused body: closing a connection with unread bytes would reset it, and
+/// its sender might never see the answer.
 pub(crate) async fn discard(headers: &HeaderMap, body: Body) {
     // Whoever waits for `100 Continue` has sent nothing yet: asking for the rest would make it send all.
     if !headers.contains_key(header::EXPECT) {

@@ -9,7 +9,8 @@ use prometheus_client::metrics::histogram::Histogram;
 /// Seconds over which the request rate is taken.
 const RATE_SECONDS: u64 = 10;
 
-/// Slots of the ring of seconds; more than [`RATE_SECONDS`], so that the running second never lands on a counted one.
+/// Slots of the ring of seconds; more than [`RATE_SECONDS`], so that the running second never lands on a
+/// counted one.
 const RING_SLOTS: usize = 16;
 
 const _: () = assert!(RING_SLOTS as u64 > RATE_SECONDS + 1);
@@ -83,7 +84,8 @@ impl Counts {
         self.verbs.values().flat_map(VerbCounts::requests).sum()
     }
 
-    /// Requests per second over the last [`RATE_SECONDS`] full seconds, or since the start if that is shorter.
+    /// Requests per second over the last [`RATE_SECONDS`] full seconds, or since the start if that is
+    /// shorter.
     pub(crate) fn rate(&self) -> f64 {
         self.rate_at(self.started.elapsed().as_secs())
     }

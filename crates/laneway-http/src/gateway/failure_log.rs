@@ -1,9 +1,10 @@
-//! Log lines for failed requests: each reason at most once in [`INTERVAL`], with the number of those left out.
+//! Log lines for failed requests: each reason at most once in [`INTERVAL`], with the number of those left
+//! out.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tracing::{Level, debug, error, warn};
 
 use crate::error::Failure;
@@ -50,7 +51,7 @@ impl FailureLog {
 
     /// Whether a line is due, and how many were left out since the last one.
     fn due(&self, verb: &'static str, code: &'static str, now: Instant) -> Option<u64> {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.lines.lock();
         let Some(line) = lines.get_mut(&(verb, code)) else {
             lines.insert(
                 (verb, code),

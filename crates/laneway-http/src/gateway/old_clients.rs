@@ -1,7 +1,7 @@
 //! The setting `omit_burst_for_old_clients`.
 //!
-//! The Rust client of release 0.3 rejects a rate that has a `burst`. That of 0.4 reads it, and sends the same requests.
-//! No response suits both, so the operator chooses.
+//! The Rust client of release 0.3 rejects a rate that has a `burst`. That of 0.4 reads it, and sends the same
+//! requests. No response suits both, so the operator chooses.
 
 use axum::http::{HeaderMap, header};
 use laneway_node::internal::Rate;

@@ -1,10 +1,12 @@
 //! Rejects sends before their bodies are parsed, while the cluster does not keep up with them.
 //!
-//! A partition's leader rejects too, but only after the gateway has spent most of a request's CPU time on it. As in CoDel, the
-//! sign of overload is that *no* send is fast: a burst, or one partition without a quorum, leaves others fast.
+//! A partition's leader rejects too, but only after the gateway has spent most of a request's CPU time on it.
+//! As in CoDel, the sign of overload is that *no* send is fast: a burst, or one partition without a quorum,
+//! leaves others fast.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::ApiError;
 
@@ -71,7 +73,7 @@ impl Shedder {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,4 +1,5 @@
-//! `/v1/lanes`: listing and freeing stuck lanes and blocked FIFO groups. Also deleting a message and retrying a webhook.
+//! `/v1/lanes`: listing and freeing stuck lanes and blocked FIFO groups. Also deleting a message and retrying
+//! a webhook.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -196,7 +197,8 @@ async fn read_action(gateway: Gateway, request: Request) -> Result<Call, ApiErro
     read_strictly(gateway, request, &[&HEAD[..], &["dryRun"]].concat()).await
 }
 
-/// Rejects a parameter without a value: ignoring it would select more than was meant. Queues and lanes may have the empty name.
+/// Rejects a parameter without a value: ignoring it would select more than was meant. Queues and lanes may
+/// have the empty name.
 async fn read_strictly(gateway: Gateway, request: Request, parameters: &[&str]) -> Result<Call, ApiError> {
     let call = Call::read(gateway, request, parameters).await?;
     let is_empty = |name: &&str| !matches!(*name, "queue" | "lane") && call.query.text(name).is_none();

@@ -13,7 +13,8 @@ const REPEATABLE: [&str; 4] = ["onExhausted", "limits", "deadLetterOnExpiry", "e
 /// More than any such body has fields, in all their spellings.
 const MEMBERS_MAX: usize = 64;
 
-/// The body with only the last value of each repeatable field. An invalid body is left for the parser to report.
+/// The body with only the last value of each repeatable field. An invalid body is left for the parser to
+/// report.
 pub(crate) fn without_repeats(body: &[u8]) -> Cow<'_, [u8]> {
     let (mut reader, mut members) = (serde_json::Deserializer::from_slice(body), Members::default());
     if reader.deserialize_map(&mut members).is_err() || reader.end().is_err() || !members.has_repeats {

@@ -1,4 +1,5 @@
-//! The binary forms of the Queen contract that clients may send in place of JSON bodies. All integers are little-endian.
+//! The binary forms of the Queen contract that clients may send in place of JSON bodies. All integers are
+//! little-endian.
 //!
 //! ```text
 //! push:         "QPB1" ‖ u8 flags ‖ [u32 bytes unpacked, with PACKED] ‖ u32 groups ‖ groups
@@ -8,8 +9,8 @@
 //! with FRAMES:  u32 bytes ‖ one zstd frame of messages: u32 bytes ‖ u8 0 ‖ 16 bytes of id ‖ u16 bytes ‖ transaction id ‖ payload
 //! ```
 //!
-//! Names and payloads are checked as those of JSON bodies are. What is unpacked counts as if it had been received, and so do 256
-//! bytes for each message.
+//! Names and payloads are checked as those of JSON bodies are. What is unpacked counts as if it had been
+//! received, and so do 256 bytes for each message.
 
 use std::sync::Arc;
 
@@ -257,7 +258,8 @@ impl Reader {
         }
     }
 
-    /// Transaction id and payload of a message as its client frames it. Its own id is the transaction id when it has no other.
+    /// Transaction id and payload of a message as its client frames it. Its own id is the transaction id when
+    /// it has no other.
     fn frame(&mut self) -> Result<(Bytes, Bytes), ApiError> {
         let bytes = self.u32()?;
         let mut frame = Self {

@@ -1,5 +1,5 @@
-//! `GET /api/v1/status`, `/status/analytics`, `/analytics/system-metrics` and `/analytics/worker-metrics`: what dashboards draw.
-//! `GET` and `POST /api/v1/system/maintenance`, `/system/maintenance/pop`
+//! `GET /api/v1/status`, `/status/analytics`, `/analytics/system-metrics` and `/analytics/worker-metrics`:
+//! what dashboards draw. `GET` and `POST /api/v1/system/maintenance`, `/system/maintenance/pop`
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -274,7 +274,8 @@ fn width(span_minutes: u64) -> u32 {
 }
 
 impl Point {
-    /// A replica that was set up anew between the samples has counted less than before: that shows as nothing.
+    /// A replica that was set up anew between the samples has counted less than before: that shows as
+    /// nothing.
     fn add(&mut self, before: &Sample, after: &Sample) {
         self.seen_us += after.at.0.saturating_sub(before.at.0);
         self.pushed += after.pushed.saturating_sub(before.pushed);

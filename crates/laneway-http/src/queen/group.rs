@@ -1,5 +1,6 @@
-//! `GET /api/v1/consumer-groups`, `GET` and `DELETE /api/v1/consumer-groups/:group`, `GET /api/v1/consumer-groups/lagging`,
-//! `DELETE /api/v1/consumer-groups/:group/queues/:queue`, `POST /api/v1/consumer-groups/:group/subscription`
+//! `GET /api/v1/consumer-groups`, `GET` and `DELETE /api/v1/consumer-groups/:group`,
+//! `GET /api/v1/consumer-groups/lagging`, `DELETE /api/v1/consumer-groups/:group/queues/:queue`,
+//! `POST /api/v1/consumer-groups/:group/subscription`
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Responses of the listings that carry payloads. A page that is larger than its share of the response budget is streamed in parts.
+//! Responses of the listings that carry payloads. A page that is larger than its share of the response budget
+//! is streamed in parts.
 
 use std::time::Duration;
 
@@ -24,11 +25,13 @@ pub(super) trait Listing: Send + 'static {
     /// The route's label in the log.
     const VERB: &str;
 
-    /// Reads the next part and writes its JSON. Returns whether it was the last. After a retryable error it can be called again.
+    /// Reads the next part and writes its JSON. Returns whether it was the last. After a retryable error it
+    /// can be called again.
     fn write_part(&mut self, text: &mut Vec<u8>) -> impl Future<Output = Result<bool, ApiError>> + Send;
 }
 
-/// An error in the first part gets its status. A later one breaks the connection, so that no client sees a short page.
+/// An error in the first part gets its status. A later one breaks the connection, so that no client sees a
+/// short page.
 pub(super) async fn respond(gateway: Gateway, mut listing: impl Listing) -> Result<Response, ApiError> {
     let (first, is_last) = part(&gateway, &mut listing).await?;
     if is_last {
@@ -124,7 +127,8 @@ impl ArrayWriter {
     }
 }
 
-/// Closes the last array and writes the members after it. `rest` is the response with empty arrays, which come first in it.
+/// Closes the last array and writes the members after it. `rest` is the response with empty arrays, which
+/// come first in it.
 pub(super) fn write_end(text: &mut Vec<u8>, rest: &impl Serialize) {
     let rest = serde_json::to_string(rest).expect("plain data is written to memory");
     let end = rest.rfind("[]").expect("the response has an empty array");

@@ -110,7 +110,8 @@ async fn answer(
     if !queue.is_empty() {
         kinds::reject_message_queues(gateway, request, std::iter::once(&*queue)).await?;
     }
-    // A shutdown ends the wait and not the pop: messages settled at delivery must reach the client that is here for them.
+    // A shutdown ends the wait and not the pop: messages settled at delivery must reach the client that is
+    // here for them.
     let again = if pop.auto_ack {
         POP_AGAIN_AUTO_ACK
     } else {
@@ -294,7 +295,8 @@ pub(super) fn subscription_mode(mode: Option<&str>, default: GroupStart) -> Grou
     }
 }
 
-/// The answer's body. Asking for its first frame counts as delivery; being dropped before gives the claim back.
+/// The answer's body. Asking for its first frame counts as delivery; being dropped before gives the claim
+/// back.
 struct PopBody {
     reply: Option<PopReply>,
     frames: std::vec::IntoIter<Bytes>,

@@ -1,5 +1,5 @@
-//! `GET /api/v1/resources/queues`, `GET` and `DELETE /api/v1/resources/queues/:queue`, `GET /api/v1/status/queues`, `GET
-//! /api/v1/status/queues/:queue`, `POST /api/v1/stats/refresh`
+//! `GET /api/v1/resources/queues`, `GET` and `DELETE /api/v1/resources/queues/:queue`,
+//! `GET /api/v1/status/queues`, `GET /api/v1/status/queues/:queue`, `POST /api/v1/stats/refresh`
 
 use std::borrow::Cow;
 

@@ -1,4 +1,5 @@
-//! `POST /api/v1/consumer-groups/:group/queues/:queue/seek`, `POST …/queues/:queue/partitions/:partition/seek`
+//! `POST /api/v1/consumer-groups/:group/queues/:queue/seek`,
+//! `POST …/queues/:queue/partitions/:partition/seek`
 
 use axum::extract::Request;
 use axum::http::StatusCode;

@@ -1,6 +1,7 @@
 //! Handlers of the state store: KV, locks, timers and streams.
 //!
-//! Each call is validated as a whole before anything is done. A key's queue patterns also apply to namespaces and lock names.
+//! Each call is validated as a whole before anything is done. A key's queue patterns also apply to namespaces
+//! and lock names.
 
 pub(crate) mod cycle;
 pub(crate) mod kv;

@@ -163,7 +163,8 @@ async fn list(gateway: Gateway, filter: TraceFilter, pagination: Pagination) -> 
     listing::respond(gateway, traces).await
 }
 
-/// The response has every row twice, under `traces` and `events`. A page of several parts is therefore read twice.
+/// The response has every row twice, under `traces` and `events`. A page of several parts is therefore read
+/// twice.
 struct Traces {
     reader: TraceReader,
     pagination: Pagination,

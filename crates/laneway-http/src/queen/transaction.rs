@@ -135,7 +135,8 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
 }
 
 impl Parsed {
-    /// Sends pushes to message queues if the request asks for that, and checks the caller's rights to acks and messages.
+    /// Sends pushes to message queues if the request asks for that, and checks the caller's rights to acks
+    /// and messages.
     async fn admit(&mut self, gateway: &Gateway, parts: &Parts) -> Result<(), ApiError> {
         let (caller, request) = (caller(&parts.extensions), &mut self.request);
         if !request.pushes.is_empty() || self.messages.iter().any(MessageOp::is_send) {

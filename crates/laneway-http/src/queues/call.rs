@@ -36,7 +36,8 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Receives the request. Like an unknown field, a query parameter that is not in `parameters` is rejected.
+    /// Receives the request. Like an unknown field, a query parameter that is not in `parameters` is
+    /// rejected.
     pub(crate) async fn read(
         gateway: Gateway,
         request: Request,
@@ -104,7 +105,8 @@ impl Call {
         self.authorize(&text, ErrorCode::QueueNotFound).await
     }
 
-    /// Confines an id or a name to the caller's project and queue patterns. `missing` is the code for an unknown id.
+    /// Confines an id or a name to the caller's project and queue patterns. `missing` is the code for an
+    /// unknown id.
     pub(crate) async fn authorize(&self, text: &str, missing: ErrorCode) -> Result<QueueRef, ApiError> {
         let caller = self.caller();
         let queue = QueueRef::new(caller.project(), text.trim());

@@ -1,4 +1,5 @@
-//! Records the requests that belong in the audit trail. The route's permission decides, so no handler can forget it.
+//! Records the requests that belong in the audit trail. The route's permission decides, so no handler can
+//! forget it.
 
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
@@ -56,7 +57,8 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         Permission::SchedulesManage if method != "delete" => Some(AuditAction::Schedule),
         // The catalog records key changes itself.
         Permission::Keys => None,
-        // Deleting a key or a timer is a worker's everyday traffic, like an ack. The KV handlers record a freed lock.
+        // Deleting a key or a timer is a worker's everyday traffic, like an ack. The KV handlers record a
+        // freed lock.
         Permission::Send | Permission::StateWrite => None,
         _ => (method == "delete").then_some(AuditAction::Delete),
     }
@@ -72,7 +74,8 @@ pub(super) struct Audited {
 }
 
 impl Audited {
-    /// Runs the handler and records its outcome, in a task of its own so that disconnecting does not evade the record.
+    /// Runs the handler and records its outcome, in a task of its own so that disconnecting does not evade
+    /// the record.
     pub(super) async fn run(
         self,
         handler: impl Future<Output = Response> + Send + 'static,

@@ -15,8 +15,8 @@ use crate::error::ApiError;
 /// Smaller responses fit into the socket's buffer at once.
 const CHARGED_BYTES_MIN: u64 = 16 * 1024;
 
-/// Refuses a large response that was built without a reservation, if the memory is full. That bounds reads from the catalog,
-/// whose size is unknown beforehand, and still serves the small ones.
+/// Refuses a large response that was built without a reservation, if the memory is full. That bounds reads
+/// from the catalog, whose size is unknown beforehand, and still serves the small ones.
 pub(super) fn check_room(response: &Response, charge: &Charge) -> Result<(), ApiError> {
     if response.status().is_success() && response.body().size_hint().lower() >= CHARGED_BYTES_MIN {
         charge.check_room()?;
@@ -36,7 +36,8 @@ pub(super) fn body(inner: Body, mut charge: Charge) -> Body {
     })
 }
 
-/// A body or one of its frames. hyper drops the body before it has written the last frames, so each shares the charge.
+/// A body or one of its frames. hyper drops the body before it has written the last frames, so each shares
+/// the charge.
 struct Charged<T> {
     inner: T,
     charge: Arc<Charge>,

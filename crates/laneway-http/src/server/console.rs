@@ -1,4 +1,5 @@
-//! Serves the web console. Its views read the public routes in process, with the credentials of the browser's request.
+//! Serves the web console. Its views read the public routes in process, with the credentials of the browser's
+//! request.
 
 use std::pin::Pin;
 

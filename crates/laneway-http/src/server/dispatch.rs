@@ -1,7 +1,7 @@
 //! The steps that every request goes through: routing, access check, handler, metrics and logging.
 //!
-//! A request's future is copied several times, and is as large as its largest branch. So rare branches are boxed, and futures are
-//! pinned before they are passed to a wrapper.
+//! A request's future is copied several times, and is as large as its largest branch. So rare branches are
+//! boxed, and futures are pinned before they are passed to a wrapper.
 
 use std::pin::{Pin, pin};
 use std::time::Instant;
@@ -147,7 +147,8 @@ async fn handle_audited(
         .unwrap_or_else(|error| error_response(error, route.operation.path))
 }
 
-/// An SQS or SNS request has no route: its action and signature depend on its body, so the adapter authorizes and audits it.
+/// An SQS or SNS request has no route: its action and signature depend on its body, so the adapter authorizes
+/// and audits it.
 async fn run_aws(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -> Response {
     let (bytes, started) = (expected_body_bytes(&request), Instant::now());
     let mut handler = Box::pin(aws::respond(gateway, protocol, request));
@@ -155,7 +156,8 @@ async fn run_aws(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -
         .responses
         .scope(offload_future(bytes, handler.as_mut()))
         .await;
-    // These labels are those of the actions that neither send nor receive. Only their reads have large responses.
+    // These labels are those of the actions that neither send nor receive. Only their reads have large
+    // responses.
     let service = Service::ALL.into_iter().find(|service| service.name() == label);
     let response = match service.map(|service| (service, charged::check_room(&response, &charge))) {
         Some((service, Err(error))) => protocol.failure(service, &error.into()),
@@ -226,7 +228,8 @@ pub(super) fn error_response(error: ApiError, path: &str) -> Response {
     error.into_response()
 }
 
-/// The request's id for the log, and whether its answer must tell a position. What a route takes no notice of is checked as well.
+/// The request's id for the log, and whether its answer must tell a position. What a route takes no notice of
+/// is checked as well.
 fn own_headers(headers: &HeaderMap) -> Result<(Option<String>, bool), ApiError> {
     let request_id = only_value(headers, REQUEST_ID_HEADER)?.and_then(|value| value.to_str().ok());
     Ok((request_id.map(str::to_owned), wants_position(headers)?))

@@ -49,7 +49,8 @@ pub(super) fn is_refusable_read(route: &Route) -> bool {
     is_read && route.permission != Permission::Receive && !is_essential(route)
 }
 
-/// Whether a cluster that is handed over or superseded still serves the route. The console needs `/v1/me` to show why.
+/// Whether a cluster that is handed over or superseded still serves the route. The console needs `/v1/me` to
+/// show why.
 pub(super) fn passes_fence(route: &Route) -> bool {
     use Permission::{Cluster, Monitor, Public};
     matches!(route.permission, Public | Monitor | Cluster) || route.operation.path == "/v1/me"

@@ -18,7 +18,8 @@ use crate::names::only_value;
 
 static ANONYMOUS: LazyLock<Principal> = LazyLock::new(Principal::anonymous);
 
-/// Operators need these most when the catalog has no quorum to confirm their key. They change nothing and name no queue.
+/// Operators need these most when the catalog has no quorum to confirm their key. They change nothing and
+/// name no queue.
 const STATUS_PATHS: [&str; 8] = [
     "/admin/v1/archive",
     "/admin/v1/status",

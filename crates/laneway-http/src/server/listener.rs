@@ -30,16 +30,19 @@ use super::{dispatch, platform, router};
 use crate::gateway::{FromOwnAddress, Gateway, OverMemory, OverTls};
 use crate::options::{HttpOptions, HttpSettings};
 
-/// Pause after a failed accept that says something of this process (no file descriptors left), not of one peer.
+/// Pause after a failed accept that says something of this process (no file descriptors left), not of one
+/// peer.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// A client that takes nothing of its answer is cut off after this time, or after that for a body, if that is longer.
+/// A client that takes nothing of its answer is cut off after this time, or after that for a body, if that is
+/// longer.
 const SILENCE_MIN: Duration = Duration::from_secs(30);
 
 /// The buffers of a TLS session.
 const TLS_BYTES: u64 = 48 << 10;
 
-/// Connections over a limit may take this fraction of the memory, but there is always room for [`OVERFLOW_MIN`].
+/// Connections over a limit may take this fraction of the memory, but there is always room for
+/// [`OVERFLOW_MIN`].
 const OVERFLOW_SHARE: u64 = 32;
 const OVERFLOW_MIN: usize = 64;
 
@@ -49,8 +52,8 @@ const FAREWELL: Duration = Duration::from_millis(50);
 /// Serves the API of `node` on `listener` until `shutdown` resolves.
 ///
 /// Then it accepts no more, answers waiting pops with 204 at once, lets running requests finish for
-/// [`HttpOptions::shutdown_timeout`], and returns. The node is not shut down. Cancel safety: dropping the future cuts every
-/// connection. Errors: none for now; a failed accept is logged and tried again.
+/// [`HttpOptions::shutdown_timeout`], and returns. The node is not shut down. Cancel safety: dropping the
+/// future cuts every connection. Errors: none for now; a failed accept is logged and tried again.
 pub async fn serve(
     listener: TcpListener,
     node: Node,
@@ -147,8 +150,8 @@ fn report(ended: Result<(), JoinError>) {
 struct Connection {
     stream: TcpStream,
     peer: SocketAddr,
-    /// The one address that is listened on. With all of them there is loopback, and a container's own address is that of whoever
-    /// forwards connections into it.
+    /// The one address that is listened on. With all of them there is loopback, and a container's own address
+    /// is that of whoever forwards connections into it.
     own: Option<IpAddr>,
     slot: Arc<Slot>,
     large_heads: Arc<Semaphore>,
@@ -156,7 +159,8 @@ struct Connection {
 }
 
 impl Connection {
-    /// Neither generic nor async, so the code that serves requests is compiled in this crate, at its optimization level.
+    /// Neither generic nor async, so the code that serves requests is compiled in this crate, at its
+    /// optimization level.
     fn spawn(self, tasks: &mut JoinSet<()>, closing: watch::Receiver<bool>) {
         tasks.spawn(self.run(closing));
     }

@@ -1,7 +1,8 @@
 //! Charges a connection's read buffer before it grows.
 //!
-//! hyper keeps a whole request head in that buffer, doubles the buffer whenever a read fills it, and keeps it while the
-//! connection is idle. So this limits the size of each read, and ends a connection whose head outgrows what can be charged.
+//! hyper keeps a whole request head in that buffer, doubles the buffer whenever a read fills it, and keeps it
+//! while the connection is idle. So this limits the size of each read, and ends a connection whose head
+//! outgrows what can be charged.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -1,7 +1,8 @@
 //! Connections beyond `connections_max`, or beyond the memory for connections.
 //!
-//! Leaving them in the listener's queue would make a busy node look dead to its supervisor. So they are accepted: a probe or a
-//! scrape is answered at once, and any other request waits a few seconds for a free connection.
+//! Leaving them in the listener's queue would make a busy node look dead to its supervisor. So they are
+//! accepted: a probe or a scrape is answered at once, and any other request waits a few seconds for a free
+//! connection.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -34,7 +35,8 @@ impl Overflow {
         }
     }
 
-    /// Evicts a connection if none is free, so that silent and waiting clients cannot keep probes out. Cancel safe.
+    /// Evicts a connection if none is free, so that silent and waiting clients cannot keep probes out. Cancel
+    /// safe.
     pub(super) async fn make_room(&mut self) {
         while self.is_full() {
             let is_served = |slot: &Weak<Slot>| slot.upgrade().is_some_and(|slot| slot.is_served());

@@ -104,7 +104,8 @@ struct Fallbacks {
     remaining: Vec<Uri>,
 }
 
-/// Removes more stray slashes from the request's URI. Once none is left, it restores the URI and returns false.
+/// Removes more stray slashes from the request's URI. Once none is left, it restores the URI and returns
+/// false.
 pub(super) fn remove_stray_slashes(request: &mut Request) -> bool {
     let tried = request.extensions_mut().remove::<Fallbacks>();
     let mut fallbacks = tried.unwrap_or_else(|| Fallbacks {

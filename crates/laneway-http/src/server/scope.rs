@@ -1,4 +1,5 @@
-//! Holds a key to its project and its queue patterns on the Queen routes. A route that is not classified here is denied.
+//! Holds a key to its project and its queue patterns on the Queen routes. A route that is not classified here
+//! is denied.
 
 use axum::http::Uri;
 use laneway_node::access::{Denied, LaneObject, Principal};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -11,6 +11,7 @@ use axum::response::Response;
 use laneway_node::budget::ConnectionCharge;
 use laneway_node::memory::MemoryAccount;
 use laneway_node::{ErrorClass, RequestError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::sleep;
 
@@ -37,7 +38,8 @@ pub(super) struct Slot {
     /// Set once the connection is within both limits.
     permit: OnceLock<OwnedSemaphorePermit>,
     charge: Mutex<ConnectionCharge>,
-    /// Rises when a request's head is complete and again when its response is ready, so it is odd during a request.
+    /// Rises when a request's head is complete and again when its response is ready, so it is odd during a
+    /// request.
     steps: AtomicU64,
     /// Whether it has a request that is being served although the connection is not admitted.
     is_served: AtomicBool,
@@ -74,7 +76,7 @@ impl Slot {
     }
 
     pub(super) fn charge(&self) -> MutexGuard<'_, ConnectionCharge> {
-        self.charge.lock().unwrap_or_else(PoisonError::into_inner)
+        self.charge.lock()
     }
 
     /// How many requests have begun, and whether further bytes belong to the head of the next one.
@@ -111,7 +113,8 @@ impl Slot {
         }
     }
 
-    /// Serves a request on a connection that is not admitted. The connection ends with the response, unless it is admitted now.
+    /// Serves a request on a connection that is not admitted. The connection ends with the response, unless
+    /// it is admitted now.
     pub(super) async fn respond_over_limit(&self, gateway: Gateway, mut request: Request) -> Response {
         let mut response = if is_probe(request.uri().path()) {
             self.is_served.store(true, Relaxed);

@@ -1,4 +1,5 @@
-//! The listener of a standby. It sends clients to the other site, and serves probes, metrics and its two admin routes.
+//! The listener of a standby. It sends clients to the other site, and serves probes, metrics and its two
+//! admin routes.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -58,7 +59,8 @@ struct Site {
     master_key: Option<MasterKey>,
 }
 
-/// Serves `standby` until `shutdown` resolves. The listener stays open, so that the promoted node can take it over.
+/// Serves `standby` until `shutdown` resolves. The listener stays open, so that the promoted node can take it
+/// over.
 pub async fn serve_standby(
     listener: &TcpListener,
     standby: Standby,

@@ -1,4 +1,5 @@
-//! Reads the ARNs of topics and subscriptions. All regions and accounts share one namespace, so only the name and id count.
+//! Reads the ARNs of topics and subscriptions. All regions and accounts share one namespace, so only the name
+//! and id count.
 
 use laneway_node::messages::ResourceId;
 use laneway_topics::internal::TopicRef;

@@ -1,4 +1,5 @@
-//! Attributes of topics and subscriptions. Those that `/v1` lacks are stored in their metadata, as they were given.
+//! Attributes of topics and subscriptions. Those that `/v1` lacks are stored in their metadata, as they were
+//! given.
 
 use std::collections::BTreeMap;
 
@@ -146,7 +147,8 @@ pub(super) fn edit_subscription(settings: &mut SubscriptionSettings, given: &Att
     Ok(())
 }
 
-/// Adds the attributes that can be set to `all`. A policy is echoed as it was given, unless another API has changed it since.
+/// Adds the attributes that can be set to `all`. A policy is echoed as it was given, unless another API has
+/// changed it since.
 pub(super) fn describe_subscription(call: &Call, settings: &SubscriptionSettings, all: &mut Value) {
     all["RawMessageDelivery"] = settings.raw.into();
     if let Some(filter) = &settings.filter {
@@ -269,7 +271,8 @@ fn parse_retry(text: &str, path: &[&str]) -> Result<Option<RetryPolicy>> {
     }))
 }
 
-/// For a subscription whose retries were set through another API. The request policy that was `given` still applies.
+/// For a subscription whose retries were set through another API. The request policy that was `given` still
+/// applies.
 fn describe_delivery(retry: Option<RetryPolicy>, given: Option<&str>) -> Option<String> {
     let mut policy = Value::Null;
     if let Some(retry) = retry {

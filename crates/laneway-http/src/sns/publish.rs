@@ -32,7 +32,8 @@ pub(super) async fn many(call: &Call, mut params: Params) -> Result<Value> {
     Ok(batch::output(call, ids, results))
 }
 
-/// Returns one result for each entry. As in Amazon's service, a missing FIFO id or a bad attribute fails them all.
+/// Returns one result for each entry. As in Amazon's service, a missing FIFO id or a bad attribute fails them
+/// all.
 async fn publish(
     call: &Call,
     publisher: Publisher,

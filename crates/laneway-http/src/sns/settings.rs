@@ -1,4 +1,5 @@
-//! The attributes that only SNS has, as the field `snsAttributes` of `/v1`. An export would lose them otherwise.
+//! The attributes that only SNS has, as the field `snsAttributes` of `/v1`. An export would lose them
+//! otherwise.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +52,8 @@ pub(crate) fn set_topic(settings: &mut TopicSettings, given: &Attributes) -> Res
     edit_topic(settings, false, &all).map_err(|error| format!("snsAttributes: {}", error.message))
 }
 
-/// A policy is left out once its retries have been removed through `retry`, because setting it again would restore them.
+/// A policy is left out once its retries have been removed through `retry`, because setting it again would
+/// restore them.
 pub(crate) fn of_subscription(settings: &SubscriptionSettings) -> Attributes {
     let policy = stored(&settings.metadata, POLICY).map(|text| (POLICY.to_owned(), text.to_owned()));
     let (all, mut implied) = (Attributes::from_iter(policy), SubscriptionSettings::default());

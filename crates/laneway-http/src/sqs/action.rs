@@ -72,7 +72,8 @@ impl Action {
 
     pub(crate) fn authorize(&self, call: &Call) -> Result<()> {
         let may = |permission: &Permission| call.caller.check(*permission).is_ok();
-        // Celery finds its queues by listing them. A key that sends and receives can already use every queue that it would see.
+        // Celery finds its queues by listing them. A key that sends and receives can already use every queue
+        // that it would see.
         let is_worker_listing =
             self.name == "ListQueues" && [Permission::Send, Permission::Receive].iter().all(may);
         if !is_worker_listing && !self.permissions[1..].iter().any(may) {

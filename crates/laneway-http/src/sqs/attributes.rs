@@ -54,8 +54,8 @@ pub(super) async fn set(call: &Call, mut params: Params) -> Result<Value> {
     call.update(&queue, patch).await
 }
 
-/// Switches encryption as `SqsManagedSseEnabled` asks. Without a key the request still succeeds, as it did in 0.2, and the
-/// attribute stays false.
+/// Switches encryption as `SqsManagedSseEnabled` asks. Without a key the request still succeeds, as it did in
+/// 0.2, and the attribute stays false.
 pub(super) fn set_encryption(call: &Call, queue: &str, patch: &mut QueuePatch) {
     let Some(is_wanted) = patch.metadata.get(&metadata_key(ENCRYPTED)).map(Option::is_some) else {
         return;
@@ -70,7 +70,8 @@ pub(super) fn set_encryption(call: &Call, queue: &str, patch: &mut QueuePatch) {
     }
 }
 
-/// Keeps `SqsManagedSseEnabled` out of the comparison with an existing queue if it matches what the queue does.
+/// Keeps `SqsManagedSseEnabled` out of the comparison with an existing queue if it matches what the queue
+/// does.
 pub(super) fn compare_encryption(existing: &Queue, patch: &mut QueuePatch) {
     let key = metadata_key(ENCRYPTED);
     if patch.metadata.get(&key).map(Option::is_some) == Some(existing.is_encrypted()) {

@@ -65,7 +65,8 @@ impl Call {
             .await?)
     }
 
-    /// The request's queue without a round trip. The reference is by name, so it follows a queue that was created again.
+    /// The request's queue without a round trip. The reference is by name, so it follows a queue that was
+    /// created again.
     pub(super) async fn cached_queue(&self, params: &Params) -> Result<(QueueRef, Arc<Queue>)> {
         let name = self.authorize(self.queue_name(params)?)?;
         let queue = self.messages().resolve(&name).await?;
@@ -108,7 +109,8 @@ impl Call {
 
 /// The base URL under which the sender of a request reaches this service.
 ///
-/// The forwarded headers need no trusted proxy: they decide nothing but URLs, which a caller can already choose with `Host`.
+/// The forwarded headers need no trusted proxy: they decide nothing but URLs, which a caller can already
+/// choose with `Host`.
 pub(crate) fn origin(gateway: &Gateway, parts: &Parts) -> String {
     if let Some(base) = &gateway.settings.sqs.public_url {
         return base.trim_end_matches('/').to_owned();

@@ -1,4 +1,5 @@
-//! Typed access to a request's parameters. Methods that return owned values remove them, so bodies are not copied.
+//! Typed access to a request's parameters. Methods that return owned values remove them, so bodies are not
+//! copied.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

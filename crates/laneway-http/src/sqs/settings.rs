@@ -1,4 +1,5 @@
-//! Tags and the attributes that only SQS has, as the fields `tags` and `sqsAttributes` of `/v1`. An export would lose them otherwise.
+//! Tags and the attributes that only SQS has, as the fields `tags` and `sqsAttributes` of `/v1`. An export
+//! would lose them otherwise.
 
 use std::collections::BTreeMap;
 

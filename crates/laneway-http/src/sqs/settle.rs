@@ -73,7 +73,8 @@ impl Change {
         for (result, settled) in results.iter_mut().filter(|result| result.is_ok()).zip(settled) {
             match settled {
                 Ok(()) => {}
-                // A delete with a stale handle succeeds without effect, unless the message still blocks a FIFO group.
+                // A delete with a stale handle succeeds without effect, unless the message still blocks a
+                // FIFO group.
                 Err(SettleError::Rejected(reason))
                     if self == Self::Delete && (lenient || reason == ReceiptError::Gone) => {}
                 Err(error) => *result = Err(messages::Error::from(error).into()),

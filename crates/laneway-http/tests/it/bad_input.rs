@@ -164,7 +164,8 @@ async fn bad_settings_change_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bodies_of_another_shape_change_nothing() {
     let extend = "lease/019fb305-4c95-7000-8400-000000000007/extend";
-    // An array in place of an object, null where something is required, a key twice, something behind the end.
+    // An array in place of an object, null where something is required, a key twice, something behind the
+    // end.
     let bodies = [
         ("push", r#"[[{"queue":"q","payload":1}]]"#),
         ("push", r#"{"items":[["q",null,1,"t9"]]}"#),

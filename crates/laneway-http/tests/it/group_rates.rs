@@ -252,20 +252,14 @@ async fn rate_holds_across_nodes_leader_changes_and_splits() {
     for broker in &brokers {
         broker.get(LIST).await.expect(200);
     }
-    let pops = std::sync::Mutex::new(Vec::new());
-    let total = || {
-        pops.lock()
-            .unwrap()
-            .iter()
-            .map(|pop: &(_, _, usize)| pop.2)
-            .sum::<usize>()
-    };
+    let pops = parking_lot::Mutex::new(Vec::new());
+    let total = || pops.lock().iter().map(|pop: &(_, _, usize)| pop.2).sum::<usize>();
     let consume = |at: usize| {
         let (broker, pops) = (&brokers[at % 3], &pops);
         async move {
             loop {
                 let pop = timed_pop(broker).await;
-                pops.lock().unwrap().push(pop);
+                pops.lock().push(pop);
             }
         }
     };
@@ -286,7 +280,7 @@ async fn rate_holds_across_nodes_leader_changes_and_splits() {
         _ = join_all((0..9).map(consume)) => {}
         () = disturb => {}
     }
-    let pops = pops.into_inner().unwrap();
+    let pops = pops.into_inner();
     for (from, ..) in &pops {
         let mut count = 0;
         for (_, ended, messages) in pops.iter().filter(|pop| pop.0 >= *from) {

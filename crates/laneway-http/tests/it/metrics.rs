@@ -8,7 +8,8 @@ use laneway_node::memory::MemoryKind;
 
 use crate::broker::{Broker, node_options};
 
-/// `released_series.txt` is what version 0.1.0 exposed after the same requests, without values and help texts.
+/// `released_series.txt` is what version 0.1.0 exposed after the same requests, without values and help
+/// texts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_series_keep_their_names_labels_and_types() {
     let broker = Broker::start().await;

@@ -10,8 +10,8 @@ use super::{Access, AccessError, Denied, Permission, Principal};
 use crate::api::RequestError;
 
 impl Access {
-    /// Like [`Self::authenticate`], but without the catalog's leader it trusts this node's replica, which may lack a revocation.
-    /// Only for reading the state of the cluster.
+    /// Like [`Self::authenticate`], but without the catalog's leader it trusts this node's replica, which may
+    /// lack a revocation. Only for reading the state of the cluster.
     #[doc(hidden)]
     pub async fn authenticate_for_status(&self, token: &str) -> Result<Option<Principal>, RequestError> {
         if self.router.why_unavailable(PartitionId::CATALOG).is_some()
@@ -33,7 +33,8 @@ impl Access {
         key.map(Principal::from_key)
     }
 
-    /// `caller` acting in `project`. An admin of the default project may choose any, since it could create a key for it.
+    /// `caller` acting in `project`. An admin of the default project may choose any, since it could create a
+    /// key for it.
     #[doc(hidden)]
     pub async fn enter_project(&self, caller: &Principal, project: &str) -> Result<Principal, AccessError> {
         if project == caller.project() {

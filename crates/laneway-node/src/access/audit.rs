@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use laneway_core::access::{AccessCommand, AuditAction, AuditEvent, AuditFilter, AuditRecord};
 use laneway_core::ids::PartitionId;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -19,7 +19,8 @@ use crate::routing::AtLeader;
 /// Longer texts in an event are truncated.
 const TEXT_BYTES_MAX: usize = 512;
 
-/// Receives and fetches are too frequent to commit an event for each. A node records one per caller and queue in this time.
+/// Receives and fetches are too frequent to commit an event for each. A node records one per caller and queue
+/// in this time.
 const READ_WINDOW: Duration = Duration::from_secs(600);
 
 /// Pairs of caller and queue that a node remembers. More end the window early.
@@ -40,7 +41,7 @@ struct Window {
 
 impl RecentReads {
     fn lock(&self) -> MutexGuard<'_, Window> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        self.window.lock()
     }
 
     fn key(&self, caller: &Principal, action: AuditAction, queue: &str) -> u64 {
@@ -49,7 +50,8 @@ impl RecentReads {
 }
 
 impl Access {
-    /// Whether a receive or fetch is the first of this caller from this queue in the current window, and so must be recorded.
+    /// Whether a receive or fetch is the first of this caller from this queue in the current window, and so
+    /// must be recorded.
     #[doc(hidden)]
     pub fn is_first_read(&self, caller: &Principal, action: AuditAction, queue: &str) -> bool {
         let (key, now) = (self.recent_reads.key(caller, action, queue), Instant::now());
@@ -142,7 +144,8 @@ impl Access {
             .await?)
     }
 
-    /// Whether every node can decode the action. Until then, receives and fetches are recorded as peeks, and changes not at all.
+    /// Whether every node can decode the action. Until then, receives and fetches are recorded as peeks, and
+    /// changes not at all.
     fn is_known_everywhere(&self, action: AuditAction) -> bool {
         let level = self.router.feature_level();
         action <= AuditAction::RevokeKey

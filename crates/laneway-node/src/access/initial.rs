@@ -1,4 +1,5 @@
-//! The first admin key. Its token is written before the cluster exists, and its first use adds it to the catalog.
+//! The first admin key. Its token is written before the cluster exists, and its first use adds it to the
+//! catalog.
 
 use laneway_core::access::{AccessCommand, AccessReply, ApiKey, ApiKeyId, KeySpec};
 

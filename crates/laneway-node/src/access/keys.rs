@@ -1,7 +1,6 @@
 //! Creating, listing, revoking and authenticating API keys.
 
 use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use laneway_core::access::{API_KEYS_MAX, AccessCommand, AccessReply, ApiKey, ApiKeyId, KeySpec};
@@ -10,6 +9,7 @@ use laneway_core::ids::PartitionId;
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -31,8 +31,8 @@ const PATTERNS_MAX: usize = 32;
 const PATTERN_BYTES_MAX: usize = 256;
 
 impl Access {
-    /// The holder of `token`, or `None` if the token is invalid or revoked. Fails if the catalog has no leader, unless
-    /// the node is set to trust its own replica then.
+    /// The holder of `token`, or `None` if the token is invalid or revoked. Fails if the catalog has no
+    /// leader, unless the node is set to trust its own replica then.
     pub async fn authenticate(&self, token: &str) -> Result<Option<Principal>, RequestError> {
         let now = WallTime(self.router.replicas.clock.own_wall_us());
         let id = match self
@@ -73,7 +73,8 @@ impl Access {
         Ok(principal)
     }
 
-    /// The holder and the token of the key with this id, for protocols that sign requests instead of sending the token.
+    /// The holder and the token of the key with this id, for protocols that sign requests instead of sending
+    /// the token.
     ///
     /// This authenticates nobody: the caller must verify the request's signature with the token.
     pub async fn signing_key(&self, id: &str) -> Result<Option<(Principal, String)>, RequestError> {
@@ -91,13 +92,15 @@ impl Access {
             .map(|principal| (principal, token)))
     }
 
-    /// The token to verify a signature with. If the signature matches, pass the token to [`Self::authenticate`].
+    /// The token to verify a signature with. If the signature matches, pass the token to
+    /// [`Self::authenticate`].
     #[doc(hidden)]
     pub async fn signing_secret(&self, id: &str) -> Result<Option<String>, RequestError> {
         let (Some(master), Some(id)) = (&self.master_key, ApiKeyId::parse(id)) else {
             return Ok(None);
         };
-        // The initial key is not in the catalog until its first use, and this node's replica may lack a new key.
+        // The initial key is not in the catalog until its first use, and this node's replica may lack a new
+        // key.
         let may_exist = id == ApiKeyId::INITIAL || self.knows_key(id) || self.read_key(id).await?.is_some();
         Ok(may_exist.then(|| credentials::token(master, &id.to_string())))
     }
@@ -202,8 +205,8 @@ impl Access {
         Ok(self.router.at_group(PartitionId::CATALOG, request).await?)
     }
 
-    /// Revokes a key, then waits for every node's cache to expire. After `Ok`, no node accepts a new request with it,
-    /// and its long polls have stopped waiting.
+    /// Revokes a key, then waits for every node's cache to expire. After `Ok`, no node accepts a new request
+    /// with it, and its long polls have stopped waiting.
     pub async fn revoke_key(&self, caller: &Principal, id: ApiKeyId) -> Result<(), AccessError> {
         caller.check(Permission::Keys)?;
         let command = AccessCommand::RevokeKey {
@@ -318,7 +321,7 @@ struct Cached {
 
 impl KeyCache {
     fn get(&self, id: ApiKeyId) -> Option<Cached> {
-        let entries = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.read();
         entries
             .get(&id)
             .filter(|cached| Instant::now() < cached.expires)
@@ -333,7 +336,7 @@ impl KeyCache {
     }
 
     fn insert(&self, id: ApiKeyId, cached: Cached) {
-        let mut entries = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.write();
         if entries.len() > API_KEYS_MAX {
             entries.clear();
         }

@@ -62,7 +62,8 @@ pub enum Permission {
 }
 
 impl Permission {
-    /// What can be granted without a role. `Keys` could create an admin key, and `Cluster` could download a backup.
+    /// What can be granted without a role. `Keys` could create an admin key, and `Cluster` could download a
+    /// backup.
     pub(super) const SINGLE: [Self; 21] = [
         Self::QueuesCreate,
         Self::QueuesUpdate,
@@ -117,7 +118,8 @@ impl Permission {
         }
     }
 
-    /// Whether `grant` includes this permission. A grant is a role, a permission's name, or a prefix such as `queues.redrives.*`.
+    /// Whether `grant` includes this permission. A grant is a role, a permission's name, or a prefix such as
+    /// `queues.redrives.*`.
     pub(super) fn is_granted_by(self, grant: &str) -> bool {
         use Permission::*;
         match resolve_alias(grant, str::eq) {

@@ -140,7 +140,8 @@ impl Principal {
         }
     }
 
-    /// The project whose audit events and quotas it sees. `None` means all: it could create a key for any project.
+    /// The project whose audit events and quotas it sees. `None` means all: it could create a key for any
+    /// project.
     pub(super) fn visible_project(&self) -> Option<String> {
         (self.check(Permission::Keys).is_err() || !self.in_default_project())
             .then(|| self.project().to_owned())
@@ -157,7 +158,8 @@ impl Principal {
     }
 }
 
-/// `*` matches any run of characters. Everything else is literal, because a lane queue's name may contain anything.
+/// `*` matches any run of characters. Everything else is literal, because a lane queue's name may contain
+/// anything.
 fn matches_pattern(pattern: &str, name: &str) -> bool {
     let mut literals = pattern.split('*');
     let (Some(first), Some(last)) = (literals.next(), literals.next_back()) else {

@@ -11,7 +11,8 @@ use crate::quotas::{DEFAULT_PROJECT, ProjectQuotas, Quota, is_project_name};
 use crate::routing::join::join_all;
 
 impl Access {
-    /// The names of the projects that `caller` sees, in order. A project is known by its keys, queues or quotas.
+    /// The names of the projects that `caller` sees, in order. A project is known by its keys, queues or
+    /// quotas.
     #[doc(hidden)]
     pub async fn projects(&self, caller: &Principal) -> Result<BTreeSet<String>, AccessError> {
         caller.check(Permission::QuotasRead)?;

@@ -1,9 +1,10 @@
-//! Ends the long polls of a revoked key. All polls of one key share one task, which confirms the key while any of them waits.
+//! Ends the long polls of a revoked key. All polls of one key share one task, which confirms the key while
+//! any of them waits.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use laneway_core::access::ApiKeyId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -18,7 +19,7 @@ pub(super) struct Watched(Mutex<BTreeMap<ApiKeyId, watch::Sender<()>>>);
 
 impl Watched {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ApiKeyId, watch::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -32,8 +33,8 @@ impl Access {
         }
     }
 
-    /// Resolves within a second after the caller's API key is revoked, or the catalog's leader stops confirming it.
-    /// Never resolves for other callers. Cancel safe.
+    /// Resolves within a second after the caller's API key is revoked, or the catalog's leader stops
+    /// confirming it. Never resolves for other callers. Cancel safe.
     #[doc(hidden)]
     pub async fn revocation(&self, caller: &Principal) {
         let Some(id) = caller.key_id() else {
@@ -53,7 +54,8 @@ impl Access {
         drop(ended.changed().await);
     }
 
-    /// Confirms the key halfway through each lifetime of its cache entry, and allows the other half for the response.
+    /// Confirms the key halfway through each lifetime of its cache entry, and allows the other half for the
+    /// response.
     async fn watch_key(self, id: ApiKeyId) {
         let half = CACHE_TTL / 2;
         loop {

@@ -59,7 +59,8 @@ pub struct ClusterMember {
     pub generation: String,
     /// It votes.
     pub voter: bool,
-    /// Index of the last entry that it is known to have, while its node responds. Without a leader, the replica reports it.
+    /// Index of the last entry that it is known to have, while its node responds. Without a leader, the
+    /// replica reports it.
     pub matched: Option<u64>,
 }
 

@@ -3,7 +3,8 @@
 use laneway_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-/// The feature levels at which one node can run. Nodes of different releases exchange it, so its fields are fixed.
+/// The feature levels at which one node can run. Nodes of different releases exchange it, so its fields are
+/// fixed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeatureSupport {
     /// The binary's version.

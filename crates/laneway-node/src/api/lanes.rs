@@ -36,7 +36,8 @@ pub struct FetchRead {
 /// What one read found.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Fetched {
-    /// The retained messages from the offset on, in order. None when earlier reads took all the room of the answer.
+    /// The retained messages from the offset on, in order. None when earlier reads took all the room of the
+    /// answer.
     pub messages: Vec<PoppedMessage>,
     /// First retained offset; 0 for a lane that is not there.
     pub head: Offset,
@@ -71,7 +72,8 @@ pub struct LaneListing {
 /// A page of each listing, and how far they can be trusted.
 #[derive(Clone, Debug)]
 pub struct WrittenLanes {
-    /// Each message with an earlier stamp, or this one, counts in the answer; each that is yet to be pushed gets a later one.
+    /// Each message with an earlier stamp, or this one, counts in the answer; each that is yet to be pushed
+    /// gets a later one.
     pub complete_to: WallTime,
     /// In order of the listings; `None` = there is no such queue.
     pub pages: Vec<Option<LanePage>>,

@@ -1,4 +1,5 @@
-//! What people and tools look at: queues and messages with their counters, the node and its groups, figures for monitoring.
+//! What people and tools look at: queues and messages with their counters, the node and its groups, figures
+//! for monitoring.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,7 +18,8 @@ pub enum HeadState {
     Parked,
 }
 
-/// The first unsettled message of a lane for one consumer group, or of a FIFO group, or one message of a standard queue.
+/// The first unsettled message of a lane for one consumer group, or of a FIFO group, or one message of a
+/// standard queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Head {
     pub(crate) queue: QueueId,
@@ -29,7 +30,8 @@ pub struct Head {
     pub group: Option<String>,
     pub state: HeadState,
     pub offset: Offset,
-    /// The lane's first unsettled message. It differs from `offset` in a conflating group, or for a message found by its id.
+    /// The lane's first unsettled message. It differs from `offset` in a conflating group, or for a message
+    /// found by its id.
     pub(crate) first: Offset,
     /// The message that counts as the head if the group conflates.
     pub(crate) newest: Offset,

@@ -2,12 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Covers a queue or one of its consumer groups. Nodes exchange it from feature level 3 on, so its fields are fixed.
+/// Covers a queue or one of its consumer groups. Nodes exchange it from feature level 3 on, so its fields are
+/// fixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsettled {
-    /// Age of the oldest message that is not settled, whether it is ready, in flight or held back; 0 if there is none.
+    /// Age of the oldest message that is not settled, whether it is ready, in flight or held back; 0 if there
+    /// is none.
     pub oldest_age_ms: u64,
-    /// Lanes or FIFO groups whose first unsettled message has failed or timed out. In a standard queue, such messages.
+    /// Lanes or FIFO groups whose first unsettled message has failed or timed out. In a standard queue, such
+    /// messages.
     pub stuck_lanes: u64,
 }
 

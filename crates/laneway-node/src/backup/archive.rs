@@ -1,9 +1,10 @@
-//! What the archiver needs from a node, and what it reports there. The archiver itself is in `laneway-archive`.
+//! What the archiver needs from a node, and what it reports there. The archiver itself is in
+//! `laneway-archive`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -14,6 +15,7 @@ use laneway_raft::{FeatureLevel, Peers};
 use laneway_replica::clock::Clock;
 use laneway_replica::internal::Shipped;
 use laneway_storage::wal::WalEntry;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -221,7 +223,7 @@ impl Archiving {
     }
 
     fn lock(&self) -> MutexGuard<'_, ArchiveReport> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+        self.report.lock()
     }
 }
 

@@ -1,6 +1,7 @@
 //! What the catalog keeps for the archiver: the directories that hold its archive, and a request for a base.
 //!
-//! Each row's value is the cluster's id, so a restored copy ignores the rows. Writing one needs feature level 5.
+//! Each row's value is the cluster's id, so a restored copy ignores the rows. Writing one needs feature
+//! level 5.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -15,7 +16,8 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 const BASE_REQUEST: u128 = u128::MAX;
 
 impl Archiving {
-    /// Whether the cluster has had an archive at `url`. If that looks empty now, its file system is probably not mounted.
+    /// Whether the cluster has had an archive at `url`. If that looks empty now, its file system is probably
+    /// not mounted.
     pub fn has_archived_at(&self, url: &str) -> bool {
         self.own_revision(url_key(url)).is_some()
     }
@@ -32,7 +34,8 @@ impl Archiving {
         })
     }
 
-    /// Asks the archiver for a new base. With `start_over`, it may begin a new archive in place of a missing one.
+    /// Asks the archiver for a new base. With `start_over`, it may begin a new archive in place of a missing
+    /// one.
     pub fn request_base(&self, start_over: bool) -> BoxFuture<'_, Result<(), RequestError>> {
         Box::pin(async move {
             let level = FeatureLevel::RELEASE_0_5;

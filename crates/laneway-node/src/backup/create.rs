@@ -75,7 +75,8 @@ impl Backup {
             sources.extend(opened.try_next().await?);
         }
         running.waits_for("a moment at which all leaders pause");
-        // After the snapshots: they lack payloads that were deleted while they were made, and the log must say so.
+        // After the snapshots: they lack payloads that were deleted while they were made, and the log must
+        // say so.
         let moment = cut::find(&router, header.partitions, pauses).await?;
         let last_indexes = moment.indexes.clone();
         header.created = moment.at;
@@ -117,7 +118,8 @@ impl Backup {
     }
 }
 
-/// Asks the catalog's leader for the partition count. During a growth, a child may exist that the count leaves out.
+/// Asks the catalog's leader for the partition count. During a growth, a child may exist that the count
+/// leaves out.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StableCount;
 

@@ -1,7 +1,8 @@
 //! Finds the commit index that each group had at one moment.
 //!
-//! Every partition's index is read twice, and the catalog's in between. If no partition's index changed, all held at the time of
-//! the catalog's read. Pausing the leaders only makes that likely: correctness depends on no clock and on no leader staying.
+//! Every partition's index is read twice, and the catalog's in between. If no partition's index changed, all
+//! held at the time of the catalog's read. Pausing the leaders only makes that likely: correctness depends on
+//! no clock and on no leader staying.
 
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
@@ -20,7 +21,8 @@ use crate::routing::{AtLeader, Router};
 
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(250);
 
-/// How long each attempt may pause writes. All are below the default `leader_wait_ms`, so that no request fails.
+/// How long each attempt may pause writes. All are below the default `leader_wait_ms`, so that no request
+/// fails.
 pub(super) const GROWING_PAUSES: [Duration; 4] = [
     PAUSE_MIN,
     Duration::from_millis(500),

@@ -52,7 +52,8 @@ impl Archiving {
         self.router.replicas.catalog.watch_fence()
     }
 
-    /// Fences this node for good, because it has seen a promotion. A file keeps that, since the catalog may have no quorum.
+    /// Fences this node for good, because it has seen a promotion. A file keeps that, since the catalog may
+    /// have no quorum.
     pub fn supersede(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let (local, file) = (Arc::clone(&self.router.local), self.fence_file());
@@ -119,8 +120,9 @@ impl Archiving {
 
     /// After the fence is committed, waits until no partition can accept another client's write.
     ///
-    /// It raises the catalog's version, by deleting queue 0, which never exists, and waits until every partition has applied that.
-    /// A leader accepts nothing while its node's catalog is behind its partition's version, so all later leaders see the fence.
+    /// It raises the catalog's version, by deleting queue 0, which never exists, and waits until every
+    /// partition has applied that. A leader accepts nothing while its node's catalog is behind its
+    /// partition's version, so all later leaders see the fence.
     pub fn seal(&self) -> BoxFuture<'_, Result<(), RequestError>> {
         Box::pin(async move {
             let raise = CatalogCommand::Repair {

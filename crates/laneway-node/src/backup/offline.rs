@@ -1,4 +1,5 @@
-//! The data directory of a stopped node: replaying its groups in memory, and making it a new cluster. Calls block.
+//! The data directory of a stopped node: replaying its groups in memory, and making it a new cluster. Calls
+//! block.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -176,7 +177,8 @@ impl<'a> DataDir<'a> {
         })
     }
 
-    /// Makes this node the only member of every group, after adding `entry` to the catalog. Repeating it is harmless.
+    /// Makes this node the only member of every group, after adding `entry` to the catalog. Repeating it is
+    /// harmless.
     pub(crate) fn reset_members(
         &self,
         raft_id: u64,

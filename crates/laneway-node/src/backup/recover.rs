@@ -98,7 +98,8 @@ impl<'a> Recovery<'a> {
         self.identity.cluster_id
     }
 
-    /// Makes this node the only voter of a cluster with a new id. If interrupted, the recovery can be repeated. Blocking.
+    /// Makes this node the only voter of a cluster with a new id. If interrupted, the recovery can be
+    /// repeated. Blocking.
     pub fn commit(self) -> Result<(), OfflineError> {
         let (vfs, dir) = (&*self.data.vfs, &self.data.options.data_dir);
         // With this file, corrupt data would be moved aside in the hope that peers have a copy.
@@ -186,10 +187,12 @@ fn cancel_redrives(catalog: &CatalogMachine) -> Vec<CatalogCommand> {
     running.collect()
 }
 
-/// Commands that take the catalog past `newest`, since partitions ignore a change whose version they have seen.
+/// Commands that take the catalog past `newest`, since partitions ignore a change whose version they have
+/// seen.
 ///
-/// A queue's id is the version that created it. So creating a queue for each lost version and deleting them all also
-/// removes the lost queues from the partitions, where a new queue would otherwise inherit their messages.
+/// A queue's id is the version that created it. So creating a queue for each lost version and deleting them
+/// all also removes the lost queues from the partitions, where a new queue would otherwise inherit their
+/// messages.
 fn skip_versions(
     catalog: &mut CatalogMachine,
     newest: CatalogVersion,

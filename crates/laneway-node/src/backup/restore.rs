@@ -25,7 +25,8 @@ pub fn restore(backup: impl Read, options: &NodeOptions) -> Result<BackupSummary
     restore_checked(backup, options, || Ok(()))
 }
 
-/// Like [`restore`]. If the backup's cluster required credentials or had API keys, `if_authenticated` can reject it.
+/// Like [`restore`]. If the backup's cluster required credentials or had API keys, `if_authenticated` can
+/// reject it.
 pub fn restore_checked(
     backup: impl Read,
     options: &NodeOptions,
@@ -102,7 +103,8 @@ fn unpack(
     options: &NodeOptions,
     if_authenticated: impl Fn() -> Result<(), OfflineError>,
 ) -> Result<BackupSummary, OfflineError> {
-    // A node rejects a catalog without an identity, which is written last. So an interrupted restore never serves.
+    // A node rejects a catalog without an identity, which is written last. So an interrupted restore never
+    // serves.
     vfs.create_dir_all(&options.data_dir.join("catalog"))?;
     let data = DataDir::open(Arc::clone(vfs), options)?;
     for group in header.groups() {

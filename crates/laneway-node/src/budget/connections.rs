@@ -1,7 +1,7 @@
 //! The part of the node's memory that the sockets of all listeners may take.
 //!
-//! Anybody can open a socket, so sockets never take the memory that requests need. They also have a small part that requests
-//! cannot take, so that a consumer can connect and acknowledge while the memory is full.
+//! Anybody can open a socket, so sockets never take the memory that requests need. They also have a small
+//! part that requests cannot take, so that a consumer can connect and acknowledge while the memory is full.
 
 use crate::memory::MemoryKind::Connections;
 use crate::memory::{MemoryAccount, MemoryCharge};
@@ -27,13 +27,14 @@ impl ConnectionCharge {
         self.has_room(0, 6)
     }
 
-    /// Whether the sockets, with the requests that they serve, are within seven eighths of their share. So sockets that were
-    /// admitted can still be used when no further one fits.
+    /// Whether the sockets, with the requests that they serve, are within seven eighths of their share. So
+    /// sockets that were admitted can still be used when no further one fits.
     pub fn fits_with_request(&self) -> bool {
         self.memory.used_bytes(Connections) <= self.share() / 8 * 7
     }
 
-    /// Charges for a larger buffer. Buffers stop growing at half of the share, which leaves room for new sockets.
+    /// Charges for a larger buffer. Buffers stop growing at half of the share, which leaves room for new
+    /// sockets.
     pub fn try_grow(&mut self, bytes: u64) -> bool {
         let fits = self.has_room(bytes, 4);
         if fits {

@@ -1,8 +1,9 @@
 //! How a cluster comes to be, and how a node without data finds it.
 //!
-//! Only the node with the lowest number founds, and only once every node of the cluster file has said that it has no data. It
-//! writes the voters down, has every node write the cluster's id down, and only then gives the groups their first membership: so
-//! a founding that is cut short goes on after a restart, and no second cluster can come to be beside it.
+//! Only the node with the lowest number founds, and only once every node of the cluster file has said that it
+//! has no data. It writes the voters down, has every node write the cluster's id down, and only then gives
+//! the groups their first membership: so a founding that is cut short goes on after a restart, and no second
+//! cluster can come to be beside it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +62,8 @@ pub(super) async fn found_or_join(cluster: Arc<Cluster>, peers: Peers) {
         .map(|peer| announce(&peers, peer, identity.cluster_id));
     futures_util::future::join_all(announcements).await;
     let voters: std::collections::BTreeSet<u64> = identity.voters.iter().copied().collect();
-    // Later partitions get their members from a split. A replica that was deleted keeps its vote, so it is not initialized again.
+    // Later partitions get their members from a split. A replica that was deleted keeps its vote, so it is
+    // not initialized again.
     let initial = (0..identity.partitions)
         .map(PartitionId)
         .chain([PartitionId::CATALOG]);

@@ -1,11 +1,11 @@
-//! Whether the replicas here have what the others have. Who restarts one node after the other must not go on before that: a replica
-//! that lacks much can neither lead nor replace one that stops.
+//! Whether the replicas here have what the others have. Who restarts one node after the other must not go on
+//! before that: a replica that lacks much can neither lead nor replace one that stops.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
+use parking_lot::Mutex;
 
 use super::change::CAUGHT_UP_LAG_MAX;
 use super::{Cluster, DescribeGroup};
@@ -34,8 +34,8 @@ enum Progress {
 }
 
 impl Progress {
-    /// All that the leader had at the first look must be here, few as the entries may be: any of them may be large. What it got
-    /// since then may be on its way. It may also have less now, if another one leads.
+    /// All that the leader had at the first look must be here, few as the entries may be: any of them may be
+    /// large. What it got since then may be on its way. It may also have less now, if another one leads.
     fn next(before: Option<Self>, applied: Option<u64>, last: Option<u64>) -> Self {
         let past = |index: Option<u64>| index.map_or(0, |index| index + 1);
         let (here, end) = (past(applied), past(last));
@@ -55,17 +55,17 @@ impl Progress {
 
 impl CatchUp {
     fn of(&self, group: PartitionId) -> Option<Progress> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         known.get(&group).copied()
     }
 
     fn note(&self, group: PartitionId, progress: Progress) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.insert(group, progress);
     }
 
     fn forget(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 
     /// What the replica of `group` lacks, for people.

@@ -201,7 +201,8 @@ impl Change<'_> {
         Ok(!leaving.is_empty())
     }
 
-    /// A quorum of the voters that stay must respond. Once the change is in the log, nothing commits without one.
+    /// A quorum of the voters that stay must respond. Once the change is in the log, nothing commits without
+    /// one.
     async fn check_quorum(&self, member: u16, left: &BTreeSet<u64>) -> Result<(), RequestError> {
         let mut pings: FuturesUnordered<_> = left.iter().map(|id| self.cluster.responds_now(*id)).collect();
         let mut there = 0;
@@ -291,7 +292,8 @@ impl Change<'_> {
 }
 
 impl Cluster {
-    /// A node joins the catalog first and leaves it last. Without the catalog it could lead a partition and not serve it.
+    /// A node joins the catalog first and leaves it last. Without the catalog it could lead a partition and
+    /// not serve it.
     pub(super) fn change_order(&self, change: ChangeMember) -> Vec<PartitionId> {
         let mut groups: Vec<_> = self.router.group_ids().collect();
         if matches!(change, ChangeMember::Add(_)) {
@@ -300,7 +302,8 @@ impl Cluster {
         groups
     }
 
-    /// Fails if a split may have copied a partition's members from before the change, which covered `count` partitions.
+    /// Fails if a split may have copied a partition's members from before the change, which covered `count`
+    /// partitions.
     pub(super) fn check_no_split_since(&self, count: u16, change: ChangeMember) -> Result<(), RequestError> {
         if matches!(change, ChangeMember::Lead(_)) || self.replicas.catalog.growth().target <= count {
             return Ok(());

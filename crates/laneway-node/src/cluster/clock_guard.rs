@@ -1,18 +1,19 @@
 //! Ignores a large forward jump of the system clock until it is confirmed.
 //!
-//! Stamps never go back and retention deletes by them, so one start with a wrong clock would do lasting harm. A node
-//! cannot tell that from a long shutdown. It therefore serves on from the last time it trusted until the clock is
-//! corrected, an operator confirms it, or a peer's trusted time agrees with it.
+//! Stamps never go back and retention deletes by them, so one start with a wrong clock would do lasting harm.
+//! A node cannot tell that from a long shutdown. It therefore serves on from the last time it trusted until
+//! the clock is corrected, an operator confirms it, or a peer's trusted time agrees with it.
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_raft::run_blocking;
 use laneway_replica::clock::Clock;
 use laneway_storage::vfs::Vfs;
 use laneway_storage::{failpoint, wal};
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::identity::write_whole;
@@ -69,7 +70,8 @@ impl Reading {
 }
 
 impl ClockGuard {
-    /// Starts from the time saved in `dir`, or else from its newest log entry. A limit of 0 accepts every jump. Blocking.
+    /// Starts from the time saved in `dir`, or else from its newest log entry. A limit of 0 accepts every
+    /// jump. Blocking.
     pub(crate) fn open(system: Arc<dyn Clock>, vfs: Arc<dyn Vfs>, dir: PathBuf, jump_ms_max: u64) -> Self {
         let saved = vfs
             .read(&dir.join(CLOCK_FILE))
@@ -97,7 +99,7 @@ impl ClockGuard {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The time to use, and the unconfirmed jump if there is one.
@@ -142,8 +144,8 @@ impl ClockGuard {
         Some(jump)
     }
 
-    /// Peers report only time that they trust. So a node that was down rejoins without an operator, and one confirmation
-    /// covers the cluster.
+    /// Peers report only time that they trust. So a node that was down rejoins without an operator, and one
+    /// confirmation covers the cluster.
     pub(crate) async fn on_peer_time(self: &Arc<Self>, wall_us: u64) {
         if self.system.wall_us().abs_diff(wall_us) <= PEER_TOLERANCE_US {
             self.confirm().await;
@@ -154,7 +156,7 @@ impl ClockGuard {
     async fn save(self: &Arc<Self>) {
         let guard = Arc::clone(self);
         let saved = run_blocking(&*self.vfs, move || {
-            let _saving = guard.saving.lock().unwrap_or_else(PoisonError::into_inner);
+            let _saving = guard.saving.lock();
             guard.read();
             let text = encode(guard.state().trusted.wall_at(guard.monotonic_us()));
             write_whole(

@@ -89,7 +89,8 @@ impl Cluster {
         body.extend_from_slice(&raft_id.to_le_bytes());
         body.extend_from_slice(reason.as_bytes());
         let (node, body) = (node_number(raft_id), Bytes::from(body));
-        // A starting node replicates before it accepts calls, and once it has caught up the rollback cannot be seen again.
+        // A starting node replicates before it accepts calls, and once it has caught up the rollback cannot
+        // be seen again.
         for _ in 0..REPORT_ATTEMPTS_MAX {
             if peers
                 .call_small(node, REPORT_TIMEOUT, vec![body.clone()])

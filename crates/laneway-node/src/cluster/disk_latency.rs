@@ -1,5 +1,5 @@
-//! Whether the disk keeps up with the log. A node whose syncs take long serves its partitions slowly, also where the others have
-//! everything at once: it applies nothing that is not on its own disk.
+//! Whether the disk keeps up with the log. A node whose syncs take long serves its partitions slowly, also
+//! where the others have everything at once: it applies nothing that is not on its own disk.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,8 @@ use laneway_storage::wal::Wal;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Between two probes of the log. A disk that syncs all the time, each time within 50 ms, is waited for less than half of the time.
+/// Between two probes of the log. A disk that syncs all the time, each time within 50 ms, is waited for less
+/// than half of the time.
 const PROBE_EVERY: Duration = Duration::from_millis(100);
 
 /// Shares of waiting are those of so long a time.
@@ -49,7 +50,8 @@ impl DiskLatency {
         }
     }
 
-    /// Asks the log again and again when all that it was given will be durable. Ends when the log fails or is closed.
+    /// Asks the log again and again when all that it was given will be durable. Ends when the log fails or is
+    /// closed.
     pub(crate) async fn watch(&self, wal: &Wal) {
         let mut waits = Waits::default();
         let mut queued = wal.bytes_queued();
@@ -114,8 +116,8 @@ impl Waits {
 mod tests {
     use super::*;
 
-    /// Probes a disk on which each wait takes `wait_ms` for `millis`, from `at` on; tells when that is over, and whether the disk was
-    /// ever slow and is at the end.
+    /// Probes a disk on which each wait takes `wait_ms` for `millis`, from `at` on; tells when that is over,
+    /// and whether the disk was ever slow and is at the end.
     fn probe(waits: &mut Waits, at: &mut Instant, wait_ms: u64, millis: u64) -> (bool, bool) {
         let end = *at + Duration::from_millis(millis);
         let (mut ever, mut last) = (false, false);

@@ -117,7 +117,8 @@ impl Maintenance {
             // A replica is being opened.
             return;
         };
-        // With a layout, a node need not vote in every group, and the others can do without a replica that does not.
+        // With a layout, a node need not vote in every group, and the others can do without a replica that
+        // does not.
         let is_listed = self
             .cluster
             .router
@@ -238,7 +239,8 @@ impl Maintenance {
         health == Some(Health::Healthy) && self.cluster.may_lead(node_number(voter))
     }
 
-    /// Whether moving the group's leadership to `voter` would stop an archive that works. A drain may do that.
+    /// Whether moving the group's leadership to `voter` would stop an archive that works. A drain may do
+    /// that.
     fn would_stop_archive(&self, id: PartitionId, voter: u64) -> bool {
         let us = self.cluster.router.local.identity().node;
         id == PartitionId::CATALOG
@@ -352,7 +354,8 @@ impl Cluster {
         }
     }
 
-    /// Whether this node reaches peers and none reaches it, as after `replace-node` gave its number to another address.
+    /// Whether this node reaches peers and none reaches it, as after `replace-node` gave its number to
+    /// another address.
     fn is_unreachable(&self) -> bool {
         self.router.peers.as_ref().is_some_and(|peers| {
             !peers.has_callers() && peers.nodes().any(|peer| self.router.liveness.answers(peer))

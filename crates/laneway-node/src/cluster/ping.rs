@@ -22,8 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The same while a request waits for a leader hint.
 const TRIGGERED_INTERVAL: Duration = Duration::from_millis(20);
 
-/// After this many unanswered pings in a row, about ten seconds, the peer's address is dialled again. A hung process keeps its
-/// connections, while its host name may lead to a replacement.
+/// After this many unanswered pings in a row, about ten seconds, the peer's address is dialled again. A hung
+/// process keeps its connections, while its host name may lead to a replacement.
 const UNANSWERED_MAX: u32 = 7;
 
 /// Pings a peer until the task is aborted.
@@ -75,7 +75,8 @@ pub(crate) struct Pong {
 }
 
 impl Cluster {
-    /// Whether the process with this Raft id responds to a new ping. The periodic ones reveal a failure only after a while.
+    /// Whether the process with this Raft id responds to a new ping. The periodic ones reveal a failure only
+    /// after a while.
     pub(super) async fn responds_now(&self, raft_id: u64) -> bool {
         let node = node_number(raft_id);
         let responds = match &self.router.peers {

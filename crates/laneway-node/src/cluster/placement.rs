@@ -1,8 +1,9 @@
 //! Replica placement.
 //!
-//! The catalog leader surveys the nodes (`survey`), plans (`planner`) and commits the layout (`coordinator`). Each group's
-//! leader moves its membership towards the layout (`mover`), and each node opens and deletes its replicas (`hosting`).
-//! Every step is derived from the layout and the Raft membership alone, so work resumes after any crash.
+//! The catalog leader surveys the nodes (`survey`), plans (`planner`) and commits the layout (`coordinator`).
+//! Each group's leader moves its membership towards the layout (`mover`), and each node opens and deletes its
+//! replicas (`hosting`). Every step is derived from the layout and the Raft membership alone, so work resumes
+//! after any crash.
 
 mod cancel;
 mod coordinator;
@@ -18,13 +19,14 @@ mod survey;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 use laneway_raft::Peers;
 use laneway_storage::codec;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Cluster;
@@ -54,10 +56,7 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn mark_alive(&self, peer: u16) {
-        self.last_alive
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(peer, Instant::now());
+        self.last_alive.lock().insert(peer, Instant::now());
     }
 }
 
@@ -115,7 +114,8 @@ impl Cluster {
         entry.map(|entry| &entry.address).or(in_file).cloned()
     }
 
-    /// Gets a newer layout from a peer. A new or long absent node needs it to reach the catalog's leader at all.
+    /// Gets a newer layout from a peer. A new or long absent node needs it to reach the catalog's leader at
+    /// all.
     pub(super) async fn fetch_layout(&self, peers: &Peers, peer: u16, revision: u64) {
         if revision > self.router.refresh_layout().revision
             && let Ok(response) = peers

@@ -6,13 +6,15 @@ use laneway_core::ids::PartitionId;
 
 use super::Cluster;
 
-/// Until then a node that has started does not take silent peers for dead: it may not have connected to them yet.
+/// Until then a node that has started does not take silent peers for dead: it may not have connected to them
+/// yet.
 const CONNECT_GRACE: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// What keeps this node from doing its share. A group that is down does not count, unless all are.
     ///
-    /// A rolling restart waits for this to be empty, so every replica whose group can have a leader must have caught up.
+    /// A rolling restart waits for this to be empty, so every replica whose group can have a leader must have
+    /// caught up.
     pub(crate) fn own_problems(&self, uptime: Duration) -> Vec<String> {
         let router = &self.router;
         let has_connected = uptime >= CONNECT_GRACE;
@@ -54,7 +56,8 @@ impl Cluster {
         problems
     }
 
-    /// A voter goes by the other voters, because it does not hear of a running leader that has yet to connect to it.
+    /// A voter goes by the other voters, because it does not hear of a running leader that has yet to connect
+    /// to it.
     fn is_down(&self, group: PartitionId) -> bool {
         let us = self.router.local.identity().raft_id();
         let replica = self.replicas.group(group);

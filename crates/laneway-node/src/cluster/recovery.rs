@@ -1,8 +1,9 @@
 //! Recovers the groups that lost their quorum, while the others keep serving.
 //!
-//! Any member can coordinate. It collects what the survivors hold (`inventory`), has them all reject the lost data
-//! directories (`fence`), and then repeats: derive the next steps from new inventories (`plan`), and run them (`steps`).
-//! It stores no progress, so a recovery that was interrupted anywhere is simply started again.
+//! Any member can coordinate. It collects what the survivors hold (`inventory`), has them all reject the lost
+//! data directories (`fence`), and then repeats: derive the next steps from new inventories (`plan`), and run
+//! them (`steps`). It stores no progress, so a recovery that was interrupted anywhere is simply started
+//! again.
 
 pub(crate) mod fence;
 mod inventory;

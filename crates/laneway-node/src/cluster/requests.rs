@@ -1,14 +1,16 @@
-//! Operations that last only as long as a client's request: backups, and adding a node to a cluster without a layout.
+//! Operations that last only as long as a client's request: backups, and adding a node to a cluster without a
+//! layout.
 //!
-//! They live in one node's memory, and clients retry them at any node. So a cancellation goes to every node, and each rejects
-//! that operation for a while.
+//! They live in one node's memory, and clients retry them at any node. So a cancellation goes to every node,
+//! and each rejects that operation for a while.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -158,5 +160,5 @@ fn cancelled(id: OperationId) -> RequestError {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

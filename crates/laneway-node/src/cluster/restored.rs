@@ -1,8 +1,9 @@
 //! Keeps nodes that were restored from the same backup from serving as separate clusters.
 //!
-//! The upper half of a restored cluster's id names its backup, so a rejected handshake reveals such a duplicate. Until its first
-//! start has checked the peers, a restored node is **undecided**: it listens, rejects everybody, and may discard its data to join
-//! a duplicate empty. Nodes that could not reach each other then may both have taken writes, so neither discards anything later.
+//! The upper half of a restored cluster's id names its backup, so a rejected handshake reveals such a
+//! duplicate. Until its first start has checked the peers, a restored node is **undecided**: it listens,
+//! rejects everybody, and may discard its data to join a duplicate empty. Nodes that could not reach each
+//! other then may both have taken writes, so neither discards anything later.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +20,8 @@ use super::pending_nodes;
 use crate::identity::write_whole;
 use crate::routing::join::join_all;
 
-/// Exists while the node is undecided. It holds the catalog's last log index, so it is void if an older release has served.
+/// Exists while the node is undecided. It holds the catalog's last log index, so it is void if an older
+/// release has served.
 pub(crate) const FILE: &str = "restored";
 
 /// What [`FILE`] is renamed to, until the data is deleted.
@@ -96,7 +98,8 @@ fn sync_names(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The peer that the undecided node `us` must join instead of serving: one that serves already, or has a lower number.
+/// The peer that the undecided node `us` must join instead of serving: one that serves already, or has a
+/// lower number.
 ///
 /// Each node listens before it asks, so of two that start together at least one sees the other.
 pub(crate) async fn preferred_peer(peers: &Peers, us: u16, cluster_id: u64) -> Option<u16> {
@@ -113,7 +116,8 @@ pub(crate) async fn preferred_peer(peers: &Peers, us: u16, cluster_id: u64) -> O
     }
 }
 
-/// A peer that serves a duplicate of this cluster. If most nodes belong to this one, it goes on and leaves the refusal to the peer.
+/// A peer that serves a duplicate of this cluster. If most nodes belong to this one, it goes on and leaves
+/// the refusal to the peer.
 pub(super) async fn serving_duplicate(peers: &Peers, cluster_id: u64) -> Option<u16> {
     let (mut connected, mut rejecting) = (1, Vec::new());
     for (node, view) in peers.nodes().filter_map(|node| Some((node, peers.view(node)?))) {

@@ -1,11 +1,11 @@
 //! The message counters of the whole cluster, on a node that may hold only some partitions.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use laneway_core::ids::PartitionId;
 use laneway_core::partition::Totals;
 use laneway_replica::Replicas;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -59,7 +59,7 @@ impl Cluster {
             Some((id, counters.ok()?))
         };
         let read = join_all(self.router.partition_ids().map(read)).await;
-        let mut last = self.last_totals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_totals.lock();
         for (id, counters) in read.into_iter().flatten() {
             let known = last.entry(id).or_default();
             *known = counters.max(*known);
@@ -77,10 +77,6 @@ impl Cluster {
     }
 
     pub(crate) fn knows_all_totals(&self) -> bool {
-        self.last_totals
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .len()
-            >= self.router.partition_ids().len()
+        self.last_totals.lock().len() >= self.router.partition_ids().len()
     }
 }

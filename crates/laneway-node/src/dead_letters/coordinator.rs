@@ -1,4 +1,5 @@
-//! Runs bulk tasks. A task's remaining work is the dead letters that still match it, and it is done when a count finds none.
+//! Runs bulk tasks. A task's remaining work is the dead letters that still match it, and it is done when a
+//! count finds none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,7 +164,8 @@ impl DeadLetters {
     }
 }
 
-/// Rows for a tenth of a second. When steps take longer, batches grow to keep the rate, up to one second's worth.
+/// Rows for a tenth of a second. When steps take longer, batches grow to keep the rate, up to one second's
+/// worth.
 fn batch_rows(rate: u32, latency: Duration) -> usize {
     let rows = (u128::from(rate) * latency.as_millis().clamp(100, 1000)).div_ceil(1000);
     usize::try_from(rows).unwrap_or(usize::MAX)

@@ -26,7 +26,8 @@ pub struct Filter {
     pub ids: Option<BTreeSet<DeadLetterId>>,
 }
 
-/// In a lane queue, the highest row id by the partition that issued it. Unlike a time, this is exact under clock skew.
+/// In a lane queue, the highest row id by the partition that issued it. Unlike a time, this is exact under
+/// clock skew.
 pub(super) type Cutoffs = BTreeMap<PartitionId, DeadLetterId>;
 
 #[derive(Default)]

@@ -1,5 +1,5 @@
-//! The dead letters of message queues and realms. They are messages of a dead-letter queue, and their error is stored
-//! beside the payload, so a scan reads both.
+//! The dead letters of message queues and realms. They are messages of a dead-letter queue, and their error
+//! is stored beside the payload, so a scan reads both.
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ const PAGE_ROWS_MAX: usize = 1_024;
 /// What each message adds to [`Page::bytes`], beyond its body.
 pub(super) const MESSAGE_OVERHEAD_BYTES: usize = 512;
 
-/// With so many job rows in the partition, a replayed message gets none. They take memory, and have a limit that
-/// sends need.
+/// With so many job rows in the partition, a replayed message gets none. They take memory, and have a limit
+/// that sends need.
 const INDEXED_REPLAYS_MAX: usize = 100_000;
 
 const BUSY: &str = "a consumer or a redrive holds the dead letter";

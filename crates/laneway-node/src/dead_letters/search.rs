@@ -26,7 +26,8 @@ const GROUPS_MAX: usize = 1_000;
 /// A search stops after reading this much of a partition's dead-letter queues.
 const SEARCH_BYTES_MAX: usize = 128 << 20;
 
-/// A filter, and which page of its matches to list. A page of the oldest does not count the matches beyond it.
+/// A filter, and which page of its matches to list. A page of the oldest does not count the matches beyond
+/// it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Search {
     pub(crate) filter: Filter,

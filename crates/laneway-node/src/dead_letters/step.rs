@@ -1,7 +1,7 @@
 //! What a task asks of a partition's leader: to count its dead letters, and to resolve the next batch.
 //!
-//! A dead letter is removed by the same command that replays it, so a step can be repeated. A task that release 0.2 can run
-//! is sent with the verbs of that release.
+//! A dead letter is removed by the same command that replays it, so a step can be repeated. A task that
+//! release 0.2 can run is sent with the verbs of that release.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +33,8 @@ pub(crate) struct Selection {
     pub(super) cutoffs: Option<Cutoffs>,
 }
 
-/// What a task has beyond the fields of release 0.2. Any but the default needs feature level 3. Stored, so it never gains a field.
+/// What a task has beyond the fields of release 0.2. Any but the default needs feature level 3. Stored, so it
+/// never gains a field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Extension {
     pub(super) kind: Kind,

@@ -5,8 +5,8 @@
 //! | 1, read only | `0 ‖ 1 ‖ key id (4 bytes) ‖ nonce (12) ‖ ciphertext ‖ tag (16)` |
 //! | 2 | `0 ‖ 2 ‖ key id (4) ‖ salt (24) ‖ ciphertext ‖ tag (16)` |
 //!
-//! Random 12-byte nonces are safe for only 2^32 messages per key. Version 2 therefore derives a subkey for each message with
-//! HKDF-SHA256 from the random salt. A subkey is used once, so its nonce is zero.
+//! Random 12-byte nonces are safe for only 2^32 messages per key. Version 2 therefore derives a subkey for
+//! each message with HKDF-SHA256 from the random salt. A subkey is used once, so its nonce is zero.
 
 use std::fmt;
 

@@ -17,17 +17,19 @@ pub(crate) struct KeyIds {
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     pub(super) own: KeyIds,
-    /// The last report of each peer. It stays while the peer is down, which probably returns with the same keys.
+    /// The last report of each peer. It stays while the peer is down, which probably returns with the same
+    /// keys.
     pub(super) peers: BTreeMap<u16, KeyIds>,
     /// Keys that a peer holds and that a read here needed.
     pub(super) needed: BTreeSet<KeyId>,
 }
 
 impl Inventory {
-    /// The key that `node` encrypts with: its first that all nodes hold, or else its first that a majority holds.
+    /// The key that `node` encrypts with: its first that all nodes hold, or else its first that a majority
+    /// holds.
     ///
-    /// A new key is thus unused until it is everywhere, and a node with a wrong key writes nothing that the others cannot read.
-    /// Nodes without any key do not count.
+    /// A new key is thus unused until it is everywhere, and a node with a wrong key writes nothing that the
+    /// others cannot read. Nodes without any key do not count.
     pub(super) fn active_key(&self, node: &KeyIds) -> Option<KeyId> {
         let total = self.count(|ids| !ids.encryption.is_empty());
         let held_by = |nodes| {

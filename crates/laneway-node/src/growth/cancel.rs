@@ -1,8 +1,8 @@
 //! Stops a growth as early as is safe.
 //!
-//! A split that was sent to its parent may commit at any later time, so the growth must stay open until that split is published.
-//! The coordinator therefore records each split before it sends it. It then rewrites the growth's entry, so that of it and a
-//! concurrent cancellation only one succeeds.
+//! A split that was sent to its parent may commit at any later time, so the growth must stay open until that
+//! split is published. The coordinator therefore records each split before it sends it. It then rewrites the
+//! growth's entry, so that of it and a concurrent cancellation only one succeeds.
 
 use laneway_core::ids::PartitionId;
 use laneway_core::slots;
@@ -15,7 +15,8 @@ use crate::api::RequestError;
 use crate::cluster::operation::{Operation, OperationId};
 use crate::registry::{Table, Write, tables};
 
-/// Holds under key 0 the partition count that the splits sent so far lead to. Absent until the first growth at feature level 3.
+/// Holds under key 0 the partition count that the splits sent so far lead to. Absent until the first growth
+/// at feature level 3.
 const SENT_TABLE: Table = tables::SPLITS_SENT;
 
 impl Growth {
@@ -65,7 +66,8 @@ impl Growth {
         }
     }
 
-    /// Call before a growth starts. Without a record, any next split may have been sent by a node of release 0.2.
+    /// Call before a growth starts. Without a record, any next split may have been sent by a node of release
+    /// 0.2.
     pub(super) async fn prepare_cancellation(&self, now: slots::Growth) -> Result<(), RequestError> {
         if now.is_running() || self.sent().is_some() {
             return Ok(());
@@ -73,7 +75,8 @@ impl Growth {
         self.record_sent(now.count).await
     }
 
-    /// Call before sending the next split. Returns the growth's new revision, or `None` if the growth has changed since `revision`.
+    /// Call before sending the next split. Returns the growth's new revision, or `None` if the growth has
+    /// changed since `revision`.
     pub(super) async fn begin_split(
         &self,
         revision: u64,
@@ -82,7 +85,8 @@ impl Growth {
         if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
             return Ok(Some(revision));
         }
-        // A split that is tried again needs no further writes, unless they were interrupted or the target has changed.
+        // A split that is tried again needs no further writes, unless they were interrupted or the target has
+        // changed.
         let is_recorded = self.sent() > Some(growth.count);
         if is_recorded && *self.begun.borrow() == Some(revision) {
             return Ok(Some(revision));

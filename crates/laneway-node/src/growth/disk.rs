@@ -57,7 +57,8 @@ impl Growth {
         Ok(vec![self.disk_objection(check).unwrap_or_default().into()])
     }
 
-    /// The halves share their files at first. Compaction may then copy the backlog once, and each child the dedup rows.
+    /// The halves share their files at first. Compaction may then copy the backlog once, and each child the
+    /// dedup rows.
     fn disk_objection(&self, check: DiskCheck) -> Option<String> {
         let replicas = &self.router.replicas;
         let table = SlotTable::new(self.router.slots().initial(), check.target);

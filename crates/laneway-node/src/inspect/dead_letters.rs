@@ -51,7 +51,8 @@ impl Member {
 }
 
 impl Scope<'_> {
-    /// Whether the caller may see a task, and has selected its queue or the message queue that it is limited to.
+    /// Whether the caller may see a task, and has selected its queue or the message queue that it is limited
+    /// to.
     #[doc(hidden)]
     pub fn includes_task(&self, task: &Task) -> bool {
         let (caller, kind) = (self.caller, task.kind());
@@ -163,7 +164,8 @@ impl Inspector {
                 done += resolved.await?.iter().sum::<u64>();
             }
             if truncated && done > 0 {
-                // The unread dead letters may be older than those just resolved, so the next call searches from the same place.
+                // The unread dead letters may be older than those just resolved, so the next call searches
+                // from the same place.
                 next = Some(cursor.unwrap_or(BEFORE_ALL));
             } else if truncated && next.is_none() {
                 return Err(Error::new(
@@ -179,7 +181,8 @@ impl Inspector {
         })
     }
 
-    /// Where the dead letters of the one queue in `scope` are. For a message queue, that may be its dead-letter queue.
+    /// Where the dead letters of the one queue in `scope` are. For a message queue, that may be its
+    /// dead-letter queue.
     #[doc(hidden)]
     pub async fn dead_letter_source(&self, scope: Scope<'_>) -> Result<Source, Error> {
         let mut members = self.members(scope).await?;
@@ -233,7 +236,8 @@ impl Inspector {
         Ok((queue, ids, next, matches.truncated))
     }
 
-    /// Asks each partition for a little more than its even part of the page, and for more only if that falls short.
+    /// Asks each partition for a little more than its even part of the page, and for more only if that falls
+    /// short.
     async fn search_oldest(&self, queue: &Member, search: &Search) -> Result<Matches, Error> {
         let partitions = self.router.partition_ids().len();
         let mut each = search.clone();

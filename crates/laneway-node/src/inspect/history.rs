@@ -1,12 +1,12 @@
 //! An hour of figures per queue, sampled in the background and kept in memory.
 //!
-//! The running node with the lowest number samples the cluster, and the others copy its samples. So the partitions are read
-//! once whatever the cluster's size, and the history outlives any one node.
+//! The running node with the lowest number samples the cluster, and the others copy its samples. So the
+//! partitions are read once whatever the cluster's size, and the history outlives any one node.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +30,8 @@ use crate::routing::partial::{counts_are_partial, with_partial_reads};
 
 const WINDOW_SECONDS: u64 = 3_600;
 
-/// A slow sample is followed by a longer pause, this many times its duration, which bounds the load of sampling.
+/// A slow sample is followed by a longer pause, this many times its duration, which bounds the load of
+/// sampling.
 const PERIOD_PER_DURATION: u32 = 30;
 const PERIOD_SECONDS_MIN: u64 = 30;
 const PERIOD_SECONDS_MAX: u64 = 300;
@@ -41,7 +43,8 @@ const QUEUES_MAX: usize = 1_000;
 
 const _: () = assert!(SAMPLES_MAX * QUEUES_MAX * size_of::<(QueueId, Figures)>() < 8_000_000);
 
-/// Any node samples once the newest sample is this many periods old: the lowest one may respond and yet be unable to.
+/// Any node samples once the newest sample is this many periods old: the lowest one may respond and yet be
+/// unable to.
 const TAKEOVER_PERIODS: u64 = 3;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -217,7 +220,7 @@ impl Inspector {
     }
 
     pub(super) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     async fn copy_samples(&self, peer: u16) {

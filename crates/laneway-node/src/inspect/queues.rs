@@ -1,7 +1,7 @@
 //! One summary per queue or realm.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
@@ -127,7 +127,8 @@ impl Inspector {
         Box::pin(async move { Ok(self.report(scope).await?.0) })
     }
 
-    /// The caller's queues and, if it may monitor the cluster, the timeline of the last hour with a point for now.
+    /// The caller's queues and, if it may monitor the cluster, the timeline of the last hour with a point for
+    /// now.
     pub fn overview<'a>(
         &'a self,
         caller: &'a Principal,
@@ -159,7 +160,7 @@ impl Inspector {
                 readings.insert(Counter::Node(usage.node), (usage.sent, usage.acknowledged));
             }
             let now = backlogs.iter().map(|(_, backlog)| backlog.now).max();
-            let mut timeline = self.timeline.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut timeline = self.timeline.lock();
             // A point has no way to say that it lacks partitions.
             if !counts_are_partial() {
                 timeline.record(now.unwrap_or_default(), Figures::total(&queues).depth, readings);
@@ -173,7 +174,8 @@ impl Inspector {
         Box::pin(self.lanes.groups_on(Some(queue), None, false))
     }
 
-    /// The consumer groups of one lane queue or of all. The unsettled figures are `None` below feature level 3.
+    /// The consumer groups of one lane queue or of all. The unsettled figures are `None` below feature
+    /// level 3.
     #[doc(hidden)]
     pub fn group_reports<'a>(
         &'a self,
@@ -232,7 +234,8 @@ impl Inspector {
         Ok((reports.into_values().collect(), backlogs))
     }
 
-    /// The figures of each member. With `wants_backlogs`, the backlogs are read even if no member is a lane queue.
+    /// The figures of each member. With `wants_backlogs`, the backlogs are read even if no member is a lane
+    /// queue.
     pub(super) async fn measure(
         &self,
         members: &[Member],

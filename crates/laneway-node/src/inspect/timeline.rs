@@ -1,4 +1,5 @@
-//! Recent totals and rates. The overview adds a point at each request, which is finer than the samples of `history`.
+//! Recent totals and rates. The overview adds a point at each request, which is finer than the samples of
+//! `history`.
 
 use std::collections::{BTreeMap, VecDeque};
 

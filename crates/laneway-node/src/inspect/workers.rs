@@ -78,7 +78,8 @@ impl Inspector {
         }
     }
 
-    /// The same for a lane queue. Its renewal names only a lease, so the queue and the group are the worker's own word.
+    /// The same for a lane queue. Its renewal names only a lease, so the queue and the group are the worker's
+    /// own word.
     #[doc(hidden)]
     pub fn record_lane_renewal(&self, caller: &Principal, queue: &str, group: &str) {
         let catalog = self.router.replicas.catalog.machine();
@@ -102,7 +103,8 @@ impl Inspector {
         Ok(vec![codec::encode(&self.local_workers(&request)).into()])
     }
 
-    /// The backlogs of which nothing is in flight. A client that holds messages may be silent until it settles them.
+    /// The backlogs of which nothing is in flight. A client that holds messages may be silent until it
+    /// settles them.
     async fn idle_backlogs(&self, members: &[Member]) -> Result<Vec<(Option<String>, u64)>, Error> {
         if let [queue] = members {
             // Messages are meant to wait in a dead-letter queue.

@@ -16,7 +16,8 @@ use crate::{Node, NodeOptions, PeerNetOptions};
 /// Only a failing test waits this long.
 const DEADLINE: Duration = Duration::from_secs(90);
 
-/// A cluster's test mostly waits, so two run at a time. Many would starve each other, and elections would time out.
+/// A cluster's test mostly waits, so two run at a time. Many would starve each other, and elections would
+/// time out.
 static TURNS: Semaphore = Semaphore::const_new(2);
 
 /// Options for a node that needs little disk space.
@@ -67,8 +68,8 @@ pub async fn grow(node: &Node, target: u16) {
     }
 }
 
-/// Loopback ports that are free now, and that this process has not used before. They are below the ephemeral range, so that
-/// no other socket takes one while its node is down.
+/// Loopback ports that are free now, and that this process has not used before. They are below the ephemeral
+/// range, so that no other socket takes one while its node is down.
 pub fn free_ports(count: usize) -> Vec<u16> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     // Keeps concurrent processes apart.

@@ -1,4 +1,5 @@
-//! Ack and extend. An ack request becomes one command per lane, group and lease, and its replies keep the request's order.
+//! Ack and extend. An ack request becomes one command per lane, group and lease, and its replies keep the
+//! request's order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,14 +32,16 @@ use crate::hash::content_hash;
 use crate::routing::features::feature_level;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 
-/// Replaces a lease id that does not parse. It is never live, so the state machine rejects it like an expired lease.
+/// Replaces a lease id that does not parse. It is never live, so the state machine rejects it like an expired
+/// lease.
 pub(crate) const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
 
-/// The most targets of one request that are in flight. This is enough to fill a log entry, and bounds the memory that a
-/// long request uses for them.
+/// The most targets of one request that are in flight. This is enough to fill a log entry, and bounds the
+/// memory that a long request uses for them.
 const TARGETS_IN_FLIGHT_MAX: usize = 4_096;
 
-/// One item's error is copied for each other lane that fails without one, and a request may have thousands of lanes.
+/// One item's error is copied for each other lane that fails without one, and a request may have thousands of
+/// lanes.
 const REQUEST_ERROR_BYTES_MAX: usize = 1_024;
 
 /// The items of one request that have the same lane, group and lease.
@@ -53,13 +56,14 @@ struct Target {
 /// The result of a target that the partition applied.
 struct Applied {
     acked: Acked,
-    /// For a conflating group: how many older messages were settled with the newest one, which alone was delivered.
+    /// For a conflating group: how many older messages were settled with the newest one, which alone was
+    /// delivered.
     conflated: Option<u64>,
 }
 
 impl Lanes {
-    /// Settles or fails messages. The items of each lane, group and lease are applied atomically, and independently of the
-    /// others.
+    /// Settles or fails messages. The items of each lane, group and lease are applied atomically, and
+    /// independently of the others.
     pub(crate) async fn ack(&self, request: AckRequest) -> Result<Vec<AckReply>, RequestError> {
         check_request_id(request.request_id.as_ref())?;
         self.check_ack_items(request.items.len())?;
@@ -282,7 +286,8 @@ impl AckTarget {
         !all(AckStatus::Completed) && !all(AckStatus::Retry)
     }
 
-    /// Finds the messages by their transaction ids. Also returns the context of its failures, if any, and [`Resolved::conflated`].
+    /// Finds the messages by their transaction ids. Also returns the context of its failures, if any, and
+    /// [`Resolved::conflated`].
     pub(crate) async fn resolve(
         self,
         replicas: &Replicas,

@@ -34,7 +34,8 @@ impl<'a> Annotations<'a> {
         })
     }
 
-    /// The `producer` to store. A name that starts with NUL is wrapped, so that it cannot pass for annotations.
+    /// The `producer` to store. A name that starts with NUL is wrapped, so that it cannot pass for
+    /// annotations.
     pub fn write(self) -> Option<Arc<str>> {
         let (headers, producer) = (
             self.headers.unwrap_or_default(),

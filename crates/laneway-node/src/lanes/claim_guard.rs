@@ -1,4 +1,5 @@
-//! Releases a claim unless its response is on the way to the client. Such a release does not use up the retry budget.
+//! Releases a claim unless its response is on the way to the client. Such a release does not use up the retry
+//! budget.
 
 use laneway_core::ids::{LaneId, LeaseId, PartitionId};
 use laneway_core::reply::Claimed;
@@ -6,7 +7,8 @@ use laneway_core::reply::Claimed;
 use super::Lanes;
 use crate::api::{Conflation, PoppedLane};
 
-/// The reply to a pop. Dropping it before [`PopReply::delivered`] releases its leases, without using up the retry budget.
+/// The reply to a pop. Dropping it before [`PopReply::delivered`] releases its leases, without using up the
+/// retry budget.
 #[derive(Debug)]
 pub struct PopReply {
     /// The lease; `None` under auto-ack or when nothing was claimed.
@@ -20,8 +22,8 @@ pub struct PopReply {
 }
 
 impl PopReply {
-    /// Call this when the first byte of the response is written. From then on, dropping the reply no longer releases its
-    /// leases.
+    /// Call this when the first byte of the response is written. From then on, dropping the reply no longer
+    /// releases its leases.
     pub fn delivered(&mut self) {
         for guard in self.guards.drain(..) {
             guard.disarm();
@@ -31,8 +33,8 @@ impl PopReply {
 
 /// Releases the leases of a claim when it is dropped.
 ///
-/// The leader holds a guard while it reads the messages. After that only the gateway that made the claim may release it,
-/// and only if it has written no byte of the response.
+/// The leader holds a guard while it reads the messages. After that only the gateway that made the claim may
+/// release it, and only if it has written no byte of the response.
 pub(crate) struct ClaimGuard {
     gateway: Lanes,
     partition: PartitionId,

@@ -1,4 +1,5 @@
-//! Configures and deletes queues. A change is committed in the catalog's log, and then copied into every partition's.
+//! Configures and deletes queues. A change is committed in the catalog's log, and then copied into every
+//! partition's.
 
 use std::sync::Arc;
 
@@ -41,8 +42,8 @@ impl Lanes {
         Ok(row)
     }
 
-    /// Deletes a queue and all its data, and returns whether it existed. By then every partition rejects requests for it.
-    /// Idempotent.
+    /// Deletes a queue and all its data, and returns whether it existed. By then every partition rejects
+    /// requests for it. Idempotent.
     pub(crate) async fn delete_queue(&self, queue: &str) -> Result<bool, RequestError> {
         self.check_names(queue, &[])?;
         let command = CatalogCommand::DeleteQueue {

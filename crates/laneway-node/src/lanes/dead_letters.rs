@@ -1,4 +1,5 @@
-//! Replaying and deleting one dead letter of a lane queue. Searches and bulk tasks are in [`crate::dead_letters`].
+//! Replaying and deleting one dead letter of a lane queue. Searches and bulk tasks are in
+//! [`crate::dead_letters`].
 
 pub(crate) mod purge;
 mod redirect;
@@ -124,7 +125,8 @@ impl Lanes {
                         .await?
                 }
             };
-            // A split copies the recorded reply to both halves, and only the one with the lane knows its names.
+            // A split copies the recorded reply to both halves, and only the one with the lane knows its
+            // names.
             let has_moved = |reply: &ReplayReply| table.route(reply.dead_letter.lane.slot()) != route;
             if replay.request.is_some() && replayed.answer.as_ref().is_some_and(has_moved) {
                 return Ok(None);
@@ -169,8 +171,8 @@ impl Lanes {
         Ok(rows.await?.unwrap_or(0))
     }
 
-    /// Tries the partitions that can have the dead letter until one gives a result. An id names the partition that filed it,
-    /// which may have been split since.
+    /// Tries the partitions that can have the dead letter until one gives a result. An id names the partition
+    /// that filed it, which may have been split since.
     async fn at_dead_letter<T, F>(
         &self,
         which: &DeadLetterRef,
@@ -345,7 +347,8 @@ pub(crate) async fn prepare_replay(
     let Some(message) = read_message(partition, &named.row).await? else {
         return Ok(None);
     };
-    // The queue may have turned encryption on or off after this message was stored. What was encrypted stays so.
+    // The queue may have turned encryption on or off after this message was stored. What was encrypted stays
+    // so.
     let queue = named.row.queue;
     let encrypts = move |running: &Running| {
         running

@@ -1,8 +1,8 @@
 //! Retries of a request that goes to several partitions and adds up their counts.
 //!
-//! A split copies the recorded replies to the new partition, so both halves would report the lanes that their parent had. Each
-//! partition therefore records its reply under a content hash of its own. A reply that is found under an ancestor's hash is a
-//! copy: the work is done, and the ancestor reports it.
+//! A split copies the recorded replies to the new partition, so both halves would report the lanes that their
+//! parent had. Each partition therefore records its reply under a content hash of its own. A reply that is
+//! found under an ancestor's hash is a copy: the work is done, and the ancestor reports it.
 
 use laneway_core::command::RequestKey;
 use laneway_core::ids::PartitionId;
@@ -31,7 +31,8 @@ impl Lanes {
             content: request.content ^ u64::from(origin.0),
             ..request.clone()
         };
-        // The first key records a new request. The others can only find a retry, after the first was rejected as reused.
+        // The first key records a new request. The others can only find a retry, after the first was rejected
+        // as reused.
         let table = self.router.slots();
         let mut keys: Vec<_> = table
             .lineage(partition)

@@ -26,8 +26,8 @@ use crate::routing::{AtLeader, Route, RouteError, RouteTable, unreadable};
 /// The most messages in one response.
 const MESSAGES_MAX: usize = 10_000;
 
-/// The least time between two checks of the awaited lanes, which bounds the work while other lanes of the partition are
-/// busy.
+/// The least time between two checks of the awaited lanes, which bounds the work while other lanes of the
+/// partition are busy.
 const CHECK_PAUSE: Duration = Duration::from_millis(5);
 
 /// The pause before reading again when the local replica cannot be queried.
@@ -37,8 +37,8 @@ const REPLICA_ERROR_PAUSE: Duration = Duration::from_millis(100);
 const REMOTE_POLL: Duration = Duration::from_millis(100);
 
 impl Lanes {
-    /// Reads lanes, and returns the results in request order. Waits until it has `bytes_min` bytes, a read is refused, the
-    /// wait ends, or `stop_waiting` resolves.
+    /// Reads lanes, and returns the results in request order. Waits until it has `bytes_min` bytes, a read is
+    /// refused, the wait ends, or `stop_waiting` resolves.
     pub(crate) async fn fetch(
         &self,
         request: FetchRequest,
@@ -93,8 +93,8 @@ impl Lanes {
         }
     }
 
-    /// Decrypts each lane's messages up to the first one that cannot be decrypted. Fails only if that leaves no message at
-    /// all.
+    /// Decrypts each lane's messages up to the first one that cannot be decrypted. Fails only if that leaves
+    /// no message at all.
     fn decrypt_fetched(&self, fetched: &mut [Fetched]) -> Result<(), RequestError> {
         let mut unreadable = None;
         for found in fetched.iter_mut() {
@@ -153,7 +153,8 @@ impl Lanes {
         Ok(grant)
     }
 
-    /// Resolves when a local replica has new messages in one of the lanes, or when it is time to poll a remote partition.
+    /// Resolves when a local replica has new messages in one of the lanes, or when it is time to poll a
+    /// remote partition.
     async fn wait_for_messages(&self, parts: &BTreeMap<Route, Vec<Part>>, fetched: &[Fetched]) {
         let waits = parts.iter().filter_map(|(route, parts)| {
             let partition = self.replicas.partition(route.partition())?;
@@ -191,7 +192,8 @@ pub(super) struct Tail {
 
 /// Resolves when one of the lanes has grown past its tail in the local replica, or its queue is deleted.
 ///
-/// A replica that is only catching up to that tail does not count, because the leader would return nothing new.
+/// A replica that is only catching up to that tail does not count, because the leader would return nothing
+/// new.
 pub(super) async fn wait_for_growth(partition: &Arc<PartitionHandle>, tails: Arc<[Tail]>) {
     let mut stored = partition.stored.subscribe();
     loop {
@@ -206,7 +208,8 @@ pub(super) async fn wait_for_growth(partition: &Arc<PartitionHandle>, tails: Arc
             })
         };
         match partition.look(has_grown).await {
-            // Pause, because the local catalog may list a deleted queue a little longer, and the fetch would spin.
+            // Pause, because the local catalog may list a deleted queue a little longer, and the fetch would
+            // spin.
             Ok(true) => return tokio::time::sleep(CHECK_PAUSE).await,
             Ok(false) => {
                 // An error means that the partition is gone, which happens only when the node stops.
@@ -267,7 +270,8 @@ struct LaneRead {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FetchedPart {
     found: At<Vec<Fetched>>,
-    /// The length of each payload, in order. Set only between nodes, where payloads are sent apart from the other fields.
+    /// The length of each payload, in order. Set only between nodes, where payloads are sent apart from the
+    /// other fields.
     payload_bytes: Vec<u32>,
 }
 
@@ -288,7 +292,8 @@ impl AtLeader for Fetch {
                 let machine = &running.machine;
                 let lane = machine.lane_id(read.queue, &read.lane);
                 let view = lane.and_then(|lane| Some((lane, machine.lane(lane)?)));
-                // Offsets below the start of a lane belong to reclaimed lanes: no message of this one is skipped.
+                // Offsets below the start of a lane belong to reclaimed lanes: no message of this one is
+                // skipped.
                 read.from = lane.map_or(read.from, |lane| read.from.max(machine.lane_start(lane)));
                 (read, view.map(|(lane, view)| (lane, view.head, view.tail)))
             });

@@ -4,7 +4,8 @@ use super::Lanes;
 use crate::api::{ErrorClass, ErrorCode, REQUEST_ID_BYTES_MAX, RequestError, RequestId};
 
 impl Lanes {
-    /// Checks that the queue name and the longest of `others` (lane and group names) together fit `names_bytes_max`.
+    /// Checks that the queue name and the longest of `others` (lane and group names) together fit
+    /// `names_bytes_max`.
     pub(crate) fn check_names(&self, queue: &str, others: &[&str]) -> Result<(), RequestError> {
         let longest = others.iter().map(|name| name.len()).max().unwrap_or(0);
         let bytes_max = self.replicas.limits.names_bytes_max;

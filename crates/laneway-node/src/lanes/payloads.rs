@@ -1,4 +1,5 @@
-//! Detaches message payloads from a reply and restores them. Between nodes, payloads are sent apart from the other fields.
+//! Detaches message payloads from a reply and restores them. Between nodes, payloads are sent apart from the
+//! other fields.
 
 use bytes::Bytes;
 
@@ -15,7 +16,8 @@ pub(super) fn take<'a>(messages: impl Iterator<Item = &'a mut PoppedMessage>) ->
         .unzip()
 }
 
-/// Cuts `payload` at the given lengths and puts the pieces back. Returns false if they do not match the messages.
+/// Cuts `payload` at the given lengths and puts the pieces back. Returns false if they do not match the
+/// messages.
 pub(super) fn restore<'a>(
     messages: impl Iterator<Item = &'a mut PoppedMessage>,
     payload_bytes: Vec<u32>,

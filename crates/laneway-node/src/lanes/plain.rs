@@ -1,4 +1,5 @@
-//! Commands that a leader proposes without further preparation, and the release of claims that reached no client.
+//! Commands that a leader proposes without further preparation, and the release of claims that reached no
+//! client.
 
 use std::time::Duration;
 
@@ -59,8 +60,8 @@ impl AtLeader for PlainCommand {
 }
 
 impl Lanes {
-    /// Releases a claim in the background, without using up the retry budget. If the leader cannot be reached, the lease
-    /// expires instead.
+    /// Releases a claim in the background, without using up the retry budget. If the leader cannot be
+    /// reached, the lease expires instead.
     pub(crate) fn release(&self, partition: PartitionId, lease_id: LeaseId, lanes: Vec<LaneId>) {
         if self.replicas.leads(partition)
             && let Some(partition) = self.replicas.partition(partition)
@@ -81,8 +82,9 @@ impl Lanes {
         }
     }
 
-    /// Releases a claim whose outcome is unknown. No client has its messages, and their lanes would be blocked until the
-    /// lease expires. It tries several times, because a slow leader may apply the claim after the first attempt.
+    /// Releases a claim whose outcome is unknown. No client has its messages, and their lanes would be
+    /// blocked until the lease expires. It tries several times, because a slow leader may apply the claim
+    /// after the first attempt.
     pub(super) async fn release_unknown_claim(self, partition: PartitionId, lease_id: LeaseId) {
         for pause in RELEASE_PAUSES {
             tokio::time::sleep(pause).await;

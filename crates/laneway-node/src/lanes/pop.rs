@@ -28,7 +28,8 @@ use round::Round;
 pub(super) use sources::SourceCache;
 use sources::{PopQueue, Sources};
 
-/// The pause before a waiting pop registers its group again, after its queue or group was deleted several times in a row.
+/// The pause before a waiting pop registers its group again, after its queue or group was deleted several
+/// times in a row.
 const REREGISTER_PAUSE: Duration = Duration::from_millis(20);
 
 impl Lanes {
@@ -37,8 +38,9 @@ impl Lanes {
         self.pop_until(request, Box::pin(std::future::pending())).await
     }
 
-    /// Like [`Self::pop`], but returns an empty reply once `stop_waiting` resolves. Only the wait is cut short: a claim or
-    /// auto-ack in progress completes and is returned, because no other pop could deliver those messages.
+    /// Like [`Self::pop`], but returns an empty reply once `stop_waiting` resolves. Only the wait is cut
+    /// short: a claim or auto-ack in progress completes and is returned, because no other pop could deliver
+    /// those messages.
     pub(crate) async fn pop_until(
         &self,
         request: PopRequest,
@@ -54,7 +56,8 @@ impl Lanes {
         }
     }
 
-    /// Decrypts the claimed messages. A lane that no node can read stays leased, so that the next pops get other lanes.
+    /// Decrypts the claimed messages. A lane that no node can read stays leased, so that the next pops get
+    /// other lanes.
     fn decrypt_lanes(&self, reply: &mut PopReply) -> Result<(), RequestError> {
         let mut decrypt_error = None;
         for lane in &mut reply.lanes {
@@ -82,8 +85,8 @@ impl Lanes {
         }
     }
 
-    /// Leases messages and reads their payloads. Runs one [`Round`] after another until it has messages or the wait is
-    /// over.
+    /// Leases messages and reads their payloads. Runs one [`Round`] after another until it has messages or
+    /// the wait is over.
     async fn claim(
         &self,
         mut request: PopRequest,
@@ -165,8 +168,8 @@ impl Lanes {
     }
 }
 
-/// Bounds how long a pop waits for leaders. Each step may wait `leader_wait_ms`, but no step waits for longer than that
-/// after the pop's own deadline.
+/// Bounds how long a pop waits for leaders. Each step may wait `leader_wait_ms`, but no step waits for longer
+/// than that after the pop's own deadline.
 #[derive(Clone, Copy, Debug)]
 struct LeaderTimeout {
     per_step: Duration,
@@ -186,8 +189,8 @@ impl LeaderTimeout {
     }
 }
 
-/// A reply without messages. It still reports whether the group conflates on `queues`, which means that it gets only the
-/// newest message of each lane.
+/// A reply without messages. It still reports whether the group conflates on `queues`, which means that it
+/// gets only the newest message of each lane.
 fn empty_reply(request: &PopRequest, queues: &[PopQueue]) -> PopReply {
     let asked = request.conflation;
     let conflation = Conflation {

@@ -32,10 +32,12 @@ use crate::encryption::Keyring;
 use crate::hash::content_hash;
 use crate::routing::{AtLeader, RetryDeadline, after_another_attempt, refused, unexpected};
 
-/// The largest command. A log entry holds a batch of commands plus one more, and must fit into one frame between nodes.
+/// The largest command. A log entry holds a batch of commands plus one more, and must fit into one frame
+/// between nodes.
 pub(super) const COMMAND_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// The most parts of one push that are in flight. A partition admits more than this, so a push cannot overload it alone.
+/// The most parts of one push that are in flight. A partition admits more than this, so a push cannot
+/// overload it alone.
 const PARTS_IN_FLIGHT_MAX: usize = 4_096;
 
 /// When a push encrypts its payloads.
@@ -134,8 +136,8 @@ impl Lanes {
         self.merge_replies(request.items.len(), &parts, outcomes)
     }
 
-    /// Pushes the parts concurrently. Parts that were rejected as overloaded are retried after the others, for as long as
-    /// each round makes progress.
+    /// Pushes the parts concurrently. Parts that were rejected as overloaded are retried after the others,
+    /// for as long as each round makes progress.
     async fn push_parts(
         &self,
         request: &PushRequest,
@@ -176,8 +178,8 @@ impl Lanes {
         }
     }
 
-    /// The rows of all queues that `items` name. Missing queues are created concurrently, so that they share log entries of
-    /// the catalog.
+    /// The rows of all queues that `items` name. Missing queues are created concurrently, so that they share
+    /// log entries of the catalog.
     pub(crate) async fn queues_for_push(
         &self,
         items: &[PushItem],
@@ -196,8 +198,8 @@ impl Lanes {
         join_all(rows).await.into_iter().collect()
     }
 
-    /// The error for a request that was stored only in part and is safe to retry as a whole. Such a request fails, because
-    /// most clients check the status of the request but not those of its items.
+    /// The error for a request that was stored only in part and is safe to retry as a whole. Such a request
+    /// fails, because most clients check the status of the request but not those of its items.
     fn retryable_partial_failure(
         &self,
         request: &PushRequest,
@@ -282,9 +284,9 @@ impl Lanes {
             .collect())
     }
 
-    /// Stores one part. After an unknown outcome it is sent again under the same key, so it is stored once and gets the
-    /// first attempt's reply. The gateway must do this, because the published clients retry only whole requests, never
-    /// items.
+    /// Stores one part. After an unknown outcome it is sent again under the same key, so it is stored once
+    /// and gets the first attempt's reply. The gateway must do this, because the published clients retry only
+    /// whole requests, never items.
     async fn push_part(
         &self,
         part: &LanePart,
@@ -332,8 +334,8 @@ impl Lanes {
                     note(position);
                     return Ok(pushed);
                 }
-                // Not after an unknown outcome: that attempt's messages may have been delivered before the queue was
-                // deleted.
+                // Not after an unknown outcome: that attempt's messages may have been delivered before the
+                // queue was deleted.
                 Reply::Refused(Refusal::QueueGone)
                     if tries <= STALE_RETRIES_MAX && unknown_outcome.is_none() =>
                 {

@@ -1,8 +1,9 @@
 //! Rate limits of consumer groups.
 //!
-//! Rates are registry entries, and each has a token bucket in the memory of one partition's leader. A pop reserves tokens
-//! before it claims, and spends them just before it responds. Only spending enforces the rate: a pop that is refused then
-//! releases its claim. So it does no harm if a reservation expires, or is lost with its leader or in a split.
+//! Rates are registry entries, and each has a token bucket in the memory of one partition's leader. A pop
+//! reserves tokens before it claims, and spends them just before it responds. Only spending enforces the
+//! rate: a pop that is refused then releases its claim. So it does no harm if a reservation expires, or is
+//! lost with its leader or in a split.
 
 mod bucket;
 mod grant;
@@ -92,7 +93,8 @@ impl Row {
     }
 }
 
-/// A rate as a gateway read it. It travels with each request, because the leader's replica of the catalog may lag.
+/// A rate as a gateway read it. It travels with each request, because the leader's replica of the catalog may
+/// lag.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Limit {
     key: Key,
@@ -160,7 +162,8 @@ impl LaneControls {
         self.lanes.registry().sync(TABLE).await
     }
 
-    /// The rates on one queue or on all, by queue and group. Reads this node's replica of the catalog, which may lag.
+    /// The rates on one queue or on all, by queue and group. Reads this node's replica of the catalog, which
+    /// may lag.
     #[doc(hidden)]
     pub async fn rates(&self, queue: Option<&str>) -> Vec<GroupRate> {
         let (lanes, router) = (&self.lanes, &self.lanes.router);

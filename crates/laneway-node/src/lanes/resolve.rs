@@ -1,4 +1,5 @@
-//! Resolves transaction ids to offsets. The message at an offset never changes, so this needs no lock or log position.
+//! Resolves transaction ids to offsets. The message at an offset never changes, so this needs no lock or log
+//! position.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,9 +17,11 @@ use crate::routing::unreadable;
 
 /// The offsets of the messages that an ack names.
 pub(crate) struct Resolved {
-    /// For each transaction id, the offsets that were found for it, in ascending order. Empty if there are none.
+    /// For each transaction id, the offsets that were found for it, in ascending order. Empty if there are
+    /// none.
     pub(crate) candidates: Vec<Vec<Offset>>,
-    /// For a conflating group, which gets only the newest message of each lane: how many older ones its lease covers.
+    /// For a conflating group, which gets only the newest message of each lane: how many older ones its lease
+    /// covers.
     pub(super) conflated: Option<u64>,
 }
 
@@ -39,8 +42,8 @@ pub(super) struct LaneContext {
 
 /// Finds messages by their transaction ids.
 ///
-/// It tries the cache of leased batches first. Then it reads the dedup rows, the headers of the leased batch, and at most
-/// `resolve_scan_max` headers on either side of the cursor.
+/// It tries the cache of leased batches first. Then it reads the dedup rows, the headers of the leased batch,
+/// and at most `resolve_scan_max` headers on either side of the cursor.
 pub(crate) async fn resolve(
     replicas: &Replicas,
     partition: &Arc<PartitionHandle>,
@@ -53,7 +56,8 @@ pub(crate) async fn resolve(
     let mut found: Vec<Vec<Offset>> = transaction_ids
         .iter()
         .map(|id| {
-            // An empty id matches nothing: a message that was pushed without an id is acked by its message id.
+            // An empty id matches nothing: a message that was pushed without an id is acked by its message
+            // id.
             lease
                 .filter(|_| !id.is_empty())
                 .and_then(|lease| stores.spans.find(lease, lane, id))
@@ -141,8 +145,8 @@ struct Search {
     context: LaneContext,
     stores: Arc<Stores>,
     scan_max: u64,
-    /// The ack names no lease. It then means the first unsettled message with that id, which may have been pushed again
-    /// since.
+    /// The ack names no lease. It then means the first unsettled message with that id, which may have been
+    /// pushed again since.
     without_lease: bool,
 }
 
@@ -178,7 +182,8 @@ impl Search {
         if !found.values().all(is_resolved) {
             self.scan(context.cursor, scan_end, &mut found)?;
         } else if self.without_lease {
-            // A dedup row holds only the newest offset of an id, so an older unsettled message may have it too.
+            // A dedup row holds only the newest offset of an id, so an older unsettled message may have it
+            // too.
             let newest = found.values().flatten().max().copied().unwrap_or_default();
             self.scan(context.cursor, scan_end.min(newest), &mut found)?;
         }
@@ -196,8 +201,8 @@ impl Search {
         Ok(resolved)
     }
 
-    /// Finds a message that was pushed without a transaction id. Clients use its message id, which encodes its lane and
-    /// offset.
+    /// Finds a message that was pushed without a transaction id. Clients use its message id, which encodes
+    /// its lane and offset.
     fn by_message_id(&self, id: &str) -> Result<Vec<Offset>, SearchError> {
         let Ok(message) = id.parse::<MessageId>() else {
             return Ok(Vec::new());

@@ -23,8 +23,8 @@ use crate::hash::content_hash;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, unexpected};
 
 impl Lanes {
-    /// Moves a group's cursors forwards or backwards. Leases on those lanes end without counting as a retry, and the retry
-    /// budgets are reset.
+    /// Moves a group's cursors forwards or backwards. Leases on those lanes end without counting as a retry,
+    /// and the retry budgets are reset.
     pub(crate) async fn seek(&self, request: SeekRequest) -> Result<SeekReply, RequestError> {
         check_request_id(request.request_id.as_ref())?;
         let lane_name = request.lane.as_deref().unwrap_or_default();
@@ -57,8 +57,8 @@ impl Lanes {
         }
     }
 
-    /// Seeks, and returns the number of lanes. `None` if a partition does not know the group: the caller must register it
-    /// and seek again.
+    /// Seeks, and returns the number of lanes. `None` if a partition does not know the group: the caller must
+    /// register it and seek again.
     async fn seek_if_registered(
         &self,
         request: &SeekRequest,
@@ -117,7 +117,8 @@ fn start_time(row: &GroupRow) -> WallTime {
     }
 }
 
-/// Where a group that a seek registers starts in the other lanes, including future ones. It is the default of a first pop.
+/// Where a group that a seek registers starts in the other lanes, including future ones. It is the default of
+/// a first pop.
 fn default_start(group: &str) -> GroupStart {
     if group == QUEUE_MODE_GROUP {
         GroupStart::Beginning
@@ -149,8 +150,8 @@ fn request_key(request: &SeekRequest) -> Option<RequestKey> {
     })
 }
 
-/// Adds up the partitions' lane counts. `None` if one of them does not know the group. If only some partitions failed, the
-/// outcome is reported as unknown, so that the client retries the seek.
+/// Adds up the partitions' lane counts. `None` if one of them does not know the group. If only some
+/// partitions failed, the outcome is reported as unknown, so that the client retries the seek.
 fn merge_counts(outcomes: Vec<Result<Option<u32>, RequestError>>) -> Result<Option<u32>, RequestError> {
     if let Some(refusal) = error_if_all_failed(&outcomes) {
         return Err(refusal.clone());
@@ -166,7 +167,8 @@ fn merge_counts(outcomes: Vec<Result<Option<u32>, RequestError>>) -> Result<Opti
     Ok(lanes)
 }
 
-/// One partition's part of a seek. It returns the number of lanes, or `None` if the partition does not know the group.
+/// One partition's part of a seek. It returns the number of lanes, or `None` if the partition does not know
+/// the group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SeekLanes {
     request: Option<RequestKey>,

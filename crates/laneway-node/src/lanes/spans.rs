@@ -1,5 +1,5 @@
-//! Records tracing spans for dead letters and replays in lane queues. Only the leader reads those messages and their trace
-//! ids.
+//! Records tracing spans for dead letters and replays in lane queues. Only the leader reads those messages
+//! and their trace ids.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -122,7 +122,8 @@ impl AtLeader for TraceDeadLetters {
     }
 }
 
-/// A push's frames without trace ids, for the hash that recognizes a retry. A retry may belong to another trace.
+/// A push's frames without trace ids, for the hash that recognizes a retry. A retry may belong to another
+/// trace.
 pub(super) fn without_trace_ids(frames: &Bytes) -> Bytes {
     // A trace header gives every message of the request a trace id, so checking the first frame is enough.
     if codec::frames(frames)

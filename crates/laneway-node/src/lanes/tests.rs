@@ -243,8 +243,8 @@ async fn replica_that_lags_wakes_no_waiting_read() {
     node.shutdown().await;
 }
 
-/// Sends items with these transaction ids to the leader, as a gateway does. Returns each one's offset and whether it is a
-/// duplicate.
+/// Sends items with these transaction ids to the leader, as a gateway does. Returns each one's offset and
+/// whether it is a duplicate.
 async fn send(node: &Node, key: (u32, u64), ids: &[&str]) -> Vec<(u64, bool)> {
     let items = ids.iter().map(|id| PushItem {
         queue: "q".into(),

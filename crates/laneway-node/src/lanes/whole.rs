@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use crate::api::{ErrorClass, RequestError};
 
-/// The error for the whole request, if every part failed. An error whose part may have been applied takes precedence, and
-/// otherwise the first one does.
+/// The error for the whole request, if every part failed. An error whose part may have been applied takes
+/// precedence, and otherwise the first one does.
 pub(super) fn error_if_all_failed<T>(outcomes: &[Result<T, RequestError>]) -> Option<&RequestError> {
     let errors: Option<Vec<&RequestError>> = outcomes.iter().map(|outcome| outcome.as_ref().err()).collect();
     errors?

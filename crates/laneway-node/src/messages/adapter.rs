@@ -1,4 +1,5 @@
-//! What an adapter needs to serve queues of its own without keeping a long poll on each. All reads are local and may lag.
+//! What an adapter needs to serve queues of its own without keeping a long poll on each. All reads are local
+//! and may lag.
 
 use std::sync::Arc;
 

@@ -14,7 +14,8 @@ use crate::api::RequestError;
 const ATTEMPT_WINDOW_SECONDS: u64 = 300;
 
 impl Lease {
-    /// Restarts the timeouts of the receive that is recorded under `key`. False if it can no longer be repeated.
+    /// Restarts the timeouts of the receive that is recorded under `key`. False if it can no longer be
+    /// repeated.
     pub(super) async fn renew(self, leader: &Leader<'_>, key: u128) -> Result<bool, RequestError> {
         let renewal = leader.query(move |tables, now| self.renewal(tables, now, key));
         let Some(receipts) = renewal.await? else {
@@ -31,7 +32,8 @@ impl Lease {
         if !matches!(reply, MessageReply::Settled { results, .. } if results.iter().all(Result::is_ok)) {
             return Ok(false);
         }
-        // An empty settle records the new deadline, so that the next repeat can tell it from a client's change.
+        // An empty settle records the new deadline, so that the next repeat can tell it from a client's
+        // change.
         if let Some(DeliveryState::InFlight(deadline)) = leader
             .query(move |tables, _| tables.state_at(self.queue, first))
             .await?

@@ -1,7 +1,7 @@
 //! The consumer inside the broker, on which webhooks and topics deliver.
 //!
-//! A consumer waits for its [`Handler`]'s credit, receives, runs the handler's tasks and settles their messages.
-//! [`Consumers`] starts, pauses and drains the consumers of one dispatcher.
+//! A consumer waits for its [`Handler`]'s credit, receives, runs the handler's tasks and settles their
+//! messages. [`Consumers`] starts, pauses and drains the consumers of one dispatcher.
 
 mod run;
 mod set;
@@ -52,8 +52,8 @@ pub struct Options {
 pub enum Visibility {
     /// For this many seconds, which must outlast the task. Settling is retried until the cluster responds.
     Fixed(u32),
-    /// By a short timeout that is extended, so that the messages of a dead node return soon. If an extension fails, the
-    /// task is cancelled. Settling is retried for one timeout.
+    /// By a short timeout that is extended, so that the messages of a dead node return soon. If an extension
+    /// fails, the task is cancelled. Settling is retried for one timeout.
     Extended,
 }
 

@@ -24,7 +24,8 @@ const AGE_SAMPLE_LANES: usize = 64;
 const QUEUES_PER_QUERY: usize = 128;
 
 impl Messages {
-    /// The counts of each queue. Each partition's share is exact, but the partitions are read at different moments.
+    /// The counts of each queue. Each partition's share is exact, but the partitions are read at different
+    /// moments.
     pub async fn counts(&self, queues: &[Arc<Queue>]) -> Result<Vec<QueueCounts>, Error> {
         let shares = Box::pin(self.router.ask_all(Count(ids(queues)))).await?;
         Ok(sum(queues.len(), shares))

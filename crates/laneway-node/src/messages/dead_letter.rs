@@ -17,14 +17,15 @@ use crate::routing::features::feature_level;
 
 const MOVE_MESSAGES_MAX: usize = 512;
 
-/// A dead letter whose retention restarts needs an age only so that its id finds it. That takes a record, and must
-/// not fill the dead-letter queue.
+/// A dead letter whose retention restarts needs an age only so that its id finds it. That takes a record, and
+/// must not fill the dead-letter queue.
 const RESTARTED_AGES_MAX: u64 = TRACKED_MESSAGES_MAX / 2;
 
 const DEFAULT_REASON: &str = "max receives exceeded";
 
 impl Leader<'_> {
-    /// Moves one batch, and returns whether there was any. Concurrent calls are safe: the command checks each message.
+    /// Moves one batch, and returns whether there was any. Concurrent calls are safe: the command checks each
+    /// message.
     pub(super) async fn move_dead_letters(&self, queue: QueueId) -> Result<bool, RequestError> {
         self.replicas.check_disk()?;
         // Without the lock, every waiting receive would log its own copy of the same payloads.

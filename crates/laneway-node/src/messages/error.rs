@@ -112,7 +112,8 @@ impl Error {
         }
     }
 
-    /// The error of a request whose parts all failed. An unknown outcome must not pass for a definite failure.
+    /// The error of a request whose parts all failed. An unknown outcome must not pass for a definite
+    /// failure.
     pub(super) fn worst(errors: impl IntoIterator<Item = Self>) -> Option<Self> {
         errors.into_iter().max_by_key(|error| {
             (

@@ -1,4 +1,5 @@
-//! The failures of a message queue's dead letter. They leave memory with the move, and are stored in its envelope.
+//! The failures of a message queue's dead letter. They leave memory with the move, and are stored in its
+//! envelope.
 
 use laneway_core::internal::history::{Failure, HistoryKey};
 use laneway_core::messages::Position;
@@ -7,10 +8,12 @@ use laneway_storage::codec::{self, Attribute, Envelope};
 use super::leader::Leader;
 use crate::api::RequestError;
 
-/// The first attribute of a dead letter has this name if it has failures. No client can send it, and none is shown it.
+/// The first attribute of a dead letter has this name if it has failures. No client can send it, and none is
+/// shown it.
 const ATTRIBUTE_NAME: &str = "\0failures";
 
-/// Encoded, because most reads of a dead letter do not need them. Only a partition at feature level 4 has any.
+/// Encoded, because most reads of a dead letter do not need them. Only a partition at feature level 4 has
+/// any.
 #[derive(Debug, Default)]
 pub(crate) struct StoredFailures(Option<Attribute>);
 

@@ -33,7 +33,8 @@ impl Messages {
         self.locate(queue, id, true).await
     }
 
-    /// Without `has_moved`, it does not look for a message whose retention restarted when it came from another queue.
+    /// Without `has_moved`, it does not look for a message whose retention restarted when it came from
+    /// another queue.
     pub(super) async fn locate(
         &self,
         queue: QueueId,

@@ -97,7 +97,8 @@ fn position(head: &Head) -> Position {
 }
 
 impl Messages {
-    /// The head of a FIFO group, or its message at `offset`. Dead letters that moved into the queue are in other lanes.
+    /// The head of a FIFO group, or its message at `offset`. Dead letters that moved into the queue are in
+    /// other lanes.
     pub(crate) async fn find_in_group(
         &self,
         queue: &Queue,

@@ -1,7 +1,7 @@
 //! Idempotency keys.
 //!
-//! One partition, chosen by the key, binds it to a hash of its request. Each partition that the request reaches records
-//! its own result under the key.
+//! One partition, chosen by the key, binds it to a hash of its request. Each partition that the request
+//! reaches records its own result under the key.
 
 use laneway_core::ids::Slot;
 use laneway_core::messages::{Idempotency, MessageReply, Operation, SendBatch};

@@ -233,7 +233,8 @@ impl Messages {
         }
     }
 
-    /// Like [`Self::apply`], but waits out a split. `None`: nothing was done, and the caller must route by the newer table.
+    /// Like [`Self::apply`], but waits out a split. `None`: nothing was done, and the caller must route by
+    /// the newer table.
     pub(super) async fn apply_by(&self, route: Route, apply: Apply) -> Option<Result<MessageReply, Error>> {
         let error = match Box::pin(self.apply(route, apply)).await {
             Ok(reply) => return Some(Ok(reply)),

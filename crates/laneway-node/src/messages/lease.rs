@@ -30,7 +30,8 @@ pub(crate) struct Lease {
 
 impl AtLeader for Lease {
     const WRITES: bool = true;
-    /// `None` if nothing was leased. Errors after the commit are inside, so that the router does not retry them.
+    /// `None` if nothing was leased. Errors after the commit are inside, so that the router does not retry
+    /// them.
     type Answer = Result<Option<Vec<ReceivedMessage>>, Error>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
@@ -115,7 +116,8 @@ impl Lease {
         Ok(messages)
     }
 
-    /// Reads the leased messages. Deletes those that have expired, and releases those that do not fit or cannot be read.
+    /// Reads the leased messages. Deletes those that have expired, and releases those that do not fit or
+    /// cannot be read.
     async fn read(
         &self,
         leader: &Leader<'_>,

@@ -1,7 +1,7 @@
 //! Looks a message up by its id in any number of queues, with one request to each partition.
 //!
-//! A message that was scheduled or moved is in an index by a tag of its id. Any other was appended in the millisecond
-//! that its id begins with, and each lane is sorted by that time.
+//! A message that was scheduled or moved is in an index by a tag of its id. Any other was appended in the
+//! millisecond that its id begins with, and each lane is sorted by that time.
 
 use std::collections::VecDeque;
 use std::ops::Range;

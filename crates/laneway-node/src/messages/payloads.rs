@@ -138,7 +138,8 @@ pub(super) fn write_block(blob: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) 
 }
 
 impl Leader<'_> {
-    /// Reads messages in the given order, and stops after the one that reaches `bytes_max`. `None` is one that was deleted.
+    /// Reads messages in the given order, and stops after the one that reaches `bytes_max`. `None` is one
+    /// that was deleted.
     pub(crate) async fn read(
         &self,
         positions: Vec<Position>,

@@ -1,11 +1,12 @@
 //! Listing messages in sent order without receiving them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::messages::{Age, Position};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -71,7 +72,8 @@ impl Messages {
         Ok((queue, page))
     }
 
-    /// Like [`Self::peek`], with each message's latest receipt and no rate limit. For an adapter's own queues.
+    /// Like [`Self::peek`], with each message's latest receipt and no rate limit. For an adapter's own
+    /// queues.
     pub async fn inspect(
         &self,
         queue: &Queue,
@@ -172,7 +174,7 @@ struct Window {
 
 impl RateLimiter {
     fn admit(&self, queue: QueueId, now: Instant) -> bool {
-        let Window { peeks, counts } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Window { peeks, counts } = &mut *self.0.lock();
         let expired = peeks.partition_point(|(at, _)| *at + Duration::from_secs(1) <= now);
         for (_, queue) in peeks.drain(..expired) {
             if let Some(count @ 2..) = counts.remove(&queue) {

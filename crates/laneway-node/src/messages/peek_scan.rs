@@ -1,7 +1,7 @@
 //! The leader's side of a peek: merging a partition's lanes in sent order.
 //!
-//! The machine knows the age of moved messages. All others are in sent order within their lane, and the payload store
-//! has their times and the labels of [`super::send_order`].
+//! The machine knows the age of moved messages. All others are in sent order within their lane, and the
+//! payload store has their times and the labels of [`super::send_order`].
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -54,7 +54,8 @@ pub(crate) struct Scanned {
 #[derive(Clone, Copy)]
 struct LaneProgress {
     next: Position,
-    /// No message sorts before an earlier one of its lane, even if concurrent sends were labelled the other way round.
+    /// No message sorts before an earlier one of its lane, even if concurrent sends were labelled the other
+    /// way round.
     floor: Age,
 }
 
@@ -174,7 +175,8 @@ impl Scan {
         }
     }
 
-    /// The next lanes that may have a message up to `horizon`, each with the offsets in which to search for the cursor.
+    /// The next lanes that may have a message up to `horizon`, each with the offsets in which to search for
+    /// the cursor.
     fn next_lanes(
         self,
         tables: &MessageTables,

@@ -30,13 +30,15 @@ impl Messages {
         self.find(queue)
     }
 
-    /// Creates a queue, or returns an existing one with the same settings. The flag tells whether it was created.
+    /// Creates a queue, or returns an existing one with the same settings. The flag tells whether it was
+    /// created.
     pub async fn create_queue(&self, new: NewQueue, key: Option<&str>) -> Result<(Arc<Queue>, bool), Error> {
         validate::patch(&new.settings)?;
         self.create_internal_queue(new, key).await
     }
 
-    /// Like [`Self::create_queue`], without the ranges that bind clients' settings. For an adapter's own queues.
+    /// Like [`Self::create_queue`], without the ranges that bind clients' settings. For an adapter's own
+    /// queues.
     pub async fn create_internal_queue(
         &self,
         new: NewQueue,
@@ -59,7 +61,8 @@ impl Messages {
         }
     }
 
-    /// Deletes a queue and its messages. Without `force`, a queue that others move messages into is `QueueInUse`.
+    /// Deletes a queue and its messages. Without `force`, a queue that others move messages into is
+    /// `QueueInUse`.
     pub async fn delete_queue(&self, queue: &QueueRef, force: bool) -> Result<(), Error> {
         self.change(queue, QueueAction::Delete { force }).await.map(drop)
     }
@@ -132,7 +135,8 @@ impl Messages {
         error
     }
 
-    /// Runs a request on the queue as this node knows it, and again if the name turns out to belong to a newer queue.
+    /// Runs a request on the queue as this node knows it, and again if the name turns out to belong to a
+    /// newer queue.
     pub(super) async fn on_queue<T, F>(
         &self,
         queue: &QueueRef,

@@ -39,9 +39,11 @@ const SWEEP_PARTITIONS_MAX: usize = 16;
 type AckedAndReceived = (Vec<Result<(), SettleError>>, Vec<Delivered>);
 
 impl Messages {
-    /// Leases visible messages. The batch may be short, but it is empty only if no partition has a visible message.
+    /// Leases visible messages. The batch may be short, but it is empty only if no partition has a visible
+    /// message.
     ///
-    /// Cancel safety: dropping the future releases what it has leased, unless there is a key to get it again with.
+    /// Cancel safety: dropping the future releases what it has leased, unless there is a key to get it again
+    /// with.
     pub async fn receive(
         &self,
         queue: &QueueRef,
@@ -91,8 +93,8 @@ impl Messages {
             .await
     }
 
-    /// Like [`Self::receive_until`], but repeating `attempt` within five minutes returns the same messages and restarts
-    /// their timeouts. Once one of them is settled, changed or timed out, the id has no effect.
+    /// Like [`Self::receive_until`], but repeating `attempt` within five minutes returns the same messages
+    /// and restarts their timeouts. Once one of them is settled, changed or timed out, the id has no effect.
     pub async fn receive_attempt(
         &self,
         queue: &QueueRef,
@@ -111,9 +113,9 @@ impl Messages {
         .map(without_jobs)
     }
 
-    /// Acks, each with its result if any, and receives without waiting. Both go to their partitions at once, acks first, so
-    /// they share an entry where they meet. `key` applies to the receive; an ack is safe to repeat without one.
-    /// With `one_per_group` there must be no key.
+    /// Acks, each with its result if any, and receives without waiting. Both go to their partitions at once,
+    /// acks first, so they share an entry where they meet. `key` applies to the receive; an ack is safe to
+    /// repeat without one. With `one_per_group` there must be no key.
     ///
     /// Errors: those of the acks. A failed receive is empty, so that it does not hide their results.
     #[doc(hidden)]
@@ -150,7 +152,8 @@ impl Messages {
             };
             let (results, mut receiver) = join(self.report(queue, acks, values, None), receive()).await;
             let results = results?;
-            // At a remote leader the receive can overtake the acks that free its FIFO group or make room under a limit.
+            // At a remote leader the receive can overtake the acks that free its FIFO group or make room
+            // under a limit.
             let needs_acks =
                 |queue: &Queue| queue.is_fifo() || queue.limit().is_set() || queue.key_limit().is_set();
             if matches!(&receiver, Ok(receiver) if !receiver.has_result() && needs_acks(&receiver.queue)) {
@@ -332,8 +335,8 @@ impl<'a> Receiver<'a> {
             || self.lease.replay_key.is_some() && self.has_result()
     }
 
-    /// Repeats the response to this key, if there was one. After a split, each half has the reply and its own messages.
-    /// An attempt that `renews` drops its key if those messages are gone, so that it gets new ones.
+    /// Repeats the response to this key, if there was one. After a split, each half has the reply and its own
+    /// messages. An attempt that `renews` drops its key if those messages are gone, so that it gets new ones.
     async fn take_recorded(&mut self, renews: bool) -> Result<(), RouteError<Error>> {
         let (router, probe) = (&self.owner.router, Probe(self.lease));
         let (table, mut origin) = (router.slots(), None);
@@ -381,7 +384,8 @@ impl<'a> Receiver<'a> {
         })
     }
 
-    /// The partition in which an ack may free a FIFO group, unless work is ready elsewhere, which must not starve.
+    /// The partition in which an ack may free a FIFO group, unless work is ready elsewhere, which must not
+    /// starve.
     fn partition_to_follow(&self, acked: Option<Slot>) -> Option<PartitionId> {
         let slot = acked.filter(|_| self.queue.is_fifo() && self.lease.replay_key.is_none())?;
         // This keeps the board current for partitions that have no replica here.
@@ -397,7 +401,8 @@ impl<'a> Receiver<'a> {
             .then_some(partition)
     }
 
-    /// Tries the partitions that have a leader: the preferred ones first, and otherwise starting at a random one.
+    /// Tries the partitions that have a leader: the preferred ones first, and otherwise starting at a random
+    /// one.
     async fn sweep(&mut self, waits: bool, acked: Option<Slot>) -> Result<(), Error> {
         let mut partitions = match self.partition_to_follow(acked) {
             Some(partition) => vec![partition],
@@ -529,7 +534,8 @@ impl<'a> Receiver<'a> {
         Error::new(ErrorCode::RateLimited, text)
     }
 
-    /// Reserves room for at least one message. A receive with a key reserves all, so that a retry gets the same batch.
+    /// Reserves room for at least one message. A receive with a key reserves all, so that a retry gets the
+    /// same batch.
     async fn reserve_memory(&self) -> Result<budget::Grant, Error> {
         let one = u64::from(self.queue.settings.message_bytes_max);
         let all = (one * u64::from(self.lease.receive.messages_max)).min(self.lease.bytes_max);
@@ -541,7 +547,8 @@ impl<'a> Receiver<'a> {
         Ok(budget::reserve(least..=all).await?)
     }
 
-    /// Leases from whichever slots the partition has. [`Self::confirm_empty`] finds what a split has moved elsewhere.
+    /// Leases from whichever slots the partition has. [`Self::confirm_empty`] finds what a split has moved
+    /// elsewhere.
     async fn take_from_group(&mut self, partition: PartitionId, wait: Duration) -> Result<(), Error> {
         self.take(Target::Group(partition), wait)
             .await
@@ -647,7 +654,8 @@ impl Batch {
         Ok((Some(self), outcome))
     }
 
-    /// Decrypts the messages. From one that this node cannot decrypt on, they are released, which costs them no attempt.
+    /// Decrypts the messages. From one that this node cannot decrypt on, they are released, which costs them
+    /// no attempt.
     fn open(&mut self) -> Result<(), Error> {
         for at in 0..self.messages.len() {
             let message = &mut self.messages[at].message;

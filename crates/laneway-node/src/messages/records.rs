@@ -37,7 +37,8 @@ pub struct JobContext {
 }
 
 impl JobContext {
-    /// It travels to the gateway behind the header, under the same reserved name but with a type. It is never stored.
+    /// It travels to the gateway behind the header, under the same reserved name but with a type. It is never
+    /// stored.
     fn to_attribute(&self) -> Attribute {
         Attribute {
             name: HEADER_NAME.to_owned(),
@@ -204,8 +205,8 @@ impl AtLeader for HasJob {
 }
 
 impl Messages {
-    /// Those of the ids of duplicates whose first message is no job. The send has succeeded, so an id that cannot be
-    /// checked is not among them.
+    /// Those of the ids of duplicates whose first message is no job. The send has succeeded, so an id that
+    /// cannot be checked is not among them.
     pub(crate) async fn missing_jobs(&self, ids: Vec<JobId>) -> Vec<JobId> {
         let mut calls = Vec::new();
         for id in &ids {

@@ -28,10 +28,11 @@ use crate::routing::{AtLeader, unexpected};
 const FINISH_POLL: Duration = Duration::from_millis(20);
 
 impl Messages {
-    /// Starts moving the dead letters that are now in a queue. A dry run only counts them and is done at once.
+    /// Starts moving the dead letters that are now in a queue. A dry run only counts them and is done at
+    /// once.
     ///
-    /// Drops those that are older than their destination's retention. With `as_new_messages` none is, and messages
-    /// that were sent straight to the queue move too.
+    /// Drops those that are older than their destination's retention. With `as_new_messages` none is, and
+    /// messages that were sent straight to the queue move too.
     pub async fn start_redrive(
         &self,
         queue: &QueueRef,
@@ -85,7 +86,8 @@ impl Messages {
         )
     }
 
-    /// Whether the cluster can store the policy. One that cannot still drops, so only the other policies are errors.
+    /// Whether the cluster can store the policy. One that cannot still drops, so only the other policies are
+    /// errors.
     async fn supports(&self, on_expired: OnExpired) -> Result<bool, Error> {
         match Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_3, "onExpired")).await {
             Ok(()) => Ok(true),
@@ -95,7 +97,8 @@ impl Messages {
         }
     }
 
-    /// A redrive is reported as failed while it still finishes its last batch. That must not reject the next one.
+    /// A redrive is reported as failed while it still finishes its last batch. That must not reject the next
+    /// one.
     async fn await_failed_redrive(&self, queue: QueueId) {
         let deadline = self.router.leader_deadline();
         let is_finishing = |redrive: &Redrive| redrive.failure.is_some() && redrive.finished.is_none();

@@ -1,4 +1,5 @@
-//! Dead-lettering by receipt: a nack checks the receipt and records the reason, and then the message is moved.
+//! Dead-lettering by receipt: a nack checks the receipt and records the reason, and then the message is
+//! moved.
 
 use futures_util::future::BoxFuture;
 use laneway_raft::FeatureLevel;
@@ -10,7 +11,8 @@ use crate::stuck::{HeadAction, HeadState};
 const HIDDEN_SECONDS: u32 = 10;
 
 impl Messages {
-    /// Moves received messages to the dead-letter queue, each with its reason. Returns the results in request order.
+    /// Moves received messages to the dead-letter queue, each with its reason. Returns the results in request
+    /// order.
     ///
     /// Without a dead-letter queue, or below feature level 3, this is a nack.
     #[doc(hidden)]

@@ -75,7 +75,8 @@ impl<'a> Routed<'a> {
             let now = owner.now();
             due.resolve(now) > now
         });
-        // A message's own time replaces the queue's delay, except that it cannot shorten that of a FIFO queue to nothing.
+        // A message's own time replaces the queue's delay, except that it cannot shorten that of a FIFO queue
+        // to nothing.
         let own_delay = job.due.map(|_| 0).or(message.delay_seconds);
         let delay_seconds = own_delay.filter(|_| !queue.is_fifo() || due.is_some());
         let encrypts = job.encrypts || queue.is_encrypted();

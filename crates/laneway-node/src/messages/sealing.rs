@@ -1,4 +1,5 @@
-//! Encrypted bodies. Unlike a lane's JSON, a body can begin with any byte, so an encrypted one has a long prefix.
+//! Encrypted bodies. Unlike a lane's JSON, a body can begin with any byte, so an encrypted one has a long
+//! prefix.
 
 use bytes::Bytes;
 

@@ -32,7 +32,8 @@ type Batch<'a> = (&'a [NewMessage], &'a [Job]);
 impl Messages {
     /// Stores messages, and returns one result for each once they are durable on a quorum.
     ///
-    /// An invalid message fails alone. So do the messages of a failed partition, unless no partition succeeded.
+    /// An invalid message fails alone. So do the messages of a failed partition, unless no partition
+    /// succeeded.
     pub async fn send(
         &self,
         queue: &QueueRef,
@@ -55,7 +56,8 @@ impl Messages {
         self.send_kept(queue, messages, key).await.map(without_jobs)
     }
 
-    /// Like [`Self::send_jobs`], with the job id of each message that has `keep`. A duplicate has that of the first.
+    /// Like [`Self::send_jobs`], with the job id of each message that has `keep`. A duplicate has that of the
+    /// first.
     #[doc(hidden)]
     pub async fn send_kept(
         &self,

@@ -1,8 +1,8 @@
 //! The order of one send's messages across lanes.
 //!
-//! Each partition stamps its share of a send with its own time, so stamps and offsets cannot order the shares. The
-//! gateway therefore labels each message with its own time and the message's index in the request. The label is stored
-//! as the frame's transaction id, which message queues do not otherwise use.
+//! Each partition stamps its share of a send with its own time, so stamps and offsets cannot order the
+//! shares. The gateway therefore labels each message with its own time and the message's index in the
+//! request. The label is stored as the frame's transaction id, which message queues do not otherwise use.
 
 use laneway_core::ids::Offset;
 use laneway_core::messages::Age;

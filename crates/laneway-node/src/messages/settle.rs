@@ -38,8 +38,8 @@ impl Messages {
         self.report(queue, request, Vec::new(), key).await
     }
 
-    /// Like [`Self::settle`], with a value for each receipt: an ack's is its job's result, and any other's its progress.
-    /// A value that is too large fails its receipt with `MessageTooLarge`.
+    /// Like [`Self::settle`], with a value for each receipt: an ack's is its job's result, and any other's
+    /// its progress. A value that is too large fails its receipt with `MessageTooLarge`.
     #[doc(hidden)]
     pub async fn report(
         &self,
@@ -81,8 +81,8 @@ impl Messages {
         })
     }
 
-    /// Releases messages that no client received, wherever a split has moved them. Errors are ignored: the visibility timeout
-    /// then returns the messages.
+    /// Releases messages that no client received, wherever a split has moved them. Errors are ignored: the
+    /// visibility timeout then returns the messages.
     pub(super) async fn release_undelivered(&self, queue: &Queue, mut pending: Vec<Receipt>, lenient: bool) {
         while let Some(first) = pending.first() {
             let table = self.router.slots();
@@ -217,7 +217,8 @@ fn operation(request: &SettleRequest, values: &[Option<Bytes>], part: &[Indexed]
     )
 }
 
-/// The indexes that a partition's results stand for. A reply that was recorded before a split covers both halves.
+/// The indexes that a partition's results stand for. A reply that was recorded before a split covers both
+/// halves.
 fn covered(table: &SlotTable, partition: PartitionId, receipts: &[Indexed], results: usize) -> Vec<usize> {
     let indexes_at = |count| -> Vec<usize> {
         let then = |id| table.predecessor(id, count);

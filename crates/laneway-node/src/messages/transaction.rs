@@ -1,4 +1,5 @@
-//! The acks and sends of a transaction: validating them, and dividing them among partitions. `state` commits them.
+//! The acks and sends of a transaction: validating them, and dividing them among partitions. `state` commits
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,7 +104,8 @@ struct SendOrigin {
 }
 
 impl Messages {
-    /// Validates and encrypts by the queues' rows as this node knows them. A partition rejects a plan by an older row.
+    /// Validates and encrypts by the queues' rows as this node knows them. A partition rejects a plan by an
+    /// older row.
     pub(crate) async fn plan(
         &self,
         table: &RouteTable,

@@ -19,10 +19,12 @@ pub struct Replacement<'a> {
 }
 
 impl Messages {
-    /// Deletes messages of one lane and appends their replacements, in one log entry. All queues must be standard queues.
+    /// Deletes messages of one lane and appends their replacements, in one log entry. All queues must be
+    /// standard queues.
     ///
-    /// Receipts come from a receive or from [`Self::inspect`]. A repeat finds the messages gone, so it duplicates nothing.
-    /// A replacement stays in its source's slot: transfer a message to a single-lane queue only if it came from there.
+    /// Receipts come from a receive or from [`Self::inspect`]. A repeat finds the messages gone, so it
+    /// duplicates nothing. A replacement stays in its source's slot: transfer a message to a single-lane
+    /// queue only if it came from there.
     pub async fn transfer(
         &self,
         queue: &Queue,

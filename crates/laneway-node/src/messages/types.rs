@@ -96,7 +96,8 @@ pub struct NewMessage {
     pub group_id: Option<String>,
     pub dedup_id: Option<String>,
     pub sender: Option<String>,
-    /// In a standard queue, confines the message to its tenant's few lanes, so a busy tenant cannot starve the others.
+    /// In a standard queue, confines the message to its tenant's few lanes, so a busy tenant cannot starve
+    /// the others.
     pub tenant: Option<String>,
     pub trace_header: Option<String>,
     /// The message is not delivered later than this after its send.

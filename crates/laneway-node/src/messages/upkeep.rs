@@ -1,4 +1,5 @@
-//! The background work of a partition's leader: dead-lettering, retention, trimming, and the rounds of workflows.
+//! The background work of a partition's leader: dead-lettering, retention, trimming, and the rounds of
+//! workflows.
 
 use std::time::Duration;
 
@@ -131,7 +132,8 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
 }
 
 impl Leader<'_> {
-    /// Processes what was due at `now`. A later time would never be caught up with while records keep expiring.
+    /// Processes what was due at `now`. A later time would never be caught up with while records keep
+    /// expiring.
     async fn run_rounds(&self, now: WallTime) -> Result<(), RequestError> {
         for _ in 0..ROUNDS_PER_PASS_MAX {
             if !self

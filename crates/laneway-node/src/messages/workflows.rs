@@ -1,4 +1,5 @@
-//! Requests for the records of jobs and workflows. Each but a listing or deletion goes to the one partition that its id names.
+//! Requests for the records of jobs and workflows. Each but a listing or deletion goes to the one partition
+//! that its id names.
 
 pub(crate) mod change;
 pub(crate) mod create;

@@ -11,7 +11,8 @@ impl Node {
         self.inner.cluster.clock_guard.jump()
     }
 
-    /// Accepts the system clock, here and on every peer whose clock agrees, and returns the jump if there was one.
+    /// Accepts the system clock, here and on every peer whose clock agrees, and returns the jump if there was
+    /// one.
     ///
     /// This cannot be undone: timestamps move forward, and retention deletes what is too old by them.
     pub async fn confirm_clock(&self) -> Option<Duration> {

@@ -8,7 +8,8 @@ use crate::lanes::push::Encrypt;
 use crate::messages::{Error, ErrorCode};
 
 impl Node {
-    /// Fails with `QueueNotFound` unless the lane queue exists. Sees every queue that was created before the call.
+    /// Fails with `QueueNotFound` unless the lane queue exists. Sees every queue that was created before the
+    /// call.
     #[doc(hidden)]
     pub fn require_lane_queue<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
@@ -21,7 +22,8 @@ impl Node {
         })
     }
 
-    /// Like [`Node::push`] to one queue, but it does not create the queue, and an item with an invalid name fails alone.
+    /// Like [`Node::push`] to one queue, but it does not create the queue, and an item with an invalid name
+    /// fails alone.
     ///
     /// With `encrypts`, the payloads are encrypted even if the queue's are not.
     #[doc(hidden)]

@@ -1,6 +1,7 @@
 //! The public requests of a [`Node`], each handed to its owner.
 //!
-//! The futures are boxed so that their bodies are compiled once, here, instead of in every crate that awaits them.
+//! The futures are boxed so that their bodies are compiled once, here, instead of in every crate that awaits
+//! them.
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{LaneId, LeaseId};
@@ -74,9 +75,11 @@ impl Node {
         Box::pin(self.inner.lanes.ack(request))
     }
 
-    /// [`Node::ack`] and a [`Node::pop`] that neither waits nor auto-acks, in one log entry where they go to one partition.
+    /// [`Node::ack`] and a [`Node::pop`] that neither waits nor auto-acks, in one log entry where they go to
+    /// one partition.
     ///
-    /// Errors and durability: those of the acks. The pop takes only what this node knows to be ready, and is empty if it fails.
+    /// Errors and durability: those of the acks. The pop takes only what this node knows to be ready, and is
+    /// empty if it fails.
     #[doc(hidden)]
     pub fn ack_and_pop(
         &self,
@@ -119,10 +122,11 @@ impl Node {
         })
     }
 
-    /// Reads lanes, in the order asked. Waits until there is enough, a read is refused, or `stop_waiting` resolves.
+    /// Reads lanes, in the order asked. Waits until there is enough, a read is refused, or `stop_waiting`
+    /// resolves.
     ///
-    /// All that was acknowledged before the call is seen. Messages over `pop_bytes_max` together are left for the next call.
-    /// Errors: `Unavailable` when a partition has no leader. Cancel safe.
+    /// All that was acknowledged before the call is seen. Messages over `pop_bytes_max` together are left for
+    /// the next call. Errors: `Unavailable` when a partition has no leader. Cancel safe.
     pub async fn fetch(
         &self,
         request: FetchRequest,
@@ -152,8 +156,8 @@ impl Node {
         self.inner.lanes.known_queue(name)
     }
 
-    /// Rises with every change of the settings of queues, groups, topics and subscriptions that this node has applied. A
-    /// change through this node returns only after that.
+    /// Rises with every change of the settings of queues, groups, topics and subscriptions that this node has
+    /// applied. A change through this node returns only after that.
     #[doc(hidden)]
     pub fn settings_revision(&self) -> u64 {
         let catalog = self.inner.replicas.catalog.machine();
@@ -180,8 +184,8 @@ impl Node {
         Box::pin(self.inner.lanes.delete_queue(queue))
     }
 
-    /// All consumer groups on all queues, or the group of that name, by queue name. Sums are exact; `with_lanes` also gives the
-    /// lanes, up to ten thousand of each partition.
+    /// All consumer groups on all queues, or the group of that name, by queue name. Sums are exact;
+    /// `with_lanes` also gives the lanes, up to ten thousand of each partition.
     pub fn groups<'a>(
         &'a self,
         name: Option<&'a str>,
@@ -190,7 +194,8 @@ impl Node {
         Box::pin(self.inner.lanes.groups(name, with_lanes))
     }
 
-    /// A consumer group on one queue, with up to ten thousand lanes of each partition; `None` when it is not registered there.
+    /// A consumer group on one queue, with up to ten thousand lanes of each partition; `None` when it is not
+    /// registered there.
     pub fn group_on<'a>(
         &'a self,
         queue: &'a str,
@@ -199,10 +204,11 @@ impl Node {
         Box::pin(self.inner.lanes.group_on(queue, name))
     }
 
-    /// Deletes a group on one queue, or on all: its cursors, leases and counters, and where it started. Its next pop is a first one.
+    /// Deletes a group on one queue, or on all: its cursors, leases and counters, and where it started. Its
+    /// next pop is a first one.
     ///
-    /// With `keeps_start` it stays registered and begins again where it once did. Idempotent. Errors and cancel safety as
-    /// [`Node::configure`]; when it fails, some queues may be done.
+    /// With `keeps_start` it stays registered and begins again where it once did. Idempotent. Errors and
+    /// cancel safety as [`Node::configure`]; when it fails, some queues may be done.
     pub fn delete_group<'a>(
         &'a self,
         group: &'a str,
@@ -224,7 +230,8 @@ impl Node {
         Box::pin(self.inner.lanes.set_group_start(group, at))
     }
 
-    /// Dead letters, newest first; fewer than asked for when their messages are over `pop_bytes_max` together.
+    /// Dead letters, newest first; fewer than asked for when their messages are over `pop_bytes_max`
+    /// together.
     pub fn dead_letters(
         &self,
         filter: DeadLetterFilter,
@@ -243,11 +250,13 @@ impl Node {
         Box::pin(self.inner.lanes.replay(request_id, which))
     }
 
-    /// Moves a dead letter to the tail of another lane, or with another payload to that of its own. `None`: there is no such row.
+    /// Moves a dead letter to the tail of another lane, or with another payload to that of its own. `None`:
+    /// there is no such row.
     ///
-    /// An edit alone is atomic. Otherwise the message is pushed under the transaction id `dlq:<row id>`, then the row is deleted: a failure in between leaves
-    /// both, and a repeat finds the message by its transaction id. Errors as [`Node::push`]; the row stays then. Cancel safety:
-    /// dropping the future withdraws nothing.
+    /// An edit alone is atomic. Otherwise the message is pushed under the transaction id `dlq:<row id>`, then
+    /// the row is deleted: a failure in between leaves both, and a repeat finds the message by its
+    /// transaction id. Errors as [`Node::push`]; the row stays then. Cancel safety: dropping the future
+    /// withdraws nothing.
     pub fn replay_to(
         &self,
         which: DeadLetterRef,
@@ -292,7 +301,8 @@ impl Node {
         Box::pin(self.inner.lanes.queue(name))
     }
 
-    /// One message with all that is known of it; `None` when there is none with this transaction id on the lane.
+    /// One message with all that is known of it; `None` when there is none with this transaction id on the
+    /// lane.
     pub fn message<'a>(
         &'a self,
         lane: LaneId,
@@ -306,7 +316,8 @@ impl Node {
         Box::pin(self.inner.lanes.messages(filter))
     }
 
-    /// Lanes of one queue, or of all, those with the most pending messages first; none when there is no such queue.
+    /// Lanes of one queue, or of all, those with the most pending messages first; none when there is no such
+    /// queue.
     pub fn busiest_lanes<'a>(
         &'a self,
         queue: Option<&'a str>,
@@ -346,7 +357,8 @@ impl Node {
         Box::pin(self.inner.state.traces(filter, skip, limit))
     }
 
-    /// Names of traces, the newest first, and how many there are. Of very many traces only the newest are looked at.
+    /// Names of traces, the newest first, and how many there are. Of very many traces only the newest are
+    /// looked at.
     ///
     /// Errors: `Unavailable` when a partition has no leader. Cancel safe.
     pub fn trace_names(
@@ -393,10 +405,11 @@ impl Node {
         Box::pin(self.inner.cluster.change_placement(change, dry_run))
     }
 
-    /// Recovers the groups that lost their quorum with `lost_nodes`, which must be exactly the members that do not
-    /// respond. Their data can never rejoin. A dry run only reports.
+    /// Recovers the groups that lost their quorum with `lost_nodes`, which must be exactly the members that
+    /// do not respond. Their data can never rejoin. A dry run only reports.
     ///
-    /// Errors: `Conflict` says why it is rejected. After `Unavailable`, or dropping the future, call it again.
+    /// Errors: `Conflict` says why it is rejected. After `Unavailable`, or dropping the future, call it
+    /// again.
     #[doc(hidden)]
     pub fn recover_cluster<'a>(
         &'a self,

@@ -1,7 +1,8 @@
-//! Replicas without peers that follow an archived log, and can become a new cluster. Restores to a time and standbys use them.
+//! Replicas without peers that follow an archived log, and can become a new cluster. Restores to a time and
+//! standbys use them.
 //!
-//! A point takes three steps: its entries are appended, the progress file is replaced, and the entries are committed. Opening
-//! cuts every log at the progress file, so the replicas only ever show whole points.
+//! A point takes three steps: its entries are appended, the progress file is replaced, and the entries are
+//! committed. Opening cuts every log at the progress file, so the replicas only ever show whole points.
 
 mod base;
 mod feed;
@@ -66,7 +67,8 @@ pub struct Progress {
     /// The header and checksum of the base.
     pub base: BackupHeader,
     pub base_checksum: u64,
-    /// The archive's run of points that the base belongs to, and the number of the last record that the state includes.
+    /// The archive's run of points that the base belongs to, and the number of the last record that the state
+    /// includes.
     pub series: u64,
     pub record: u64,
     /// The moment that the state shows.
@@ -84,7 +86,8 @@ struct State {
     feed: Option<Feed>,
 }
 
-/// A locked data directory that follows an archive. No method is cancel safe, but a crash is harmless at any time.
+/// A locked data directory that follows an archive. No method is cancel safe, but a crash is harmless at any
+/// time.
 #[derive(Debug)]
 pub struct Follower {
     target: Target,
@@ -207,7 +210,8 @@ impl Follower {
         self.delete_other_states().await
     }
 
-    /// Stores some entries of the next point, without applying them. Those that are stored already are skipped.
+    /// Stores some entries of the next point, without applying them. Those that are stored already are
+    /// skipped.
     pub async fn append(&mut self, batches: Vec<(PartitionId, Vec<WalEntry>)>) -> Result<(), OfflineError> {
         let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (group, entries) in batches {
@@ -232,7 +236,8 @@ impl Follower {
         self.close_on_error(appended.into_iter().collect()).await
     }
 
-    /// Applies the point that ends at `last_indexes`. All its entries, and no later ones, must have been appended.
+    /// Applies the point that ends at `last_indexes`. All its entries, and no later ones, must have been
+    /// appended.
     pub async fn commit(
         &mut self,
         record: u64,
@@ -331,7 +336,8 @@ impl Follower {
         self.promotion
     }
 
-    /// Chooses the new cluster's id once, and stores it, so that the standby knows its own promotion after a restart.
+    /// Chooses the new cluster's id once, and stores it, so that the standby knows its own promotion after a
+    /// restart.
     pub async fn begin_promotion(&mut self) -> Result<u64, OfflineError> {
         let id = self.promotion.unwrap_or_else(|| rand::random::<u64>().max(1));
         let folder = Arc::clone(&self.folder);
@@ -341,7 +347,8 @@ impl Follower {
         Ok(id)
     }
 
-    /// Makes the last whole point the data of a new cluster, with this node as its only voter. Drop `self` before that starts.
+    /// Makes the last whole point the data of a new cluster, with this node as its only voter. Drop `self`
+    /// before that starts.
     ///
     /// An error may come after the decisive write, so the directory must then be opened again, or deleted.
     pub async fn finish(&mut self) -> Result<u64, OfflineError> {

@@ -1,12 +1,12 @@
 //! Figures of the last day, for charts: what the counters were each minute.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use laneway_core::time::WallTime;
 use laneway_replica::clock::Clock;
+use parking_lot::Mutex;
 
 use crate::api::Sample;
 use crate::node::Node;
@@ -27,7 +27,6 @@ impl Node {
     pub async fn history(&self) -> Vec<Sample> {
         let now = self.sample().await;
         let kept = self.inner.history.0.lock();
-        let kept = kept.unwrap_or_else(PoisonError::into_inner);
         kept.iter().copied().chain([now]).collect()
     }
 
@@ -38,8 +37,7 @@ impl Node {
         if !self.inner.cluster.knows_all_totals() {
             return;
         }
-        let kept = self.inner.history.0.lock();
-        let mut kept = kept.unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.inner.history.0.lock();
         if kept.len() == SAMPLES_MAX {
             kept.pop_front();
         }

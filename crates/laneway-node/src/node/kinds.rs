@@ -10,7 +10,8 @@ use crate::api::RequestError;
 use crate::quotas::DEFAULT_PROJECT;
 
 impl Node {
-    /// Whether this node's catalog replica, which may lag, has the lane queue. One that only a pop has named does not count.
+    /// Whether this node's catalog replica, which may lag, has the lane queue. One that only a pop has named
+    /// does not count.
     #[doc(hidden)]
     pub fn has_lane_queue(&self, name: &str) -> bool {
         let catalog = self.inner.replicas.catalog.machine();
@@ -19,8 +20,8 @@ impl Node {
 
     /// The message queues that have one of these names while no lane queue has it.
     ///
-    /// Sees every queue that was created before the call, at the cost of one round trip to the catalog's leader.
-    /// Errors: `Unavailable` when the catalog has no leader. Cancel safe.
+    /// Sees every queue that was created before the call, at the cost of one round trip to the catalog's
+    /// leader. Errors: `Unavailable` when the catalog has no leader. Cancel safe.
     #[doc(hidden)]
     pub fn only_message_queues<'a>(
         &'a self,

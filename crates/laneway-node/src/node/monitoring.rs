@@ -21,7 +21,8 @@ impl Node {
         self.inner.router.is_outsider(node)
     }
 
-    /// Whether the message totals cover every partition. After a start, they lack those that were down ever since.
+    /// Whether the message totals cover every partition. After a start, they lack those that were down ever
+    /// since.
     #[doc(hidden)]
     pub fn knows_all_totals(&self) -> bool {
         self.inner.cluster.knows_all_totals()

@@ -27,7 +27,8 @@ impl Node {
         })
     }
 
-    /// Returns the operation as it was before. Errors: `NotFound` if it is not running, `Conflict` if it cannot be cancelled.
+    /// Returns the operation as it was before. Errors: `NotFound` if it is not running, `Conflict` if it
+    /// cannot be cancelled.
     #[doc(hidden)]
     pub fn cancel_operation(&self, id: OperationId) -> BoxFuture<'_, Result<Operation, RequestError>> {
         Box::pin(async move {
@@ -51,7 +52,8 @@ impl Node {
         })
     }
 
-    /// Like [`Self::backup`], listed under this number or else a random one. `is_authenticated` is noted in the backup.
+    /// Like [`Self::backup`], listed under this number or else a random one. `is_authenticated` is noted in
+    /// the backup.
     #[doc(hidden)]
     pub fn backup_as(
         &self,

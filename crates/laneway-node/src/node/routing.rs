@@ -29,7 +29,8 @@ impl Node {
         }
     }
 
-    /// The id that [`Slot::of`] takes for a message queue that this node knows, and its slot if it has only one.
+    /// The id that [`Slot::of`] takes for a message queue that this node knows, and its slot if it has only
+    /// one.
     #[doc(hidden)]
     pub fn message_queue_slots(&self, project: &str, name: &str) -> Option<(QueueId, Option<Slot>)> {
         let catalog = self.inner.replicas.catalog.machine();

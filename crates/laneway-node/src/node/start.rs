@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -20,6 +20,7 @@ use laneway_replica::{Replicas, Setup};
 use laneway_storage::rows::RowStore;
 use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::{Wal, WalOpenError, WalOptions, WalRecovery};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::history::History;
@@ -130,7 +131,8 @@ impl Foundation {
             None => found_identity(&options, &*vfs, &dir)?,
         };
         let wal_dir = dir.join("wal");
-        // The identity is written when the log is there: once it was, an empty folder is no new log but a lost one.
+        // The identity is written when the log is there: once it was, an empty folder is no new log but a
+        // lost one.
         if !new && !Wal::exists(&*vfs, &wal_dir).map_err(|source| io_error(wal_dir.display(), source))? {
             return Err(StartError::NoLog { dir, wal: wal_dir });
         }
@@ -510,8 +512,8 @@ fn accept(identity: Identity, options: &NodeOptions) -> Result<Identity, StartEr
     Ok(identity)
 }
 
-/// Mints an identity for an empty directory; one with data but no identity is refused. Whether there is data in the log
-/// is seen when that is open.
+/// Mints an identity for an empty directory; one with data but no identity is refused. Whether there is data
+/// in the log is seen when that is open.
 fn found_identity(options: &NodeOptions, vfs: &dyn Vfs, dir: &Path) -> Result<Identity, StartError> {
     for data in ["partitions", "catalog"] {
         let path = dir.join(data);

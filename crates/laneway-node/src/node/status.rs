@@ -17,8 +17,8 @@ const GAUGES_WAIT: Duration = Duration::from_millis(500);
 impl Node {
     /// Whether it serves all partitions and its replicas have caught up since it started, and what it lacks.
     ///
-    /// Damaged files are among the reasons, but do not make it unready: nearly everything is served, and a balancer that
-    /// took the node away for one bad block would take all the rest away, too.
+    /// Damaged files are among the reasons, but do not make it unready: nearly everything is served, and a
+    /// balancer that took the node away for one bad block would take all the rest away, too.
     pub fn readiness(&self) -> Readiness {
         let partitions = self.inner.router.partition_ids();
         let groups = [PartitionId::CATALOG].into_iter().chain(partitions);
@@ -177,8 +177,8 @@ impl Node {
         Ok(digests)
     }
 
-    /// Figures for monitoring. Totals are of the cluster: the same on every node, but for what a replica has yet to
-    /// receive. Queues are left out while a partition has no leader.
+    /// Figures for monitoring. Totals are of the cluster: the same on every node, but for what a replica has
+    /// yet to receive. Queues are left out while a partition has no leader.
     pub async fn metrics(&self) -> Metrics {
         let inner = &self.inner;
         let mut metrics = Metrics {

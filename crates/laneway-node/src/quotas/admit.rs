@@ -15,14 +15,16 @@ use super::{Amounts, DEFAULT_PROJECT, Limits, Quota, Quotas};
 use crate::api::{PushItem, RequestError};
 use crate::memory::MemoryKind;
 
-/// A push creates a queue only while this much memory is left, which is more than the queue takes in a few partitions.
+/// A push creates a queue only while this much memory is left, which is more than the queue takes in a few
+/// partitions.
 const NEW_QUEUE_BYTES: u64 = 64 * 1024;
 
 /// `None` if no quota applies.
 type Admitted = Result<Option<Reservation>, RequestError>;
 
 impl Quotas {
-    /// Admits a send to a message queue. `messages` gives each one's slot, group and size, with those of a lane adjacent.
+    /// Admits a send to a message queue. `messages` gives each one's slot, group and size, with those of a
+    /// lane adjacent.
     pub(crate) async fn admit_send<'a>(
         &self,
         queue: &Queue,
@@ -70,14 +72,16 @@ impl Quotas {
         self.admit_transaction(items, 0, false).await
     }
 
-    /// Admits pushes together with `state_bytes` of writes to the state store, which belongs to the default project.
+    /// Admits pushes together with `state_bytes` of writes to the state store, which belongs to the default
+    /// project.
     pub(crate) async fn admit_transaction(
         &self,
         items: &[PushItem],
         state_bytes: u64,
         has_acks: bool,
     ) -> Admitted {
-        // The catalog lets a push create its queue from the memory reserve, which is meant for timers and workers.
+        // The catalog lets a push create its queue from the memory reserve, which is meant for timers and
+        // workers.
         let memory = &self.router.memory;
         if !has_acks
             && memory.free_bytes(MemoryKind::Catalog) < NEW_QUEUE_BYTES
@@ -89,7 +93,8 @@ impl Quotas {
         self.admit_lanes(items, payloads + state_bytes).await
     }
 
-    /// Admits the pushes of timers. Their bytes already count, and firing is what frees a quota that timers have filled.
+    /// Admits the pushes of timers. Their bytes already count, and firing is what frees a quota that timers
+    /// have filled.
     pub(crate) async fn admit_timers(&self, items: &[PushItem]) -> Admitted {
         self.admit_lanes(items, 0).await
     }
@@ -149,7 +154,8 @@ impl Quotas {
         }
     }
 
-    /// Admits one more queue or subscription. Creating what `exists` adds nothing, so it works at the quota too.
+    /// Admits one more queue or subscription. Creating what `exists` adds nothing, so it works at the quota
+    /// too.
     async fn admit_one(&self, project: &str, quota: Quota, exists: impl Fn() -> bool) -> Admitted {
         let limits = self.limits(project);
         if limits[quota].is_none() {

@@ -1,13 +1,14 @@
 //! One project's usage as a gateway knows it: the last measurement, plus what the gateway has admitted since.
 //!
-//! That sum misses what other gateways admitted, so it is measured again every second. It also misses what consumers
-//! freed, so it is measured again before a request is rejected.
+//! That sum misses what other gateways admitted, so it is measured again every second. It also misses what
+//! consumers freed, so it is measured again before a request is rejected.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::measure::{self, LaneKey, Share};
@@ -28,7 +29,8 @@ const FRESH_FOR_DURATIONS: u32 = 10;
 const FAR_BELOW_DIVISOR: u64 = 32;
 const FAR_BELOW_SLOWDOWN: u32 = 10;
 
-/// Between two checks of a request that fits only if requests in flight turn out to add less than they reserved.
+/// Between two checks of a request that fits only if requests in flight turn out to add less than they
+/// reserved.
 const CONTENDED_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -170,7 +172,8 @@ impl Ledger {
         })
     }
 
-    /// The project's queues, or an upper bound if that is below `enough`. Counting takes time in proportion to the queues.
+    /// The project's queues, or an upper bound if that is below `enough`. Counting takes time in proportion
+    /// to the queues.
     fn queues_at_most(&self, enough: u64) -> u64 {
         let catalog = self.router.replicas.catalog.machine();
         let of_all_projects = catalog.messages().queue_count() as u64;
@@ -260,7 +263,7 @@ impl Ledger {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -51,7 +51,8 @@ fn queue_ids<'a>(catalog: &'a CatalogMachine, project: &'a str) -> impl Iterator
         .chain(lane_queues.into_iter().flatten().map(|row| row.id))
 }
 
-/// Asks every partition. It waits for no election, so a partition without a leader does not delay sends to the others.
+/// Asks every partition. It waits for no election, so a partition without a leader does not delay sends to
+/// the others.
 pub(super) async fn all_partitions(
     router: &Router,
     project: &str,
@@ -159,7 +160,8 @@ fn definition_bytes(catalog: &CatalogMachine, project: &str) -> u64 {
 
 /// A [`Measure`] in progress. It proceeds in steps, so that the partition applies commands in between.
 struct Scan {
-    /// The queues that are left. The last one continues at `next_lane`, or at `next_key` once its lanes are done.
+    /// The queues that are left. The last one continues at `next_lane`, or at `next_key` once its lanes are
+    /// done.
     queues: Vec<QueueId>,
     next_lane: LaneId,
     next_key: Option<SlotKey>,

@@ -1,17 +1,17 @@
 //! The quota on a project's scheduled runs per minute.
 //!
-//! A schedule that would exceed it is rejected. The runner enforces it too, because a project can be over it already: the
-//! quota was lowered, or schedules were created at the same moment.
+//! A schedule that would exceed it is rejected. The runner enforces it too, because a project can be over it
+//! already: the quota was lowered, or schedules were created at the same moment.
 
 mod rates;
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use laneway_core::registry::{Table, Write, tables};
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -53,7 +53,8 @@ impl ScheduleRuns {
     }
 }
 
-/// Allows one run. Dropping it returns the allowance, so that a schedule which keeps failing does not starve the others.
+/// Allows one run. Dropping it returns the allowance, so that a schedule which keeps failing does not starve
+/// the others.
 #[derive(Debug)]
 pub(crate) struct RunPermit<'a> {
     quotas: &'a Quotas,
@@ -142,7 +143,7 @@ impl Quotas {
     }
 
     fn runs(&self) -> MutexGuard<'_, ScheduleRuns> {
-        self.schedule_runs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.schedule_runs.lock()
     }
 }
 

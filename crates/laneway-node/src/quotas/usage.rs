@@ -1,12 +1,12 @@
 //! The usage of all projects at once, for metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -131,7 +131,7 @@ impl Quotas {
     }
 
     fn last_usage(&self) -> MutexGuard<'_, Option<Measured>> {
-        self.last_usage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_usage.lock()
     }
 }
 

@@ -26,8 +26,9 @@ use crate::routing::{AtLeader, RetryDeadline};
 const PROPAGATION_WAIT: Duration = Duration::from_millis(200);
 
 impl Router {
-    /// Commits a change to the catalog, and returns the reply with the catalog's version. A change that only adds something is
-    /// retried after an unknown outcome. Errors: as [`Self::at_group`]; a full catalog is `Overloaded`.
+    /// Commits a change to the catalog, and returns the reply with the catalog's version. A change that only
+    /// adds something is retried after an unknown outcome. Errors: as [`Self::at_group`]; a full catalog is
+    /// `Overloaded`.
     pub(crate) async fn propose_to_catalog(
         &self,
         command: CatalogCommand,
@@ -58,7 +59,8 @@ impl Router {
         })
     }
 
-    /// Waits until the replica here has every change that was committed before now. A partial read does without.
+    /// Waits until the replica here has every change that was committed before now. A partial read does
+    /// without.
     pub(crate) fn catalog_up_to_date(&self) -> BoxFuture<'_, Result<(), RequestError>> {
         Box::pin(async move {
             let sync = Box::pin(async {
@@ -107,8 +109,8 @@ impl Router {
         }
     }
 
-    /// The first partition that has not applied the catalog up to `version` within `outcome_wait_ms`; one without a leader is
-    /// waited for no longer than until `leader_by`.
+    /// The first partition that has not applied the catalog up to `version` within `outcome_wait_ms`; one
+    /// without a leader is waited for no longer than until `leader_by`.
     pub(crate) fn lacking(
         &self,
         version: u64,
@@ -116,7 +118,8 @@ impl Router {
     ) -> BoxFuture<'_, Option<&Arc<PartitionHandle>>> {
         Box::pin(async move {
             let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
-            // The table must be as new as the change. Partitions that are published later take the change before they serve.
+            // The table must be as new as the change. Partitions that are published later take the change
+            // before they serve.
             drop(self.catalog_reaches(version).await);
             for partition in self
                 .replicas
@@ -168,7 +171,8 @@ impl AtLeader for Catalog {
     async fn run(self, replicas: &Replicas, _group: PartitionId) -> Result<Self::Answer, RequestError> {
         let catalog = &replicas.catalog;
         if self.unchanged(catalog).is_some() {
-            // A deposed leader may not know of a later change, so look again once a quorum has confirmed this one.
+            // A deposed leader may not know of a later change, so look again once a quorum has confirmed this
+            // one.
             catalog.read_index().await?;
             if let Some(response) = self.unchanged(catalog) {
                 return Ok(response);

@@ -1,7 +1,8 @@
 //! The cluster's feature level. Proposers check it; `apply` never does.
 //!
-//! The catalog leader raises it in three steps: ask every member what it supports, have every member pin the new level in its
-//! data directory, then commit the level. So no member can receive a newer command and still be rolled back.
+//! The catalog leader raises it in three steps: ask every member what it supports, have every member pin the
+//! new level in its data directory, then commit the level. So no member can receive a newer command and still
+//! be rolled back.
 
 pub(crate) mod inherited;
 
@@ -76,8 +77,8 @@ impl Router {
         )))
     }
 
-    /// For a request that also works below `needed`, and so must not depend on the catalog's leader. It fails only while
-    /// the cluster has no level yet.
+    /// For a request that also works below `needed`, and so must not depend on the catalog's leader. It fails
+    /// only while the cluster has no level yet.
     pub(crate) async fn has_level(&self, needed: FeatureLevel) -> Result<bool, RequestError> {
         match self.stored_level() {
             Some((level, _)) if level >= needed => Ok(true),
@@ -198,7 +199,8 @@ impl Router {
     }
 }
 
-/// Runs on the catalog's leader before it commits level 3 or higher. It does nothing once the cluster has that level.
+/// Runs on the catalog's leader before it commits level 3 or higher. It does nothing once the cluster has
+/// that level.
 async fn record_inherited(replicas: &Replicas) -> Result<(), RequestError> {
     let writes = {
         let catalog = replicas.catalog.machine();

@@ -1,4 +1,5 @@
-//! Leader hints: how a node finds the leader of a partition that it has no replica of. They travel in the responses to pings.
+//! Leader hints: how a node finds the leader of a partition that it has no replica of. They travel in the
+//! responses to pings.
 
 use laneway_core::ids::PartitionId;
 use laneway_raft::{Leadership, node_number};

@@ -1,7 +1,8 @@
-//! The layout: the cluster's members, and the nodes that should hold each group. It is one entry of the catalog's registry.
+//! The layout: the cluster's members, and the nodes that should hold each group. It is one entry of the
+//! catalog's registry.
 //!
-//! It is only the desired state. Raft membership is the actual one, and safety never depends on a current layout.
-//! A cluster has no layout until one is needed; every node then holds every partition.
+//! It is only the desired state. Raft membership is the actual one, and safety never depends on a current
+//! layout. A cluster has no layout until one is needed; every node then holds every partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -171,7 +172,8 @@ impl Router {
         });
     }
 
-    /// Whether a replica here can be expected to keep up with the partition. Otherwise its leader must be asked.
+    /// Whether a replica here can be expected to keep up with the partition. Otherwise its leader must be
+    /// asked.
     pub(crate) fn is_local(&self, partition: PartitionId) -> bool {
         self.layout().is_none_or(|layout| {
             let us = self.local.identity();

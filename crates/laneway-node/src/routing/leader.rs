@@ -1,4 +1,5 @@
-//! Finds a group's leader and sends it a request. The request is retried only while it cannot have taken effect.
+//! Finds a group's leader and sends it a request. The request is retried only while it cannot have taken
+//! effect.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -17,7 +18,8 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 /// The pause before a retry, unless leadership changes sooner.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// How long to wait for the old leader's response after a new leader appears. The old one may have committed the request.
+/// How long to wait for the old leader's response after a new leader appears. The old one may have committed
+/// the request.
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
 
 /// A forwarded request waits this long before it also watches for another leader.
@@ -48,7 +50,8 @@ impl GroupView<'_> {
             .map_or(local, |hint| super::hints::newest(local, *hint.borrow()))
     }
 
-    /// Whether the local leader has lost its quorum, so that a proposal could wait for ever. A lone voter is its own quorum.
+    /// Whether the local leader has lost its quorum, so that a proposal could wait for ever. A lone voter is
+    /// its own quorum.
     fn quorum_is_lost(&self) -> bool {
         self.group.as_ref().is_some_and(|group| {
             let lost = |since: Duration| since > self.quorum_lost_after;
@@ -163,12 +166,12 @@ impl Router {
             .then(|| format!("{name} is led by node {leader}, which does not respond"))
     }
 
-    /// Sends `request` to the leader of a Raft group, whichever slots the group has. While there is no leader, it retries for
-    /// `leader_wait_ms`, which is longer than an election.
+    /// Sends `request` to the leader of a Raft group, whichever slots the group has. While there is no
+    /// leader, it retries for `leader_wait_ms`, which is longer than an election.
     ///
-    /// Errors: those of the request; `Unavailable` with `no_leader` if no leader accepted it, so nothing was done;
-    /// `OutcomeUnknown` if a leader received a write and did not respond.
-    /// Cancel safety: dropping the future does not withdraw the request.
+    /// Errors: those of the request; `Unavailable` with `no_leader` if no leader accepted it, so nothing was
+    /// done; `OutcomeUnknown` if a leader received a write and did not respond. Cancel safety: dropping the
+    /// future does not withdraw the request.
     pub(crate) async fn at_group<R: AtLeader + GroupVerb>(
         &self,
         group: PartitionId,
@@ -177,8 +180,8 @@ impl Router {
         self.at_group_by(self.leader_deadline(), group, request).await
     }
 
-    /// Like [`Self::at_group`], but waits for a leader until `leader_by`, so that several steps can share one deadline.
-    /// It makes one attempt even if that time has passed.
+    /// Like [`Self::at_group`], but waits for a leader until `leader_by`, so that several steps can share one
+    /// deadline. It makes one attempt even if that time has passed.
     pub(crate) async fn at_group_by<R: AtLeader + GroupVerb>(
         &self,
         leader_by: Instant,
@@ -205,7 +208,8 @@ impl Router {
 
     /// Sends `request` to the leader of the route's partition, for the slots that the route's table gave it.
     ///
-    /// Errors: `Outdated` if the partition was split since, so nothing was done. Otherwise as [`Self::at_group`].
+    /// Errors: `Outdated` if the partition was split since, so nothing was done. Otherwise as
+    /// [`Self::at_group`].
     pub(crate) async fn at_route<R: AtLeader>(
         &self,
         route: Route,
@@ -298,7 +302,8 @@ impl Router {
         loop {
             view.leadership.mark_unchanged();
             let known = view.current_leadership();
-            // Checked even if a leader is known: a node that was removed from the cluster remembers a stale one.
+            // Checked even if a leader is known: a node that was removed from the cluster remembers a stale
+            // one.
             if let Some(refusal) = self.outsider_refusal() {
                 return Err(refusal);
             }
@@ -317,7 +322,8 @@ impl Router {
                 }
                 outcome => return outcome,
             }
-            // Retry even without a change: the node that rejected the request may be about to learn that it leads.
+            // Retry even without a change: the node that rejected the request may be about to learn that it
+            // leads.
             let _ = tokio::time::timeout(RETRY_PAUSE, view.leadership.changed()).await;
         }
     }
@@ -361,7 +367,8 @@ impl Router {
         }
     }
 
-    /// Sends the call to the leader on `node`, and gives up if that node is replaced as leader or stops responding.
+    /// Sends the call to the leader on `node`, and gives up if that node is replaced as leader or stops
+    /// responding.
     async fn forward(
         &self,
         node: u16,
@@ -446,7 +453,8 @@ impl Router {
     }
 }
 
-/// The error for a request that got no response. A write has an unknown outcome; a read gets `no_leader`, so it is retried.
+/// The error for a request that got no response. A write has an unknown outcome; a read gets `no_leader`, so
+/// it is retried.
 fn no_response(writes: bool, why: &str, whose: &dyn WhoseOutcome) -> RequestError {
     if writes {
         outcome_unknown(why, whose)

@@ -1,9 +1,10 @@
 //! Which peers respond, and how healthy they report themselves.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -50,27 +51,27 @@ pub(crate) struct Liveness {
 impl Liveness {
     /// Notifying it brings the next ping of `peer` forward.
     pub(crate) fn ping_trigger(&self, peer: u16) -> Arc<Notify> {
-        let mut triggers = self.ping_triggers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut triggers = self.ping_triggers.lock();
         Arc::clone(triggers.entry(peer).or_default())
     }
 
     pub(crate) fn heard(&self, peer: u16, health: Health) {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.heard.lock();
         heard.insert(peer, (Instant::now(), health));
     }
 
     fn last(&self, peer: u16) -> Option<(Instant, Health)> {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = self.heard.lock();
         heard.get(&peer).copied()
     }
 
     /// Whether this node is a member of the cluster.
     pub(crate) fn membership(&self) -> Membership {
-        *self.membership.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.membership.lock()
     }
 
     pub(crate) fn set_membership(&self, membership: Membership) {
-        *self.membership.lock().unwrap_or_else(PoisonError::into_inner) = membership;
+        *self.membership.lock() = membership;
     }
 
     /// Whether the peer has responded recently.

@@ -113,7 +113,8 @@ impl Router {
         told_refusals(refusals)
     }
 
-    /// It is of a cluster, and nobody was reached who knows whether it still is: there may be no leader at all.
+    /// It is of a cluster, and nobody was reached who knows whether it still is: there may be no leader at
+    /// all.
     pub(crate) fn awaits_word(&self) -> bool {
         self.local.identity().cluster_id != 0 && self.liveness.membership() == Membership::Unknown
     }
@@ -146,7 +147,8 @@ impl Router {
         silent.then(|| "is connected and does not respond".to_owned())
     }
 
-    /// Whether no group counts on a node, as far as the replicas here know; of a group that is not open here nothing is known.
+    /// Whether no group counts on a node, as far as the replicas here know; of a group that is not open here
+    /// nothing is known.
     pub(crate) fn is_outsider(&self, node: u16) -> bool {
         if let Some(layout) = self.layout() {
             return !layout.nodes.contains_key(&node);

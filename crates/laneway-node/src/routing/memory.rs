@@ -24,7 +24,8 @@ const REPORT_EVERY: Duration = Duration::from_millis(250);
 /// How often a node that stays full says so in its log.
 const WARN_EVERY: Duration = Duration::from_secs(600);
 
-/// A node counts as full from this share of its limit on, because a large write is rejected before the limit is reached.
+/// A node counts as full from this share of its limit on, because a large write is rejected before the limit
+/// is reached.
 const FULL_PERCENT: u64 = 95;
 
 /// A partition that is busy for longer is left out of an estimate, so that it does not delay the catalog.
@@ -34,7 +35,8 @@ const ESTIMATE_WAIT: Duration = Duration::from_millis(200);
 const COPIES_WAIT: Duration = Duration::from_secs(3);
 
 impl Router {
-    /// Runs until the task is aborted. It reports a full memory in the log and to the leaders of this node's groups.
+    /// Runs until the task is aborted. It reports a full memory in the log and to the leaders of this node's
+    /// groups.
     pub(crate) async fn report_full_memory(self: Arc<Self>) {
         if self.memory.total_bytes() == u64::MAX {
             return;
@@ -154,8 +156,8 @@ impl AtLeader for ReplicaOverfull {
     }
 }
 
-/// Admits what a catalog command adds to this node's partitions, which cannot reject it later. Each gets a copy of a queue or
-/// group, and a new group gets a cursor in every lane.
+/// Admits what a catalog command adds to this node's partitions, which cannot reject it later. Each gets a
+/// copy of a queue or group, and a new group gets a cursor in every lane.
 pub(super) async fn admit_copies(
     replicas: &Replicas,
     command: &CatalogCommand,
@@ -188,7 +190,8 @@ pub(super) async fn admit_copies(
         .admit(MemoryKind::Partitions, growth.with_bytes(bytes))
 }
 
-/// Frees `room` once this node's partitions have applied the catalog up to `version`, and so have charged their copies.
+/// Frees `room` once this node's partitions have applied the catalog up to `version`, and so have charged
+/// their copies.
 pub(super) fn hold_until_copied(replicas: &Replicas, room: MemoryCharge, version: u64) {
     let partitions = replicas.partitions().into_iter();
     let versions: Vec<_> = partitions

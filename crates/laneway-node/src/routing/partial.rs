@@ -1,7 +1,8 @@
 //! Reads that leave out the Raft groups that are down, and name them.
 //!
-//! The caller opts in with [`with_partial_reads`]. Inside it, [`Router::ask_all`] skips partitions without a quorum, and
-//! without the catalog's leader this node's replica is read as it is. Everywhere else such reads fail.
+//! The caller opts in with [`with_partial_reads`]. Inside it, [`Router::ask_all`] skips partitions without a
+//! quorum, and without the catalog's leader this node's replica is read as it is. Everywhere else such reads
+//! fail.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -51,7 +52,8 @@ pub(super) fn is_allowed() -> bool {
 }
 
 impl Router {
-    /// Runs `read`, which needs the leader of `group`. Returns `None` if the read may be partial and the group is down.
+    /// Runs `read`, which needs the leader of `group`. Returns `None` if the read may be partial and the
+    /// group is down.
     ///
     /// An election is waited for as usual, unless too few voters respond for one to succeed.
     pub(crate) async fn unless_down<T>(

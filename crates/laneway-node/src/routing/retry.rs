@@ -9,7 +9,8 @@ use crate::options::NodeLimits;
 
 /// Paces retries with exponential backoff until a deadline, `leader_wait_ms` from its creation.
 ///
-/// The first pauses are short, because the usual obstacle is a pending transaction, which ends within milliseconds.
+/// The first pauses are short, because the usual obstacle is a pending transaction, which ends within
+/// milliseconds.
 pub(crate) struct RetryDeadline {
     until: Instant,
     pause_ms: u64,
@@ -31,8 +32,9 @@ impl RetryDeadline {
         self
     }
 
-    /// Sleeps before the next attempt. Returns false if the deadline has passed, also during the sleep: the process may have
-    /// been suspended. The pause is random, so that two conflicting requests do not collide again.
+    /// Sleeps before the next attempt. Returns false if the deadline has passed, also during the sleep: the
+    /// process may have been suspended. The pause is random, so that two conflicting requests do not collide
+    /// again.
     pub(crate) async fn wait(&mut self) -> bool {
         if Instant::now() >= self.until {
             return false;
@@ -44,8 +46,8 @@ impl RetryDeadline {
     }
 }
 
-/// The error to report after another attempt failed. An unknown outcome stays unknown, because the earlier attempt may still
-/// have taken effect.
+/// The error to report after another attempt failed. An unknown outcome stays unknown, because the earlier
+/// attempt may still have taken effect.
 pub(crate) fn after_another_attempt(earlier: Option<RequestError>, error: RequestError) -> RequestError {
     earlier
         .filter(|earlier| earlier.class == ErrorClass::OutcomeUnknown)

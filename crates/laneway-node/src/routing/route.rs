@@ -11,11 +11,13 @@ use crate::api::{ErrorCode, RequestError};
 /// The version that a request for a Raft group as such carries. No split makes it outdated.
 pub(super) const ANY_VERSION: u16 = u16::MAX;
 
-/// One version of the slot table. Routes from the same version never overlap, and together they cover every slot.
+/// One version of the slot table. Routes from the same version never overlap, and together they cover every
+/// slot.
 #[derive(Clone, Debug)]
 pub(crate) struct RouteTable(pub(super) Arc<SlotTable>);
 
-/// A partition, with the version of the slot table that chose it. The partition rejects the route once it has been split.
+/// A partition, with the version of the slot table that chose it. The partition rejects the route once it has
+/// been split.
 ///
 /// Routes of one table sort by partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +41,8 @@ pub(crate) enum Target {
 /// It has no `From` conversion into `E`, so `?` cannot pass an outdated route on to a client by accident.
 #[derive(Debug)]
 pub(crate) enum RouteError<E = RequestError> {
-    /// The partition was split after this version of the table. The client gets `error` if the request is not routed again.
+    /// The partition was split after this version of the table. The client gets `error` if the request is not
+    /// routed again.
     Outdated {
         version: u16,
         error: E,
@@ -59,8 +62,8 @@ impl RouteTable {
         self.ids().map(move |partition| Route { partition, version })
     }
 
-    /// The routes to `origin` and to the partitions that were split from it, in order. A lease or dead letter that `origin`
-    /// created is in one of them.
+    /// The routes to `origin` and to the partitions that were split from it, in order. A lease or dead letter
+    /// that `origin` created is in one of them.
     pub(crate) fn family_routes(&self, origin: PartitionId) -> Vec<Route> {
         let family = self.family(origin).into_iter();
         family.map(|partition| self.route_to(partition)).collect()
@@ -104,7 +107,8 @@ impl Target {
 }
 
 impl RouteError {
-    /// Classifies the error of a request that carried `version`. Only nodes know the code `wrong_partition`, so it becomes `retry`.
+    /// Classifies the error of a request that carried `version`. Only nodes know the code `wrong_partition`,
+    /// so it becomes `retry`.
     pub(super) fn new(version: u16, error: RequestError) -> Self {
         if !error.is(ErrorCode::WrongPartition) {
             return Self::Failed(error);

@@ -1,7 +1,7 @@
 //! Sends requests by the slot table, and routes them again when a split has changed it.
 //!
-//! A request carries the table version of its [`Route`], and a partition that was split since rejects it. The gateway then
-//! waits for the next table and routes again.
+//! A request carries the table version of its [`Route`], and a partition that was split since rejects it. The
+//! gateway then waits for the next table and routes again.
 
 use std::any::Any;
 
@@ -22,7 +22,8 @@ type AnyAnswer = Box<dyn Any + Send>;
 type Ask<'a> = dyn Fn(Route) -> BoxFuture<'a, Result<AnyAnswer, RouteError>> + Send + Sync + 'a;
 
 impl Router {
-    /// The newest slot table that this node has. Work that spans slots must take all its routes from one table.
+    /// The newest slot table that this node has. Work that spans slots must take all its routes from one
+    /// table.
     pub(crate) fn slots(&self) -> RouteTable {
         RouteTable(self.replicas.catalog.slots())
     }
@@ -53,7 +54,8 @@ impl Router {
         }
     }
 
-    /// Sends `request` to the leaders of all partitions at once. The responses are in partition order; the first error ends it.
+    /// Sends `request` to the leaders of all partitions at once. The responses are in partition order; the
+    /// first error ends it.
     ///
     /// In a [partial read](super::partial), partitions that are down give no response.
     pub(crate) async fn ask_all<R: AtLeader>(&self, request: R) -> Result<Vec<R::Answer>, RequestError> {
@@ -82,7 +84,8 @@ impl Router {
 
     /// Runs `work` with the newest table, and again with the next one if a route was outdated.
     ///
-    /// All of `work` is repeated, so the requests that succeeded before the outdated one must be safe to repeat.
+    /// All of `work` is repeated, so the requests that succeeded before the outdated one must be safe to
+    /// repeat.
     pub(crate) async fn routed<T, F>(&self, work: impl Fn(RouteTable) -> F) -> Result<T, RequestError>
     where
         F: Future<Output = Result<T, RouteError>>,
@@ -99,8 +102,9 @@ impl Router {
         }
     }
 
-    /// Runs `work` for all partitions at once, so that it covers each slot exactly once. Where a route is outdated, `work`
-    /// runs again for the partitions that have those slots now. The results are in no particular order.
+    /// Runs `work` for all partitions at once, so that it covers each slot exactly once. Where a route is
+    /// outdated, `work` runs again for the partitions that have those slots now. The results are in no
+    /// particular order.
     pub(crate) async fn on_each_partition<T: Send, F>(
         &self,
         work: impl Fn(Route) -> F,
@@ -143,7 +147,8 @@ impl Router {
         }
     }
 
-    /// Waits for a newer table if `error` is an outdated route. Returns whether one has arrived to route the request again.
+    /// Waits for a newer table if `error` is an outdated route. Returns whether one has arrived to route the
+    /// request again.
     pub(crate) async fn await_new_route<E>(&self, error: &RouteError<E>) -> bool {
         match error.outdated_version() {
             // Boxed: this is rare, and would enlarge the future of every request.
@@ -152,7 +157,8 @@ impl Router {
         }
     }
 
-    /// Brings the table up to date if it lacks the partition that a client's id names. Another node may know it already.
+    /// Brings the table up to date if it lacks the partition that a client's id names. Another node may know
+    /// it already.
     pub(crate) async fn discover(&self, id: PartitionId) -> Result<(), RequestError> {
         let is_new = (self.replicas.partition_count()..SLOTS).contains(&id.0)
             && Box::pin(self.at_group(PartitionId::CATALOG, PartitionCount)).await? > id.0;
@@ -162,7 +168,8 @@ impl Router {
         Ok(())
     }
 
-    /// Waits up to `leader_wait_ms` for a table of more than `count` partitions, and returns whether it has arrived.
+    /// Waits up to `leader_wait_ms` for a table of more than `count` partitions, and returns whether it has
+    /// arrived.
     pub(crate) async fn await_table_beyond(&self, count: u16) -> bool {
         tokio::time::timeout_at(self.leader_deadline(), self.replicas.catalog.grown_beyond(count))
             .await

@@ -1,5 +1,5 @@
-//! The bytes of requests and answers between nodes: `verb u8 ‖ group u16 LE ‖ slot table u16 LE ‖ head bytes u32 LE ‖ head ‖ payload`; an answer
-//! starts at the head bytes.
+//! The bytes of requests and answers between nodes: `verb u8 ‖ group u16 LE ‖ slot table u16 LE ‖ head bytes
+//! u32 LE ‖ head ‖ payload`; an answer starts at the head bytes.
 //!
 //! What other crates instantiate is never inlined, so that they reuse the instances of this one.
 

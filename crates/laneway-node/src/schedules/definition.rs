@@ -61,13 +61,15 @@ impl fmt::Debug for Content {
 }
 
 impl Definition {
-    /// Whether the runs that `old` still owes are sent under this definition. Otherwise the schedule starts from now.
+    /// Whether the runs that `old` still owes are sent under this definition. Otherwise the schedule starts
+    /// from now.
     pub(super) fn continues(&self, old: &Self) -> bool {
         (&self.times, &self.time_zone, self.paused) == (&old.times, &old.time_zone, old.paused)
             && self.has_destination_of(old)
     }
 
-    /// The group and the unique key choose the partition, and only the old partition knows which runs it has stored.
+    /// The group and the unique key choose the partition, and only the old partition knows which runs it has
+    /// stored.
     pub(super) fn has_destination_of(&self, old: &Self) -> bool {
         (&self.queue, &self.lane) == (&old.queue, &old.lane)
             && (&self.group_id, &self.unique_key) == (&old.group_id, &old.unique_key)

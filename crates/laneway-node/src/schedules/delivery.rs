@@ -1,7 +1,8 @@
 //! Turns a run into a message, and stores it exactly once, however late and by however many nodes it is sent.
 //!
-//! A message queue stores a run only if its time is after that of the schedule's last one, so sending again is harmless, and
-//! the progress is written afterwards. For a lane queue, one transaction compares and sets the progress and pushes.
+//! A message queue stores a run only if its time is after that of the schedule's last one, so sending again
+//! is harmless, and the progress is written afterwards. For a lane queue, one transaction compares and sets
+//! the progress and pushes.
 
 use std::sync::Arc;
 
@@ -91,7 +92,8 @@ impl Run<'_> {
                 .map(|(name, value)| Attribute::text(name, value))
                 .collect(),
             group_id: definition.group_id.clone(),
-            // All runs have the same body, so its hash must not be their dedup id. `once` turns that off by itself.
+            // All runs have the same body, so its hash must not be their dedup id. `once` turns that off by
+            // itself.
             dedup_id: (queue.settings.content_based_dedup && self.manual.is_some())
                 .then(|| format!("{:032x}", self.token())),
             ..NewMessage::default()
@@ -259,7 +261,8 @@ impl Schedules {
         codec::decode(&content).map_err(|error| unreadable(&error))
     }
 
-    /// Fails with `NotFound` if the queue does not exist. A push would create a lane queue that was deleted on purpose.
+    /// Fails with `NotFound` if the queue does not exist. A push would create a lane queue that was deleted
+    /// on purpose.
     pub(super) async fn target(&self, stored: &Stored) -> Result<Target, RequestError> {
         let name = &stored.definition.queue;
         let missing = |text| request_error(messages::Error::new(ErrorCode::QueueNotFound, text));

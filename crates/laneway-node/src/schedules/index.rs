@@ -1,4 +1,5 @@
-//! The schedules in the order of their names, which the catalog's hashed keys do not have. A node builds it for its first listing.
+//! The schedules in the order of their names, which the catalog's hashed keys do not have. A node builds it
+//! for its first listing.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

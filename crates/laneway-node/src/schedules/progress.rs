@@ -1,4 +1,5 @@
-//! How far each schedule has run: one KV entry per schedule, in a namespace that clients can neither name nor list.
+//! How far each schedule has run: one KV entry per schedule, in a namespace that clients can neither name nor
+//! list.
 
 use laneway_core::command::Block;
 use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
@@ -48,7 +49,8 @@ impl Schedules {
         })
     }
 
-    /// Stores `progress` and pushes, both only if the entry still has `progress.version`. `None` means that it has not.
+    /// Stores `progress` and pushes, both only if the entry still has `progress.version`. `None` means that
+    /// it has not.
     pub(super) async fn write_progress(
         &self,
         id: u128,
@@ -89,7 +91,8 @@ impl Schedules {
             .map(drop)
     }
 
-    /// Stores `time` under `token` for `seconds`, and pushes. If the token is known, it does neither and returns the stored time.
+    /// Stores `time` under `token` for `seconds`, and pushes. If the token is known, it does neither and
+    /// returns the stored time.
     pub(super) async fn remember(
         &self,
         token: u128,

@@ -9,7 +9,8 @@ use super::{Definition, Times};
 /// Croner's mark for a value that a field matches. It does not export the constant.
 const MATCHED: u8 = 1;
 
-/// The runs in a schedule's busiest minute. The peak counts, because cron schedules tend to fall due together.
+/// The runs in a schedule's busiest minute. The peak counts, because cron schedules tend to fall due
+/// together.
 pub(super) fn runs_per_minute(definition: &Definition) -> u64 {
     if definition.paused {
         return 0;

@@ -1,4 +1,5 @@
-//! Runs the schedules while this node leads the catalog. Each has its own task, so one that fails delays no other.
+//! Runs the schedules while this node leads the catalog. Each has its own task, so one that fails delays no
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -20,7 +21,8 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::background::{Runner, Task};
 use crate::pacing::POLL;
 
-/// A longer delay is an outage, after which `missed` applies. A shorter one, such as a failover, skips no run.
+/// A longer delay is an outage, after which `missed` applies. A shorter one, such as a failover, skips no
+/// run.
 const LATE_SECONDS_MAX: u64 = 10;
 
 const MISSED_RUNS_MAX: usize = 1_000;
@@ -122,12 +124,14 @@ impl Schedules {
         {
             progress = self.write_progress(stored.id, absent, None).await?;
         }
-        // Progress is deleted after its definition. Without this, a deposed leader could start a deleted schedule over.
+        // Progress is deleted after its definition. Without this, a deposed leader could start a deleted
+        // schedule over.
         self.registry.sync(SCHEDULES).await?;
         Ok(progress)
     }
 
-    /// Waits until this node has every definition that was committed before `second` began. All runs of a second share one read.
+    /// Waits until this node has every definition that was committed before `second` began. All runs of a
+    /// second share one read.
     async fn confirm(&self, second: u64) -> Result<(), RequestError> {
         let mut confirmed = self.confirmed.lock().await;
         if *confirmed < second {
@@ -154,7 +158,8 @@ pub(super) struct Driver {
     schedules: Schedules,
     key: u128,
     leadership: Leadership,
-    /// The queue to which a former leader that has stalled may still send a run. It must go on recognizing the repeat.
+    /// The queue to which a former leader that has stalled may still send a run. It must go on recognizing
+    /// the repeat.
     inherited_queue: Option<String>,
     /// The definition in use, and the revision of its entry.
     current: Option<(Stored, u64)>,
@@ -201,7 +206,8 @@ impl Driver {
         }
     }
 
-    /// Reads the definition, and removes what the previous one leaves behind. If that fails, a few bytes stay.
+    /// Reads the definition, and removes what the previous one leaves behind. If that fails, a few bytes
+    /// stay.
     async fn refresh(&mut self) -> Result<(), RequestError> {
         let schedules = &self.schedules;
         let new = match schedules.registry.get(SCHEDULES, self.key) {
@@ -325,7 +331,8 @@ impl Driver {
     async fn record(&self, stored: &Stored, error: &str, is_transient: bool) -> Result<(), RequestError> {
         let error = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
         let mut progress = self.schedules.read_progress(stored.id).await?;
-        // Only a run clears the error, so an outage that delays none would show until the next, which may be days away.
+        // Only a run clears the error, so an outage that delays none would show until the next, which may be
+        // days away.
         if is_transient {
             let next =
                 Timing::new(&stored.definition, stored.since)?.next(progress.through.max(stored.since));

@@ -1,7 +1,7 @@
 //! The times of a schedule's runs, in whole seconds since 1970.
 //!
-//! `croner` matches local times, and `jiff` places them in the zone. Croner's own rules for daylight saving are not used,
-//! because they tie what happens in a gap to what happens in a repeated hour.
+//! `croner` matches local times, and `jiff` places them in the zone. Croner's own rules for daylight saving
+//! are not used, because they tie what happens in a gap to what happens in a repeated hour.
 
 use std::iter::successors;
 
@@ -17,7 +17,8 @@ use crate::api::RequestError;
 const TEXT_BYTES_MAX: usize = 256;
 const EVERY_SECONDS_MAX: u32 = 366 * 86_400;
 
-/// Croner gives up in the year 5000. A search from here is short, and still covers the calendar's cycle of 28 years.
+/// Croner gives up in the year 5000. A search from here is short, and still covers the calendar's cycle of 28
+/// years.
 const YEAR_4950: u64 = (4950 - 1970) * 31_556_952;
 
 #[derive(Debug)]
@@ -53,7 +54,8 @@ impl Timing {
         successors(self.next(time), |run| self.next(*run))
     }
 
-    /// The last `count` runs after `from` and up to `to`, in order. The cost hardly depends on how many earlier ones there are.
+    /// The last `count` runs after `from` and up to `to`, in order. The cost hardly depends on how many
+    /// earlier ones there are.
     pub(super) fn last(&self, count: usize, from: u64, to: u64) -> Vec<u64> {
         let runs = |from| self.after(from).take_while(|run| *run <= to);
         let has_more = |from| runs(from).nth(count).is_some();

@@ -1,7 +1,7 @@
 //! Fires timers. Each partition's leader does this for its own.
 //!
-//! Firing is a transaction that deletes the timer, if it still has the version that was read, and pushes its message. So a timer
-//! fires exactly once, whoever else tries, and a cancel either wins or finds nothing.
+//! Firing is a transaction that deletes the timer, if it still has the version that was read, and pushes its
+//! message. So a timer fires exactly once, whoever else tries, and a cancel either wins or finds nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -147,7 +147,8 @@ impl StateStore<'_> {
         Ok(())
     }
 
-    /// Moves failed timers behind the others. They are retried forever, because no failure here is the fault of their messages.
+    /// Moves failed timers behind the others. They are retried forever, because no failure here is the fault
+    /// of their messages.
     async fn postpone(
         self,
         partition: &PartitionHandle,

@@ -23,7 +23,8 @@ use crate::lanes::resolve::resolve;
 use crate::routing::AtLeader;
 use crate::state::State;
 
-/// How long a participant waits for a held key. It holds keys elsewhere meanwhile, so this is what ends a deadlock.
+/// How long a participant waits for a held key. It holds keys elsewhere meanwhile, so this is what ends a
+/// deadlock.
 const PARTICIPANT_WAIT: Duration = Duration::from_millis(100);
 
 /// The same if the transaction takes its partitions in order, and so cannot deadlock.
@@ -143,7 +144,8 @@ impl StateTransact {
         fit.then_some(()).ok_or_else(malformed)
     }
 
-    /// Runs the transaction, and waits in line for a key that is held. Only a prepare lets others go first, because only it holds keys.
+    /// Runs the transaction, and waits in line for a key that is held. Only a prepare lets others go first,
+    /// because only it holds keys.
     async fn in_turn(
         &self,
         state: &State,

@@ -1,4 +1,5 @@
-//! Listings and counts of the state store. Each partition is read at its own moment, so a page is not a snapshot.
+//! Listings and counts of the state store. Each partition is read at its own moment, so a page is not a
+//! snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ impl<T> Listing<T> {
         }
     }
 
-    /// Joins the pages of all partitions, as far as each of them reaches. `add` combines two rows of one name.
+    /// Joins the pages of all partitions, as far as each of them reaches. `add` combines two rows of one
+    /// name.
     fn merge(pages: Vec<Self>, limit: usize, add: impl Fn(&mut T, T)) -> Self {
         let next = pages.iter().filter_map(|page| page.next.clone()).min();
         let mut rows = BTreeMap::new();
@@ -92,7 +94,8 @@ pub struct Scope {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateSummary {
     pub counts: StateCounts,
-    /// For how long the first timer has been waiting to fire. A postponed one counts only while its next attempt is due.
+    /// For how long the first timer has been waiting to fire. A postponed one counts only while its next
+    /// attempt is due.
     pub timer_lag_us: u64,
 }
 

@@ -89,8 +89,8 @@ impl State {
                     return Ok(());
                 }
                 let is_participant = coordinator != partition;
-                // A participant asks by telling the coordinator to abort, which has no effect if that has committed. The
-                // coordinator itself aborts what it has not committed.
+                // A participant asks by telling the coordinator to abort, which has no effect if that has
+                // committed. The coordinator itself aborts what it has not committed.
                 let commit = is_participant && {
                     let end = end_bundle(&self.lanes.router, id, coordinator, false, &[])
                         .await?

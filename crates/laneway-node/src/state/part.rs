@@ -23,7 +23,8 @@ pub(crate) struct TransactPart {
     pub(super) leases: Vec<LeaseId>,
     /// The leases of the whole transaction. An ack without a lease may use any of them.
     ///
-    /// A part without acks needs no leases. Its list only says, by not being empty, that the transaction acks something.
+    /// A part without acks needs no leases. Its list only says, by not being empty, that the transaction acks
+    /// something.
     pub(super) named_leases: Vec<LeaseId>,
     pub(super) acks: Vec<AckTarget>,
     pub(super) pushes: Vec<PushAsk>,
@@ -34,7 +35,8 @@ impl TransactPart {
         self.leases.is_empty() && self.acks.is_empty() && self.pushes.is_empty()
     }
 
-    /// Whether any part of the transaction acks, on either kind of queue. A full node must then accept its messages too.
+    /// Whether any part of the transaction acks, on either kind of queue. A full node must then accept its
+    /// messages too.
     pub(super) fn transaction_has_acks(&self) -> bool {
         !self.acks.is_empty() || !self.named_leases.is_empty()
     }
@@ -91,9 +93,9 @@ impl AtLeader for TransactPart {
     }
 }
 
-/// Chooses the lease for acks that name none: the one that holds their lane, if the transaction names it. Otherwise it
-/// returns another named lease, which the state machine rejects. That lease may have ended on this lane alone, and the ack
-/// must not settle messages that another consumer now holds.
+/// Chooses the lease for acks that name none: the one that holds their lane, if the transaction names it.
+/// Otherwise it returns another named lease, which the state machine rejects. That lease may have ended on
+/// this lane alone, and the ack must not settle messages that another consumer now holds.
 async fn implied_lease(
     partition: &Arc<PartitionHandle>,
     target: &AckTarget,

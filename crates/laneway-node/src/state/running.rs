@@ -1,14 +1,14 @@
-//! The transactions that this gateway is running. A partition asks before it aborts one, because a slow transaction looks the
-//! same there as an abandoned one.
+//! The transactions that this gateway is running. A partition asks before it aborts one, because a slow
+//! transaction looks the same there as an abandoned one.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::BundleId;
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::routing::Verb;
@@ -39,7 +39,7 @@ impl RunningTransactions {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<BundleId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -55,7 +55,8 @@ impl State {
         BundleId((node << RANDOM_BITS) | (rand::random::<u128>() >> u16::BITS))
     }
 
-    /// Whether the transaction's gateway says that it is running it. A wrong `false` only makes that gateway retry.
+    /// Whether the transaction's gateway says that it is running it. A wrong `false` only makes that gateway
+    /// retry.
     pub(super) async fn is_running(&self, id: BundleId) -> bool {
         let router = &self.lanes.router;
         let node = u16::try_from(id.0 >> RANDOM_BITS).expect("16 bits are left");

@@ -1,5 +1,5 @@
-//! The most that a read of the state store can return. A record does not know the size of its value, so this is what a read
-//! reserves before it loads anything.
+//! The most that a read of the state store can return. A record does not know the size of its value, so this
+//! is what a read reserves before it loads anything.
 
 use laneway_core::internal::state::{Action, Kind};
 
@@ -16,7 +16,8 @@ const ROW_BYTES: u64 = 1 << 10;
 /// The permits of one semaphore.
 const PERMITS_MAX: u64 = 1_024;
 
-/// Acks and deletions that return no more than this need no reservation, so they work when the memory is full.
+/// Acks and deletions that return no more than this need no reservation, so they work when the memory is
+/// full.
 const UNRESERVED_BYTES_MAX: u64 = 256 << 10;
 
 fn row_bytes(kind: Kind, fetch: Fetch) -> u64 {

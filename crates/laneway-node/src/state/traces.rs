@@ -1,8 +1,8 @@
 //! Traces, which are events that clients attach to messages.
 //!
-//! They are stored as messages in two hidden queues. `traces` has each trace once, keyed by the message that it is about,
-//! and `trace-names` has it once for each of its names. A hash of the key picks the lane, which bounds the number of lanes.
-//! The transaction id begins with the key, so a search reads only headers.
+//! They are stored as messages in two hidden queues. `traces` has each trace once, keyed by the message that
+//! it is about, and `trace-names` has it once for each of its names. A hash of the key picks the lane, which
+//! bounds the number of lanes. The transaction id begins with the key, so a search reads only headers.
 
 mod reader;
 
@@ -77,7 +77,8 @@ impl State {
         }
     }
 
-    /// Builds the message that stores `trace` under `key` in the hidden queue `kind`. Creates that queue on first use.
+    /// Builds the message that stores `trace` under `key` in the hidden queue `kind`. Creates that queue on
+    /// first use.
     async fn trace_item(
         &self,
         kind: &str,
@@ -144,7 +145,8 @@ impl State {
         Ok(TraceReader::new(Lanes::clone(&self.lanes), page))
     }
 
-    /// The number of trace names and a page of them, most recently used first. See [`NAMES_SCANNED_MAX`] for the limit.
+    /// The number of trace names and a page of them, most recently used first. See [`NAMES_SCANNED_MAX`] for
+    /// the limit.
     pub(crate) async fn trace_names(
         &self,
         skip: usize,

@@ -1,10 +1,10 @@
-//! Transactions: acks and pushes over any lanes, queues, groups and partitions, applied atomically. The state machine calls
-//! a transaction a bundle.
+//! Transactions: acks and pushes over any lanes, queues, groups and partitions, applied atomically. The state
+//! machine calls a transaction a bundle.
 //!
-//! Within one partition, a transaction is one command. Over several it is a two-phase commit, whose coordinator is the
-//! partition with the lowest id. The coordinator prepares first, then the participants do. The coordinator's commit is the
-//! decision, and the participants commit after it. If this gateway dies on the way, the partitions finish the transaction
-//! themselves ([`super::overdue`]).
+//! Within one partition, a transaction is one command. Over several it is a two-phase commit, whose
+//! coordinator is the partition with the lowest id. The coordinator prepares first, then the participants do.
+//! The coordinator's commit is the decision, and the participants commit after it. If this gateway dies on
+//! the way, the partitions finish the transaction themselves ([`super::overdue`]).
 
 mod steps;
 mod with_state;
@@ -45,7 +45,8 @@ struct Grouped<'a> {
     /// Every lease that the request names. An ack without a lease uses the one of these that holds its lane.
     leases: Vec<LeaseId>,
     has_acks: bool,
-    /// After a conflict over keys, the parts are prepared one after another. Such transactions cannot deadlock, so they wait longer.
+    /// After a conflict over keys, the parts are prepared one after another. Such transactions cannot
+    /// deadlock, so they wait longer.
     in_order: bool,
 }
 
@@ -248,11 +249,11 @@ impl State {
         Ok(())
     }
 
-    /// For each required lease, the route to the partition that will check and hold it. The inner error is the index of a
-    /// lease that has ended.
+    /// For each required lease, the route to the partition that will check and hold it. The inner error is
+    /// the index of a lease that has ended.
     ///
-    /// A lease that spans partitions is looked up. If an ack uses it, it needs no route, because it is checked with that
-    /// ack.
+    /// A lease that spans partitions is looked up. If an ack uses it, it needs no route, because it is
+    /// checked with that ack.
     async fn route_leases(
         &self,
         table: &RouteTable,
@@ -286,7 +287,8 @@ impl State {
             let part = grouped.part(share, queues, &self.lanes.keyring, None)?;
             return Ok(vec![self.send_part(route, part, grouped, share).await?]);
         }
-        // Only the prepare step needs routes. A partition with a prepared part cannot be split, and the later steps name no slot.
+        // Only the prepare step needs routes. A partition with a prepared part cannot be split, and the later
+        // steps name no slot.
         let partitions: Vec<PartitionId> = shares.keys().map(|route| route.partition()).collect();
         let Some(&coordinator) = partitions.first() else {
             return Ok(Vec::new());
@@ -299,7 +301,8 @@ impl State {
             Ok(bundled) => bundled,
             Err(error) => {
                 let may_be_committed = matches!(&error, AttemptError::Failed(failed) if failed.error().class == ErrorClass::OutcomeUnknown);
-                // After an unknown outcome only the coordinator may be told to abort. The participants follow its decision.
+                // After an unknown outcome only the coordinator may be told to abort. The participants follow
+                // its decision.
                 let to_abort = if may_be_committed {
                     vec![coordinator]
                 } else {
@@ -514,8 +517,8 @@ fn group_request<'a>(request: &'a TransactRequest, state: &'a StateRequest) -> R
 }
 
 impl Grouped<'_> {
-    /// Builds the request for one partition. Payloads are encrypted by the queue's current settings, which may have changed
-    /// since the last attempt.
+    /// Builds the request for one partition. Payloads are encrypted by the queue's current settings, which
+    /// may have changed since the last attempt.
     fn part(
         &self,
         share: &Share,
@@ -569,8 +572,8 @@ impl Grouped<'_> {
     }
 }
 
-/// The rollback to report if the request itself caused the refusal. Translates indexes in the share to those in the
-/// request.
+/// The rollback to report if the request itself caused the refusal. Translates indexes in the share to those
+/// in the request.
 fn rollback(grouped: &Grouped<'_>, share: &Share, refusal: Refusal) -> Option<Rollback> {
     let at = |index: u32| usize::try_from(index).expect("32 bits fit an index");
     Some(match refusal {

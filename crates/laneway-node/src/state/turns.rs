@@ -1,10 +1,11 @@
-//! Lines of requests that wait for a key which a transaction holds. Without them, back-to-back transactions could hold a lock's
-//! permit forever, and its renewal would starve.
+//! Lines of requests that wait for a key which a transaction holds. Without them, back-to-back transactions
+//! could hold a lock's permit forever, and its renewal would starve.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use laneway_core::internal::state::Key;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OwnedMutexGuard;
 
 /// Tokio's mutex serves its waiters in order.
@@ -45,6 +46,6 @@ impl Turns {
     }
 
     fn lines(&self) -> MutexGuard<'_, BTreeMap<Key, Weak<Line>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -1,13 +1,14 @@
 //! The readiness of all partitions as this gateway knows it, and the requests that sleep on it.
 //!
-//! **Invariant.** While an entry has unreserved work and a matching request sleeps, another matching request has been woken.
-//! That request wakes the next one when it takes a ticket or ends, if work is left.
+//! **Invariant.** While an entry has unreserved work and a matching request sleeps, another matching request
+//! has been woken. That request wakes the next one when it takes a ticket or ends, if work is left.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -68,7 +69,7 @@ impl Entry {
 
 impl Board {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Forwards the readiness of the replicas here to subscribed gateways that have no replica of the partition.
 //!
-//! Delivery is best effort. Every renewal of a subscription returns the current state, which repairs a lost update.
+//! Delivery is best effort. Every renewal of a subscription returns the current state, which repairs a lost
+//! update.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_raft::Peers;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use laneway_storage::codec;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -79,7 +81,7 @@ impl ReadySink for Feed {
 
 impl Feed {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn subscribe(&self, node: u16, partition: PartitionId, queries: &[Query]) {

@@ -58,7 +58,8 @@ impl AtLeader for Probe {
 }
 
 impl Waiters {
-    /// Keeps the board current when the local replica does not, and retries work whose claim failed. Runs until aborted.
+    /// Keeps the board current when the local replica does not, and retries work whose claim failed. Runs
+    /// until aborted.
     pub(super) async fn probe_leader(self: Arc<Self>, handle: Arc<PartitionHandle>) {
         let partition = handle.id;
         loop {

@@ -66,8 +66,9 @@ impl<'a> Waiter<'a> {
         act(self.board.lock().topic(&self.interest.consumer))
     }
 
-    /// Picks a queue with ready work at random, so that none starves, and then one of its partitions, a preferred one if possible.
-    /// `accept` is given each candidate, and the version since which it has been ready.
+    /// Picks a queue with ready work at random, so that none starves, and then one of its partitions, a
+    /// preferred one if possible. `accept` is given each candidate, and the version since which it has been
+    /// ready.
     pub(crate) fn take(
         &self,
         accept: impl Fn(Place, u64) -> bool,

@@ -1,14 +1,15 @@
 //! The consumers that have recently asked this node for messages.
 //!
-//! This is soft state: it is not replicated, and the next receives rebuild it. Recording a contact never fails a
-//! request. What does not fit is left out, and the listing then says that it is incomplete.
+//! This is soft state: it is not replicated, and the next receives rebuild it. Recording a contact never
+//! fails a request. What does not fit is left out, and the listing then says that it is incomplete.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::catalog::QueueFilter;
 use laneway_core::ids::QueueId;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -21,7 +22,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 const PER_QUEUE_MAX: usize = 1_000;
 
-/// All consumers may take this fraction of the memory account, up to [`BYTES_MAX`]. One project gets a quarter of that.
+/// All consumers may take this fraction of the memory account, up to [`BYTES_MAX`]. One project gets a
+/// quarter of that.
 const ACCOUNT_DIVISOR: u64 = 32;
 const BYTES_MAX: u64 = 32 << 20;
 const PROJECT_DIVISOR: u64 = 4;
@@ -213,7 +215,7 @@ impl Workers {
 
     /// A deleted queue's id is never used again, so its consumers expire like any others.
     fn swept_state(&self, now: Instant) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if now >= state.swept + SWEEP_INTERVAL {
             state.swept = now;
             state.projects.retain(|_, project| {

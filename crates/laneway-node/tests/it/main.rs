@@ -14,7 +14,8 @@ mod restart;
 mod snapshots;
 mod stopped_log;
 mod support;
-// Enabling `test-util` would take a dev-dependency on this crate itself, and `cargo test --lib` would then compile it twice.
+// Enabling `test-util` would take a dev-dependency on this crate itself, and `cargo test --lib` would then
+// compile it twice.
 #[path = "../../src/internal/test_util.rs"]
 pub mod test_util;
 mod three;

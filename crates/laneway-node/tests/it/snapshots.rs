@@ -27,7 +27,8 @@ fn payload(round: usize, lane: usize) -> String {
     format!("\"{round}/{lane}-{}\"", "x".repeat(1_500))
 }
 
-/// One message to each lane in each round, repeated until it is known to be stored: leaders may change under this load.
+/// One message to each lane in each round, repeated until it is known to be stored: leaders may change under
+/// this load.
 async fn fill(node: &Node, rounds: std::ops::Range<usize>) {
     let deadline = Instant::now() + PATIENCE;
     for round in rounds {

@@ -107,7 +107,8 @@ pub(crate) const SOON: Duration = Duration::from_secs(20);
 /// Messages of [`fill_backlog`].
 pub(crate) const FILL_MESSAGES: usize = 60 * 20;
 
-/// Pushes to 20 lanes of queue `q` until every group has a checkpoint and some payloads have left the log. Needs [`small`].
+/// Pushes to 20 lanes of queue `q` until every group has a checkpoint and some payloads have left the log.
+/// Needs [`small`].
 pub(crate) async fn fill_backlog(node: &Node) {
     let filler = "x".repeat(4_000);
     for round in 0..60 {

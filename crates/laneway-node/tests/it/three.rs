@@ -156,7 +156,8 @@ async fn a_node_alone_refuses_and_changes_nothing() {
         matches!(refused.code, "no_leader" | "outcome_unknown"),
         "{refused:?}"
     );
-    // A push that was under way when the others went is refused before the node knows that it leads nothing any more.
+    // A push that was under way when the others went is refused before the node knows that it leads nothing
+    // any more.
     let deadline = Instant::now() + SOON;
     while cluster.node(0).readiness().ready {
         assert!(Instant::now() < deadline, "it still says that it is ready");
@@ -393,7 +394,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until a node condemns its data for this reason; started again, it gets everything from the others.
+    /// Waits until a node condemns its data for this reason; started again, it gets everything from the
+    /// others.
     pub(crate) async fn condemned_node_is_replaced(&mut self, at: usize, reason: &str) {
         let deadline = Instant::now() + 2 * SOON;
         let failure = loop {
@@ -411,7 +413,8 @@ impl Cluster {
         self.agree().await;
     }
 
-    /// Waits until the node has noted that all vote, so that the others can give it everything back; gives the file.
+    /// Waits until the node has noted that all vote, so that the others can give it everything back; gives
+    /// the file.
     pub(crate) async fn voters_noted(&self, at: usize) -> PathBuf {
         let noted = self.dir(at).join("voter-count");
         let all = self.nodes.len().to_string();

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The password of the first line that matches the host, port, database and user. The error says why there is none.
+/// The password of the first line that matches the host, port, database and user. The error says why there is
+/// none.
 pub(crate) fn find_password(file: &Path, wanted: [&str; 4]) -> Result<String, String> {
     let name = file.display();
     let unreadable = |error| format!("cannot read {name}: {error}");

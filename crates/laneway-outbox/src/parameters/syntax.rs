@@ -1,4 +1,5 @@
-//! The forms of a connection string. The driver's own parser knows too few parameters, and hides which were given.
+//! The forms of a connection string. The driver's own parser knows too few parameters, and hides which were
+//! given.
 
 use percent_encoding::percent_decode_str;
 
@@ -14,7 +15,8 @@ pub(super) fn parse(text: &str) -> Result<Pairs, String> {
         return url(rest);
     }
     let first = text.split('=').next().unwrap_or_default();
-    // Otherwise a URL with another scheme would be quoted, with its password, as the name of an option or a database.
+    // Otherwise a URL with another scheme would be quoted, with its password, as the name of an option or a
+    // database.
     if first.contains([':', '@']) {
         Err(EXPECTED.to_owned())
     } else if first == text && !text.is_empty() {
@@ -56,7 +58,8 @@ fn url(text: &str) -> Result<Pairs, String> {
     decoded.collect()
 }
 
-/// Whether the text before the first `@` is a user and a password. Unlike libpq, it allows a `/` in the password.
+/// Whether the text before the first `@` is a user and a password. Unlike libpq, it allows a `/` in the
+/// password.
 fn are_credentials(text: &str) -> bool {
     text.split_once('/').is_none_or(|(start, rest)| {
         let is_in_query = rest.split_once('?').is_some_and(|(_, query)| query.contains('='));

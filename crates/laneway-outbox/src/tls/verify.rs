@@ -1,7 +1,7 @@
 //! Verifies the server's certificate as libpq does.
 //!
-//! The commands in PostgreSQL's manual make a certificate of version 1 whose only name is its common name. rustls accepts
-//! neither, so this file adds both.
+//! The commands in PostgreSQL's manual make a certificate of version 1 whose only name is its common name.
+//! rustls accepts neither, so this file adds both.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};

@@ -6,7 +6,7 @@ use std::io;
 
 use futures_util::future::BoxFuture;
 use laneway_storage::wal::{LogPosition, WalEntry};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 
 use super::Group;
 use crate::format;
@@ -43,9 +43,9 @@ impl Group {
 
     async fn append_fed(&self, request: AppendEntriesRequest<Types>) -> io::Result<()> {
         match self.inner.raft.append_entries(request).await {
-            Ok(AppendEntriesResponse::Success) => Ok(()),
-            Ok(response) => Err(io::Error::other(format!(
-                "the entries do not follow the log: {response}"
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(rejection)) => Err(io::Error::other(format!(
+                "the entries do not follow the log: {rejection}"
             ))),
             Err(error) => Err(io::Error::other(error.to_string())),
         }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, Precondition, RaftMetrics};
+use openraft::{ChangeMembers, RaftMetrics};
 
 use super::Group;
 use super::error::ChangeError;
-use crate::types::{LeaderId, Types};
+use crate::types::Types;
 
 type Failed = RaftError<Types, ClientWriteError<Types>>;
 
@@ -102,8 +102,7 @@ impl Group {
     /// [`Group::matched`]. Errors: [`ChangeError`]. Cancel safety: the change may still commit.
     pub async fn add_learner(&self, raft_id: u64) -> Result<(), ChangeError> {
         if !self.members().contains(raft_id)
-            && let Ok(registration) = self.inner.registration.lock()
-            && let Some(registration) = &*registration
+            && let Some(registration) = &*self.inner.registration.lock()
         {
             registration.forget_progress(raft_id);
         }
@@ -165,31 +164,10 @@ impl Group {
                 return Err(ChangeError::NotLeader { leader });
             }
             self.inner.timers.renew_lease(&self.inner.raft).await;
-            let barrier = [self.leader_has_committed().await?];
-            match self
-                .inner
-                .raft
-                .change_membership_if(change, demote, barrier)
-                .await
-            {
+            match self.inner.raft.change_membership(change, demote).await {
                 Ok(_) => Ok(()),
                 Err(error) => Err(change_error(error)),
             }
-        })
-    }
-
-    /// Requires that the leader wrote the last committed entry, which openraft's alpha does not check.
-    /// Otherwise two successive leaders could leave the joint `[A, B]` for `A` and for `B`, and both commit.
-    async fn leader_has_committed(&self) -> Result<Precondition<Types>, ChangeError> {
-        let committed = self
-            .inner
-            .raft
-            .with_raft_state(|state| state.local_committed().copied());
-        let committed = committed.await.map_err(|_| ChangeError::Stopped)?;
-        // No leader has term 0.
-        let nobody = LeaderId { term: 0, node_id: 0 };
-        Ok(Precondition::CommittedLeaderId {
-            committed_leader_id: committed.map_or(nobody, |id| id.leader_id),
         })
     }
 

@@ -11,12 +11,13 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
 use laneway_storage::wal::{Wal, WalEntry, WalError};
 use openraft::storage::IOFlushed;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
@@ -188,7 +189,8 @@ impl Unsynced {
             .map(|entry| entry.index + 1)
     }
 
-    /// Reads from the start of `range` until `bytes_max` is reached or passed. Empty if the start is not here.
+    /// Reads from the start of `range` until `bytes_max` is reached or passed. Empty if the start is not
+    /// here.
     pub(crate) fn read(&self, range: &Range<u64>, bytes_max: u64) -> Vec<WalEntry> {
         let state = self.state();
         let mut found: Vec<WalEntry> = Vec::new();
@@ -309,7 +311,7 @@ async fn retry_appends(unsynced: Weak<Unsynced>) {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 fn count(len: usize) -> u64 {

@@ -1,8 +1,8 @@
 //! The tick and the append rate that all groups of a node share, so that delayed messages leave together.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// A token bucket allows one append per this interval. A node that has emptied the bucket is *busy*.
@@ -46,7 +46,7 @@ impl Cadence {
     }
 
     fn full_at(&self) -> MutexGuard<'_, Instant> {
-        self.full_at.lock().unwrap_or_else(PoisonError::into_inner)
+        self.full_at.lock()
     }
 }
 

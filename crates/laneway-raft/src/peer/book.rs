@@ -147,7 +147,8 @@ mod tests {
         PeerTransport, TcpTransport,
     };
 
-    /// Dialling "old" blocks its thread between two waits at the barrier, like a preempted task, and then fails.
+    /// Dialling "old" blocks its thread between two waits at the barrier, like a preempted task, and then
+    /// fails.
     #[derive(Debug)]
     struct Preempted(Barrier);
 

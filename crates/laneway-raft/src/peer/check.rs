@@ -34,7 +34,7 @@ fn describe(Received { kind, mut body, .. }: Received) -> String {
         Kind::Response => format!(
             "{:?} {:?} {:?}",
             message::decode_vote_response(&body),
-            message::decode_append_response(&body),
+            message::decode_append_response(&body, None),
             message::decode_snapshot_status(&body)
         ),
         Kind::Failure | Kind::End => format!("{kind:?}"),

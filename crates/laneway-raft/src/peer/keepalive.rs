@@ -4,7 +4,7 @@
 //! byte, which is 1 if the follower accepts it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -41,7 +41,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
 
 /// Sends the keepalives that are due, and returns the heartbeat interval.
 fn poll_groups(inner: &Arc<Inner>) -> Duration {
-    let groups = inner.groups.read().unwrap_or_else(PoisonError::into_inner);
+    let groups = inner.groups.read();
     let (allowed, now) = (groups.len() > ACTIVE_GROUPS_MAX, Instant::now());
     let mut due = BTreeMap::<u64, Keepalive>::new();
     for (partition, replica) in &*groups {
@@ -101,7 +101,7 @@ pub(super) fn decode(body: &[u8]) -> impl Iterator<Item = (PartitionId, u64, u64
 }
 
 pub(super) fn respond(inner: &Inner, node: u16, body: &[u8]) -> Bytes {
-    let groups = inner.groups.read().unwrap_or_else(PoisonError::into_inner);
+    let groups = inner.groups.read();
     let accepts = |(partition, term, index)| {
         groups
             .get(&partition)

@@ -1,10 +1,11 @@
 //! Keeps one outgoing connection to a peer open, and redials with backoff whenever it ends.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
+use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -54,8 +55,8 @@ impl Link {
         }
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
     }
 
     /// The connection, if the peer has this Raft id. `None` accepts any.

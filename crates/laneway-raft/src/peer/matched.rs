@@ -4,9 +4,9 @@
 //! towards a quorum. Nothing else makes a follower lose an acknowledged entry within a term.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 
 use laneway_core::ids::PartitionId;
+use parking_lot::Mutex;
 
 use super::lock;
 

@@ -7,14 +7,13 @@ use laneway_storage::codec::{self, DecodeError};
 use laneway_storage::snapshot::SnapshotOffer;
 use laneway_storage::wal::WalEntry;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::format::{self, FormatError, LogIdRow, VoteRow};
 use crate::snapshot::SnapshotPart;
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::types::{Entry, LogId, NO_NODE, Types, Vote};
 
 /// The type of a call, and the first byte of its body. The numbers are part of the protocol and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +165,7 @@ pub(crate) enum SnapshotStatus {
     Unknown,
 }
 
-type Appended = Result<Option<LogId>, StreamAppendError<Types>>;
+type Appended = AppendResult<Types>;
 
 fn row(id: Option<&LogId>) -> Option<LogIdRow> {
     id.map(format::log_id_row)
@@ -213,14 +212,11 @@ pub(crate) fn decode_append(mut body: Bytes) -> Result<AppendEntriesRequest<Type
     if !body.is_empty() {
         return Err(DecodeError::Trailing { bytes: body.len() }.into());
     }
-    let vote = head.vote.vote();
     Ok(AppendEntriesRequest {
-        vote,
+        vote: head.vote.vote(),
         prev_log_id: id(head.prev),
         entries,
-        // In openraft's alpha, a stream of an earlier term can pick up the commit position of a later one.
-        // The follower would then apply entries that the later term has replaced.
-        leader_commit: id(head.commit).filter(|commit| commit.leader_id <= vote.leader_id),
+        leader_commit: id(head.commit),
     })
 }
 
@@ -234,8 +230,8 @@ fn split(body: &mut Bytes, bytes: usize) -> Result<Bytes, MessageError> {
 pub(crate) fn encode_appended(appended: &Appended) -> Bytes {
     let row = match appended {
         Ok(matching) => AppendedRow::Done(row(matching.as_ref())),
-        Err(StreamAppendError::Conflict(at)) => AppendedRow::Conflict(row(Some(at))),
-        Err(StreamAppendError::HigherVote(vote)) => AppendedRow::HigherVote(VoteRow::of(vote)),
+        Err(AppendError::Conflict { log_id, .. }) => AppendedRow::Conflict(row(Some(log_id))),
+        Err(AppendError::HigherVote(vote)) => AppendedRow::HigherVote(VoteRow::of(vote)),
     };
     codec::encode(&row).into()
 }
@@ -244,28 +240,34 @@ pub(crate) fn encode_appended(appended: &Appended) -> Bytes {
 pub(crate) fn decode_appended(body: &[u8]) -> Result<Appended, MessageError> {
     Ok(match codec::decode(body)? {
         AppendedRow::Done(matching) => Ok(id(matching)),
-        AppendedRow::Conflict(Some(at)) => Err(StreamAppendError::Conflict(at.log_id())),
+        AppendedRow::Conflict(Some(at)) => Err(conflict(at.log_id())),
         AppendedRow::Conflict(None) => return Err(MessageError::Short),
-        AppendedRow::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.vote())),
+        AppendedRow::HigherVote(vote) => Err(AppendError::HigherVote(vote.vote())),
     })
 }
 
-pub(crate) fn encode_append_response(response: &AppendEntriesResponse<Types>) -> Bytes {
+/// The wire format has no room for a hint at where the logs agree.
+fn conflict(log_id: LogId) -> AppendError<Types> {
+    AppendError::Conflict { log_id, hint: None }
+}
+
+/// Encodes the response to a single append without entries. It names no entry, because the leader knows
+/// which one it asked about.
+pub(crate) fn encode_append_response(response: &Appended) -> Bytes {
     let row = match response {
-        AppendEntriesResponse::Success => AppendedRow::Done(None),
-        AppendEntriesResponse::PartialSuccess(matching) => AppendedRow::Done(row(matching.as_ref())),
-        AppendEntriesResponse::Conflict => AppendedRow::Conflict(None),
-        AppendEntriesResponse::HigherVote(vote) => AppendedRow::HigherVote(VoteRow::of(vote)),
+        Ok(_) => AppendedRow::Done(None),
+        Err(AppendError::Conflict { .. }) => AppendedRow::Conflict(None),
+        Err(AppendError::HigherVote(vote)) => AppendedRow::HigherVote(VoteRow::of(vote)),
     };
     codec::encode(&row).into()
 }
 
-/// The response to a single append without entries, which is never partly successful.
-pub(crate) fn decode_append_response(body: &[u8]) -> Result<AppendEntriesResponse<Types>, MessageError> {
+/// Decodes the response to a single append without entries, whose previous entry was `prev`.
+pub(crate) fn decode_append_response(body: &[u8], prev: Option<LogId>) -> Result<Appended, MessageError> {
     Ok(match codec::decode(body)? {
-        AppendedRow::Done(_) => AppendEntriesResponse::Success,
-        AppendedRow::Conflict(_) => AppendEntriesResponse::Conflict,
-        AppendedRow::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.vote()),
+        AppendedRow::Done(_) => Ok(prev),
+        AppendedRow::Conflict(_) => Err(conflict(prev.ok_or(MessageError::Short)?)),
+        AppendedRow::HigherVote(vote) => Err(AppendError::HigherVote(vote.vote())),
     })
 }
 
@@ -273,17 +275,20 @@ pub(crate) fn encode_vote(request: &VoteRequest<Types>) -> Bytes {
     let row = VoteRequestRow {
         vote: VoteRow::of(&request.vote),
         last: row(request.last_log_id.as_ref()),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
     };
     codec::encode(&row).into()
 }
 
 pub(crate) fn decode_vote(body: &[u8]) -> Result<VoteRequest<Types>, MessageError> {
     let row: VoteRequestRow = codec::decode(body)?;
+    let vote = row.vote.vote();
+    // The row does not name the leader that handed over. Its successor campaigns in the next term.
+    let former_leader = Vote::new_committed(vote.leader_id.term.saturating_sub(1), NO_NODE);
     Ok(VoteRequest {
-        vote: row.vote.vote(),
+        vote,
         last_log_id: id(row.last),
-        leadership_transfer: row.transfer,
+        leadership_transfer_from: row.transfer.then_some(former_leader),
     })
 }
 
@@ -494,17 +499,17 @@ mod tests {
             &[
                 (Ok(None), &[1, 0, 0]),
                 (Ok(Some(at(5))), &[1, 0, 1, 5, 7, 9]),
-                (Err(StreamAppendError::Conflict(at(5))), &[1, 1, 1, 5, 7, 9]),
-                (Err(StreamAppendError::HigherVote(vote)), &[1, 2, 8, 1, 0]),
+                (Err(conflict(at(5))), &[1, 1, 1, 5, 7, 9]),
+                (Err(AppendError::HigherVote(vote)), &[1, 2, 8, 1, 0]),
             ],
         );
         assert_golden(
             encode_append_response,
-            decode_append_response,
+            |body| decode_append_response(body, Some(at(5))),
             &[
-                (AppendEntriesResponse::Success, &[1, 0, 0]),
-                (AppendEntriesResponse::Conflict, &[1, 1, 0]),
-                (AppendEntriesResponse::HigherVote(vote), &[1, 2, 8, 1, 0]),
+                (Ok(Some(at(5))), &[1, 0, 0]),
+                (Err(conflict(at(5))), &[1, 1, 0]),
+                (Err(AppendError::HigherVote(vote)), &[1, 2, 8, 1, 0]),
             ],
         );
     }
@@ -512,10 +517,10 @@ mod tests {
     #[test]
     fn election_messages_are_golden() {
         let vote = Vote::new(8, 1);
-        let ask = |last_log_id, leadership_transfer| VoteRequest {
+        let ask = |last_log_id, is_transfer: bool| VoteRequest {
             vote,
             last_log_id,
-            leadership_transfer,
+            leadership_transfer_from: is_transfer.then(|| Vote::new_committed(7, NO_NODE)),
         };
         assert_golden(
             encode_vote,

@@ -1,12 +1,12 @@
 //! What moving replicas between nodes needs from the transport: vote floors, a bandwidth limit and progress.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
 use laneway_storage::wal::LogPosition;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Peers, Registration, lock};

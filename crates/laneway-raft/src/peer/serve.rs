@@ -371,8 +371,8 @@ async fn raft_call(replica: &LocalReplica, verb: Verb, body: Bytes) -> Result<Ve
     let malformed = |error: MessageError| error.to_string();
     let response = match verb {
         Verb::Vote | Verb::PreVote => {
-            let request = message::decode_vote(&body).map_err(malformed)?;
-            let voted = match timers.reject_during_lease(raft, &request).await {
+            let mut request = message::decode_vote(&body).map_err(malformed)?;
+            let voted = match timers.reject_during_lease(raft, &mut request).await {
                 Err(fatal) => return Err(fatal.to_string()),
                 Ok(Some(rejection)) => Ok(rejection),
                 Ok(None) if verb == Verb::PreVote => raft.pre_vote(request).await,

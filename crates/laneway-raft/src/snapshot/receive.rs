@@ -1,7 +1,7 @@
 //! The follower's side of a snapshot transfer: fetches the files, verifies them, and installs them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use laneway_core::ids::PartitionId;
 use laneway_storage::snapshot::{IncomingSnapshot, SnapshotOffer};
 use laneway_storage::vfs::Vfs;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -93,7 +94,7 @@ impl Receiver {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn progress(&self) -> Option<u64> {

@@ -7,9 +7,9 @@ use openraft::errors::Fatal;
 use openraft::raft::VoteRequest;
 use tokio::time::Instant;
 
-use super::{NO_NODE, Status, Timers};
+use super::{Status, Timers};
 use crate::group::Raft;
-use crate::types::{Types, Vote};
+use crate::types::{NO_NODE, Types, Vote};
 
 /// Election timeouts without progress before a leader steps down. Followers respond only after a sync, so
 /// this must outlast a burst of large writes.
@@ -82,7 +82,7 @@ impl Timers {
         let request = VoteRequest {
             vote: Vote::new(term + 1, NO_NODE),
             last_log_id: status.last_log_id,
-            leadership_transfer: true,
+            leadership_transfer_from: Some(status.vote),
         };
         match raft.vote(request).await {
             Ok(response) if response.vote_granted => {

@@ -83,8 +83,8 @@ pub(crate) fn options(node: u16, ports: &[u16]) -> PeerOptions {
     }
 }
 
-/// Ports that nothing listens on. Not out of the range that the system hands to outgoing connections, which might take one
-/// before it is listened on.
+/// Ports that nothing listens on. Not out of the range that the system hands to outgoing connections, which
+/// might take one before it is listened on.
 pub(crate) fn free_ports(count: usize) -> Vec<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = std::process::id() * 64;

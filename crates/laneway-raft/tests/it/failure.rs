@@ -14,7 +14,8 @@ async fn group_does_not_open_again_on_a_log_that_failed() {
     replica.group.propose(term, 10, body(10));
     replica.machine.wait(|seen| seen.stopped.is_some()).await;
     replica.shut_down().await;
-    // What the log shows may end with the entry that never got to the disk: nobody must be told that it is there.
+    // What the log shows may end with the entry that never got to the disk: nobody must be told that it is
+    // there.
     let again = Replica::open(0, &wal, &mut recovery, AppliedState::default()).await;
     assert!(matches!(again, Err(OpenError::LogFailed { .. })));
     wal.close();

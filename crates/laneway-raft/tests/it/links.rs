@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use laneway_raft::{PeerListener, PeerStream, PeerTransport};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -33,7 +34,7 @@ impl std::fmt::Debug for Links {
 
 impl Links {
     pub(crate) fn set_delay(&self, delay: impl Fn(u16, u16, usize) -> Duration + Send + 'static) {
-        *self.delay.lock().unwrap() = Some(Box::new(delay));
+        *self.delay.lock() = Some(Box::new(delay));
     }
 
     /// The writing and the reading end of one direction of a connection.
@@ -44,7 +45,7 @@ impl Links {
         tokio::spawn(async move {
             let mut buffer = vec![0; BUFFER_BYTES];
             while let Ok(bytes @ 1..) = source.read(&mut buffer).await {
-                let delay = links.delay.lock().unwrap();
+                let delay = links.delay.lock();
                 let delay = delay
                     .as_ref()
                     .map_or(Duration::ZERO, |delay| delay(from, to, bytes));
@@ -75,7 +76,7 @@ impl PeerTransport for Endpoint {
                 input: requests,
                 output: responses,
             };
-            let listeners = links.listeners.lock().unwrap();
+            let listeners = links.listeners.lock();
             let sent = listeners
                 .get(&to)
                 .and_then(|listener| listener.send(accepted).ok());
@@ -86,7 +87,7 @@ impl PeerTransport for Endpoint {
 
     fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
         let (sender, accepted) = mpsc::unbounded_channel();
-        self.0.listeners.lock().unwrap().insert(self.1, sender);
+        self.0.listeners.lock().insert(self.1, sender);
         Box::pin(async { Ok(Box::new(Listener(accepted.into())) as Box<dyn PeerListener>) })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use laneway_storage::checkpoint::CheckpointStore;
 use laneway_storage::snapshot::{Generation, IncomingSnapshot, OutgoingSnapshot, SnapshotOffer};
 use laneway_storage::vfs::{RealVfs, Vfs};
 use laneway_storage::wal::Wal;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::cluster::{free_ports, options, raft_id, start_peers};
@@ -64,7 +65,7 @@ impl Store {
     }
 
     fn held_snapshot(&self) -> Option<Arc<OutgoingSnapshot>> {
-        self.held.lock().unwrap().clone()
+        self.held.lock().clone()
     }
 
     fn make(&self) -> OutgoingSnapshot {
@@ -110,7 +111,7 @@ impl SnapshotStore for Store {
                 .filter(|held| held.offer().applied.0 >= index_min);
             let held = held.unwrap_or_else(|| {
                 let made = Arc::new(self.make());
-                *self.held.lock().unwrap() = Some(Arc::clone(&made));
+                *self.held.lock() = Some(Arc::clone(&made));
                 made
             });
             Ok(held.offer().clone())

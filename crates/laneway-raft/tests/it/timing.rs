@@ -1,4 +1,5 @@
-//! Default timeouts on slow, blocked and fast links. Time is paused, so durations do not depend on the machine.
+//! Default timeouts on slow, blocked and fast links. Time is paused, so durations do not depend on the
+//! machine.
 
 mod traffic;
 

@@ -1,9 +1,9 @@
 //! The keys of the newest registry writes, so that a reader can follow a table without scanning it.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 use laneway_core::registry::Table;
+use parking_lot::Mutex;
 
 use super::CatalogHandle;
 
@@ -15,7 +15,7 @@ pub(super) struct RegistryLog(Mutex<VecDeque<(Table, u64, u128)>>);
 
 impl RegistryLog {
     pub(super) fn record(&self, table: Table, revision: u64, key: u128) {
-        let mut writes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writes = self.0.lock();
         if writes.len() == WRITES_MAX {
             writes.pop_front();
         }
@@ -28,7 +28,7 @@ impl CatalogHandle {
     /// restart, a snapshot, the removal of an expired entry, or many later writes.
     #[doc(hidden)]
     pub fn registry_changes(&self, table: Table, from: u64, to: u64) -> Option<Vec<u128>> {
-        let writes = self.registry_log.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let writes = self.registry_log.0.lock();
         let mut newest_first = writes
             .iter()
             .rev()

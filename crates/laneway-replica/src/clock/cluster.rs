@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
 
 use super::{Clock, SETTLE_MAX_US, WARN_OFFSET_US};
 
@@ -51,7 +53,7 @@ impl ClusterClock {
 
     /// The cluster's nodes changed: only the clocks of `peers` count from now on.
     pub fn set_peers(&self, peers: &[u16]) {
-        let mut offsets = self.offsets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut offsets = self.offsets.lock();
         offsets.retain(|peer, _| peers.contains(peer));
         self.others.store(peers.len(), Ordering::Relaxed);
     }
@@ -63,7 +65,7 @@ impl ClusterClock {
 
     /// Whether every peer has reported its clock.
     pub fn has_heard_all(&self) -> bool {
-        let offsets = self.offsets.lock().unwrap_or_else(PoisonError::into_inner);
+        let offsets = self.offsets.lock();
         offsets.len() >= self.others.load(Ordering::Relaxed)
     }
 
@@ -81,7 +83,7 @@ impl ClusterClock {
         ) else {
             return;
         };
-        let mut offsets = self.offsets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut offsets = self.offsets.lock();
         offsets.insert(peer, other);
         let others = offsets.values().map(|other| other.saturating_sub(own));
         let mut clocks: Vec<i64> = others.chain([0]).collect();

@@ -1,12 +1,13 @@
 //! What the handles of partitions and of the catalog share. A handle outlives restarts of its actor.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
 use laneway_raft::{Group, Leadership};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use ractor::ActorCell;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -89,11 +90,11 @@ impl Link {
     }
 
     pub(crate) fn current(&self) -> RwLockReadGuard<'_, Current> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner)
+        self.current.read()
     }
 
     pub(super) fn current_mut(&self) -> RwLockWriteGuard<'_, Current> {
-        self.current.write().unwrap_or_else(PoisonError::into_inner)
+        self.current.write()
     }
 
     /// The error for a request that no leader accepted. `name` is the subject of its message.

@@ -1,10 +1,10 @@
 //! Charges a replica to the node's memory account, and rejects requests that would not fit.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::Growth;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Caller, Driver, Handle, Replica};
@@ -46,11 +46,11 @@ pub(crate) struct FullReplica(Mutex<Option<(u16, Instant)>>);
 
 impl FullReplica {
     pub(crate) fn note(&self, node: u16) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((node, Instant::now()));
+        *self.0.lock() = Some((node, Instant::now()));
     }
 
     fn node(&self) -> Option<u16> {
-        let (node, at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (node, at) = (*self.0.lock())?;
         (at.elapsed() < REPORT_LASTS).then_some(node)
     }
 }

@@ -2,8 +2,8 @@
 
 use std::any::Any;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
 use laneway_raft::{Group, Leadership};
 use laneway_storage::dedup::{DedupKey, DedupStore};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -202,7 +203,7 @@ impl PartitionHandle {
     }
 
     pub(super) fn set_gaps(&self, lanes: Vec<LaneId>) {
-        *self.gaps.lock().unwrap_or_else(PoisonError::into_inner) = lanes;
+        *self.gaps.lock() = lanes;
     }
 
     /// The first retained message whose payload is still missing after the whole log is applied. A gap that
@@ -229,7 +230,7 @@ impl PartitionHandle {
 
     /// Lanes that seemed to lack messages at the start.
     pub fn take_gaps(&self) -> Vec<LaneId> {
-        std::mem::take(&mut *self.gaps.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.gaps.lock())
     }
 
     /// The first payload in the lanes `gaps` that the state refers to and that still has no location.

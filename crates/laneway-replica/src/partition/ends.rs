@@ -1,8 +1,8 @@
 //! Wakes the requests that wait for a job or workflow to end, on followers as well as on the leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// A signal for each id that a request waits for.
@@ -34,7 +34,7 @@ impl Ends {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u128, watch::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Charges a partition to the node's memory account, and estimates what each request would add.
 
-use std::sync::PoisonError;
-
 use laneway_core::command::Command;
 use laneway_core::internal::Growth;
 use laneway_core::internal::state::MessagePart;
@@ -13,7 +11,7 @@ use super::{Ask, PushAsk};
 impl Running {
     pub(super) fn charge_memory(&mut self) {
         self.driver.charge_machine(self.machine.measure_memory());
-        *self.handle.memory.lock().unwrap_or_else(PoisonError::into_inner) = self.machine.memory_by_kind();
+        *self.handle.memory.lock() = self.machine.memory_by_kind();
     }
 
     /// What the request may add to the machine.

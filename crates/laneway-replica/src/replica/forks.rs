@@ -1,13 +1,13 @@
 //! Tracks each *fork*, a split's new partition on this node, from writing its directory until it is open.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use laneway_core::ids::{PartitionId, SLOTS};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::slots::SlotTable;
 use laneway_storage::Tombstone;
 use laneway_storage::fork::Fork;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::ReplicaContext;
@@ -65,7 +65,7 @@ impl Forks {
         fork: Fork<'_>,
         rows: impl Iterator<Item = (RowKey, Row)>,
     ) -> Result<(), OpenError> {
-        let _creating = self.creating.lock().unwrap_or_else(PoisonError::into_inner);
+        let _creating = self.creating.lock();
         let (child, vfs) = (fork.child, &context.vfs);
         let dir = context.for_partition(child).dir;
         // Replaying the split must not reset a replica that has run, or revive one that was deleted. A

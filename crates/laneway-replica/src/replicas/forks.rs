@@ -1,6 +1,6 @@
 //! Opens the replicas that splits add to this node.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
@@ -70,11 +70,7 @@ impl Replicas {
             return Ok(());
         }
         on_disk(&self.context.for_partition(id), id, |context, _| {
-            let _creating = context
-                .forks
-                .creating
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let _creating = context.forks.creating.lock();
             Fork::discard_unfinished(&*context.vfs, &context.dir)?;
             let created = context.vfs.create_dir_all(&context.dir);
             Ok(created.map_err(|error| FileError::Io {

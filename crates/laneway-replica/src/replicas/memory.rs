@@ -1,7 +1,5 @@
 //! Reports the replicas' use of memory, and takes followers' reports that theirs is full.
 
-use std::sync::PoisonError;
-
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::BytesByKind;
 
@@ -19,7 +17,7 @@ impl Replicas {
     pub fn partition_bytes(&self) -> BytesByKind {
         let mut sums = BytesByKind::default();
         for partition in self.partitions() {
-            let bytes = *partition.memory.lock().unwrap_or_else(PoisonError::into_inner);
+            let bytes = *partition.memory.lock();
             for (sum, bytes) in sums.iter_mut().zip(bytes) {
                 *sum += bytes;
             }

@@ -1,7 +1,7 @@
 //! Makes a replica the only voter of a group that lost its quorum, while the node keeps running.
 
 use std::error::Error;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
@@ -71,11 +71,7 @@ impl Replicas {
         self.open_partition(id).await?;
         let now = WallTime(self.clock.wall_us());
         self.rewrite(id, move |context| {
-            let _creating = context
-                .forks
-                .creating
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let _creating = context.forks.creating.lock();
             if context.wal.last(id).is_some() {
                 return Err("it has a replica here".into());
             }

@@ -21,7 +21,8 @@ const ENTRY_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Longest time of Raft's timing, in ms: a node without a leader for minutes serves nobody.
 const RAFT_MS_MAX: u64 = 600_000;
 
-/// Shortest time before new data may take a node's place, in ms: below it a short hiccup would pass for a death.
+/// Shortest time before new data may take a node's place, in ms: below it a short hiccup would pass for a
+/// death.
 const TAKEOVER_MS_MIN: u64 = 100;
 
 /// See [`TAKEOVER_MS_MIN`].

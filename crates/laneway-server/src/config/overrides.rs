@@ -1,5 +1,5 @@
-//! Settings from flags and `LANEWAY_*` variables. Names and types come from the serialized defaults, so every key of the
-//! files has a flag and a variable.
+//! Settings from flags and `LANEWAY_*` variables. Names and types come from the serialized defaults, so every
+//! key of the files has a flag and a variable.
 
 use std::ffi::OsString;
 use std::path::Path;

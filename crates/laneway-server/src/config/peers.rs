@@ -87,8 +87,8 @@ fn addresses(raw: &RawCluster, checker: &Checker<'_>) -> Result<BTreeMap<u16, St
     Ok(by_node)
 }
 
-/// Hash of every value that all nodes must have alike: all of the cluster file but the list of nodes, which may change from
-/// node to node while a cluster grows or shrinks.
+/// Hash of every value that all nodes must have alike: all of the cluster file but the list of nodes, which
+/// may change from node to node while a cluster grows or shrinks.
 fn fingerprint(raw: &RawCluster) -> u64 {
     xxh3_64(canonical(raw).as_bytes())
 }
@@ -101,7 +101,8 @@ pub(super) fn with_attribute_prefix(fingerprint: u64, prefix: &str) -> u64 {
     xxh3_64(format!("{fingerprint}\nattribute_prefix = {prefix}\n").as_bytes())
 }
 
-/// One line for each value, in this order. The patterns name every field, so that a new one cannot be forgotten.
+/// One line for each value, in this order. The patterns name every field, so that a new one cannot be
+/// forgotten.
 fn canonical(raw: &RawCluster) -> String {
     let RawCluster {
         name,

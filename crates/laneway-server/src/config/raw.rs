@@ -1,7 +1,7 @@
 //! The files as written: every key with its effect, unit and default. New keys go in `settings.rs`.
 //!
-//! docs/configuration.md is made from these comments (`cargo xtask config-reference`); a test compares the defaults they
-//! name with the real ones.
+//! docs/configuration.md is made from these comments (`cargo xtask config-reference`); a test compares the
+//! defaults they name with the real ones.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ pub struct RawCluster {
     ///
     /// Unit: partitions, from 1 to 1024. Default: `4`.
     pub partitions: u16,
-    /// How long a node must be disconnected before a node with the same number and an empty data directory may replace it.
+    /// How long a node must be disconnected before a node with the same number and an empty data directory
+    /// may replace it.
     ///
     /// Unit: ms, from 100 to 3600000. Default: `10000`.
     pub generation_takeover_ms: u64,
@@ -59,7 +60,8 @@ pub struct RawClusterLimits {
     ///
     /// Unit: lanes per partition, from 1 to 4294967295. Default: `4000000`.
     pub lanes_max: u32,
-    /// Queue limit, counting names that were only popped from. At the limit, a new queue replaces such a name or gets 429.
+    /// Queue limit, counting names that were only popped from. At the limit, a new queue replaces such a name
+    /// or gets 429.
     ///
     /// Unit: queues, from 1 to 4294967295. Default: `100000`.
     pub queues_max: u32,
@@ -93,7 +95,8 @@ pub struct RawRaft {
     ///
     /// Unit: ms, from 1 to 150000. Default: `100`.
     pub heartbeat_ms: u64,
-    /// Shortest election timeout. Votes are synced to disk, so allow several times the slowest disk's fsync time.
+    /// Shortest election timeout. Votes are synced to disk, so allow several times the slowest disk's fsync
+    /// time.
     ///
     /// Unit: ms, at least twice `heartbeat_ms`, at most 300000. Default: `200`.
     pub election_ms_min: u64,
@@ -115,8 +118,8 @@ pub struct RawNode {
     ///
     /// Unit: number, from 1 to 65535. Default: `1`.
     pub node: u16,
-    /// HTTP address. Port 0 picks a free port and logs it. Without authentication, anyone who can connect may push, pop and
-    /// delete.
+    /// HTTP address. Port 0 picks a free port and logs it. Without authentication, anyone who can connect may
+    /// push, pop and delete.
     ///
     /// Unit: IP address and port. Default: `"127.0.0.1:6632"`.
     pub listen: String,
@@ -162,8 +165,8 @@ pub struct RawNodeLimits {
     ///
     /// Unit: pops per node, from 0 to 4294967295. Default: `100000`.
     pub parked_pops_max: u32,
-    /// Size of a pop response. Messages that do not fit are released without using an attempt. A single larger message is still
-    /// delivered.
+    /// Size of a pop response. Messages that do not fit are released without using an attempt. A single
+    /// larger message is still delivered.
     ///
     /// Unit: bytes, from 1. Default: `33554432`.
     pub pop_bytes_max: u64,
@@ -175,7 +178,8 @@ pub struct RawNodeLimits {
     ///
     /// Unit: acknowledgments, from 1 to 4294967295. Default: `20000`.
     pub ack_items_max: u32,
-    /// Message headers scanned to find an acknowledged transaction id that is neither cached nor in the dedup store.
+    /// Message headers scanned to find an acknowledged transaction id that is neither cached nor in the dedup
+    /// store.
     ///
     /// Unit: headers per acknowledgment, from 1 to 4294967295. Default: `10000`.
     pub resolve_scan_max: u32,
@@ -183,8 +187,8 @@ pub struct RawNodeLimits {
     ///
     /// Unit: messages per partition, from 0 to 4294967295. Default: `1000000`.
     pub span_cache_messages_max: u32,
-    /// Size of the dedup store: a row per message for the queue's dedup window, and a row per push and lane for a few
-    /// minutes. When it is full, pushes get 429.
+    /// Size of the dedup store: a row per message for the queue's dedup window, and a row per push and lane
+    /// for a few minutes. When it is full, pushes get 429.
     ///
     /// Unit: bytes per partition, from 0. Default: `4294967296`.
     pub dedup_bytes_max: u64,
@@ -218,7 +222,8 @@ pub struct RawStorage {
     ///
     /// Unit: bytes per partition, from 0. Default: `8388608`.
     pub tail_cache_bytes: u64,
-    /// Interval between checkpoints of a changed partition. A longer one means fewer writes and a slower restart.
+    /// Interval between checkpoints of a changed partition. A longer one means fewer writes and a slower
+    /// restart.
     ///
     /// Unit: ms, from 1. Default: `5000`.
     pub checkpoint_ms_max: u64,
@@ -230,8 +235,8 @@ pub struct RawStorage {
     ///
     /// Unit: rows per partition, from 1. Default: `2000000`.
     pub dedup_rows_in_memory_max: u64,
-    /// Size at which the debug journal stops; 0 disables it. It records commands, responses, transaction ids and payload
-    /// hashes for `laneway ctl debug journal`, and slows the node.
+    /// Size at which the debug journal stops; 0 disables it. It records commands, responses, transaction ids
+    /// and payload hashes for `laneway ctl debug journal`, and slows the node.
     ///
     /// Unit: bytes per partition, from 0. Default: `0`.
     pub debug_journal_bytes_max: u64,
@@ -249,11 +254,13 @@ pub struct RawHttp {
     ///
     /// Unit: bytes, at least `body_bytes_max`. Default: `536870912`.
     pub bodies_bytes_max: usize,
-    /// Open connections. On further ones, probes and scrapes are served, and other requests wait up to 3 s for a free connection before they get 503.
+    /// Open connections. On further ones, probes and scrapes are served, and other requests wait up to 3 s
+    /// for a free connection before they get 503.
     ///
     /// Unit: connections, from 1. Default: `10000`.
     pub connections_max: usize,
-    /// Timeout for request headers and idle connections. Keep it above the clients' idle timeout (90 s in the Queen clients).
+    /// Timeout for request headers and idle connections. Keep it above the clients' idle timeout (90 s in the
+    /// Queen clients).
     ///
     /// Unit: ms, from 1. Default: `120000`.
     pub head_read_timeout_ms: u64,
@@ -265,18 +272,18 @@ pub struct RawHttp {
     ///
     /// Unit: ms, from 0. Default: `10000`.
     pub shutdown_timeout_ms: u64,
-    /// Where a new consumer group starts by default: `new` at the next message pushed, `all` at the oldest one. Queue mode
-    /// always starts at the oldest.
+    /// Where a new consumer group starts by default: `new` at the next message pushed, `all` at the oldest
+    /// one. Queue mode always starts at the oldest.
     ///
     /// Unit: `new` or `all`. Default: `"new"`.
     pub group_start_default: RawGroupStart,
-    /// Turns on JWT authentication. The file holds RSA, P-256, P-384 or Ed25519 public keys (PEM, base64 DER, JWK or JWKS),
-    /// or an HMAC secret of at least 32 bytes. `check-config` shows how it was read.
+    /// Turns on JWT authentication. The file holds RSA, P-256, P-384 or Ed25519 public keys (PEM, base64 DER,
+    /// JWK or JWKS), or an HMAC secret of at least 32 bytes. `check-config` shows how it was read.
     ///
     /// Unit: path. Default: `""`.
     pub jwt_key_file: String,
-    /// JWKS URL, instead of `jwt_key_file`. Fetched at startup, hourly, and when a token names an unknown key (at most every
-    /// 3 s; the request waits).
+    /// JWKS URL, instead of `jwt_key_file`. Fetched at startup, hourly, and when a token names an unknown key
+    /// (at most every 3 s; the request waits).
     ///
     /// Unit: URL. Default: `""`.
     pub jwt_keys_url: String,

@@ -1,7 +1,8 @@
 //! Keys that map to the extensible settings structs.
 //!
-//! They share their tables with [`super::RawNode`], which is public and cannot gain fields without breaking callers. Add new keys
-//! here. Their comments go into docs/configuration.md. The suffix of a key's name selects the units it accepts (see `values.rs`).
+//! They share their tables with [`super::RawNode`], which is public and cannot gain fields without breaking
+//! callers. Add new keys here. Their comments go into docs/configuration.md. The suffix of a key's name
+//! selects the units it accepts (see `values.rs`).
 
 use laneway_node::NodeSettings;
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,8 @@ use super::values::one_or_many;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct RawClusterSettings {
-    /// Replicas of each partition, unless the cluster has a replication factor already. 0 puts every partition on every node.
+    /// Replicas of each partition, unless the cluster has a replication factor already. 0 puts every
+    /// partition on every node.
     ///
     /// Unit: replicas, from 0 to 9. Default: `0`.
     pub replicas: u16,
@@ -35,7 +37,8 @@ impl Default for RawClusterSettings {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct RawSettings {
-    /// Log level or filter, such as `debug` or `info,laneway_node=debug`. Empty uses `LANEWAY_LOG`, or else `info`.
+    /// Log level or filter, such as `debug` or `info,laneway_node=debug`. Empty uses `LANEWAY_LOG`, or else
+    /// `info`.
     ///
     /// Unit: text. Default: `""`.
     pub log_level: String,
@@ -43,26 +46,31 @@ pub(super) struct RawSettings {
     ///
     /// Unit: text, up to 64 of `A-Z a-z 0-9 . _ -`. Default: `""`.
     pub zone: String,
-    /// The key that API keys derive from and that protects webhook secrets: 64 hexadecimal digits (`openssl rand -hex 32`), the
-    /// same on every node, outside `data_dir`. Replacing it invalidates every API key.
+    /// The key that API keys derive from and that protects webhook secrets: 64 hexadecimal digits
+    /// (`openssl rand -hex 32`), the same on every node, outside `data_dir`. Replacing it invalidates every
+    /// API key.
     ///
     /// Unit: path. Default: `""`.
     pub master_key_file: String,
-    /// While the catalog's leader cannot be reached, accept the API keys that this node knows instead of responding with 503. Healthy
-    /// partitions then keep serving, but a node that is cut off from the catalog can miss a revocation.
+    /// While the catalog's leader cannot be reached, accept the API keys that this node knows instead of
+    /// responding with 503. Healthy partitions then keep serving, but a node that is cut off from the catalog
+    /// can miss a revocation.
     ///
     /// Unit: boolean. Default: `false`.
     pub trust_local_keys: bool,
-    /// Largest forward jump of the system clock, downtime included, that needs no confirmation. 0 accepts any.
+    /// Largest forward jump of the system clock, downtime included, that needs no confirmation. 0 accepts
+    /// any.
     ///
     /// Unit: ms, from 0. Default: `259200000`.
     pub clock_jump_ms_max: u64,
-    /// The highest feature level that this node offers, to hold a cluster back from new features. 0 offers the newest.
+    /// The highest feature level that this node offers, to hold a cluster back from new features. 0 offers
+    /// the newest.
     ///
     /// Unit: level, from 0. Default: `0`.
     pub feature_level_max: u16,
-    /// Memory for stored state, which may take half to three quarters, and for requests in flight. At the limit, writes that add
-    /// get 429. 0 uses three fifths of the container's or the machine's memory. The default sizes of caches follow from it.
+    /// Memory for stored state, which may take half to three quarters, and for requests in flight. At the
+    /// limit, writes that add get 429. 0 uses three fifths of the container's or the machine's memory. The
+    /// default sizes of caches follow from it.
     ///
     /// Unit: bytes, 0 or from 4194304. Default: `0`.
     pub memory_bytes_max: u64,
@@ -76,15 +84,18 @@ pub(super) struct RawSettings {
     pub archive: RawArchive,
 }
 
-/// The [archive](backup.md) in object storage, for restoring to a time and for a standby. Use the same values on every node.
+/// The [archive](backup.md) in object storage, for restoring to a time and for a standby. Use the same values
+/// on every node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct RawArchive {
-    /// `s3://bucket/prefix`, or `file:///path` with a parent directory that exists and that all nodes share. Empty turns the archive off.
+    /// `s3://bucket/prefix`, or `file:///path` with a parent directory that exists and that all nodes share.
+    /// Empty turns the archive off.
     ///
     /// Unit: URL. Default: `""`.
     pub url: String,
-    /// An S3-compatible server, addressed in path style. Empty uses `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, or else AWS.
+    /// An S3-compatible server, addressed in path style. Empty uses `AWS_ENDPOINT_URL_S3`,
+    /// `AWS_ENDPOINT_URL`, or else AWS.
     ///
     /// Unit: URL. Default: `""`.
     pub endpoint: String,
@@ -96,12 +107,14 @@ pub(super) struct RawArchive {
     ///
     /// Unit: path. Default: `""`.
     pub ca_file: String,
-    /// A file with `aws_access_key_id = ...`, `aws_secret_access_key = ...` and optionally `aws_session_token = ...`. Changes apply
-    /// at once. Empty uses the variables of those names in upper case, or else a [role](archive-stores.md#credentials).
+    /// A file with `aws_access_key_id = ...`, `aws_secret_access_key = ...` and optionally
+    /// `aws_session_token = ...`. Changes apply at once. Empty uses the variables of those names in upper
+    /// case, or else a [role](archive-stores.md#credentials).
     ///
     /// Unit: path. Default: `""`.
     pub credentials_file: String,
-    /// A secret of at least 32 bytes (`openssl rand -hex 32`) that encrypts every object. Adding, changing or removing it needs a new prefix.
+    /// A secret of at least 32 bytes (`openssl rand -hex 32`) that encrypts every object. Adding, changing or
+    /// removing it needs a new prefix.
     ///
     /// Unit: path. Default: `""`.
     pub key_file: String,
@@ -140,8 +153,8 @@ impl Default for RawArchive {
     }
 }
 
-/// Where webhooks may connect. Loopback, link-local, multicast and cloud metadata addresses are blocked by default. Use the same
-/// values on every node.
+/// Where webhooks may connect. Loopback, link-local, multicast and cloud metadata addresses are blocked by
+/// default. Use the same values on every node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct RawWebhooks {
@@ -169,7 +182,8 @@ pub(super) struct RawSqs {
     ///
     /// Unit: text of 12 digits. Default: `"000000000000"`.
     pub account_id: String,
-    /// The start of queue URLs, such as `https://queues.example.com`. Empty uses each request's scheme and host.
+    /// The start of queue URLs, such as `https://queues.example.com`. Empty uses each request's scheme and
+    /// host.
     ///
     /// Unit: URL. Default: `""`.
     pub public_url: String,
@@ -217,7 +231,8 @@ pub(super) struct RawLimitSettings {
     ///
     /// Unit: messages, from 1. Default: `1000000`.
     pub messages_in_flight_max: u64,
-    /// Log entries that a leader may replicate at once. It overlaps them only while commits take over 1 ms. 1 turns pipelining off.
+    /// Log entries that a leader may replicate at once. It overlaps them only while commits take over 1 ms. 1
+    /// turns pipelining off.
     ///
     /// Unit: entries per partition, from 1 to 8. Default: `4`.
     pub entries_in_flight_max: u16,
@@ -227,7 +242,8 @@ pub(super) struct RawLimitSettings {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct RawHttpSettings {
-    /// Total size of responses and webhook requests in flight. Near the limit, batches shrink; at it, reads wait and then get 429.
+    /// Total size of responses and webhook requests in flight. Near the limit, batches shrink; at it, reads
+    /// wait and then get 429.
     ///
     /// Unit: bytes, from 1048576. Default: `268435456`.
     pub responses_bytes_max: usize,
@@ -235,25 +251,27 @@ pub(super) struct RawHttpSettings {
     ///
     /// Unit: path. Default: `""`.
     pub jwt_keys_ca_file: String,
-    /// Claims that hold a token's roles, as a string or a list. Dots select nested claims (`realm_access.roles`). `scope` and
-    /// `scp` are split at spaces.
+    /// Claims that hold a token's roles, as a string or a list. Dots select nested claims
+    /// (`realm_access.roles`). `scope` and `scp` are split at spaces.
     ///
     /// Unit: a claim or a list of claims. Default: `["role", "roles"]`.
     #[serde(deserialize_with = "one_or_many")]
     pub jwt_role_claims: Vec<String>,
-    /// Turns on authentication with API keys, beside any JWTs. Requires `master_key_file`. Create the first key with
-    /// `laneway ctl --master-key-file FILE keys create NAME --role admin`.
+    /// Turns on authentication with API keys, beside any JWTs. Requires `master_key_file`. Create the first
+    /// key with `laneway ctl --master-key-file FILE keys create NAME --role admin`.
     ///
     /// Unit: boolean. Default: `false`.
     pub api_keys: bool,
-    /// Web origins whose pages may call this node, such as `https://app.example.com`. Without authentication, also list every
-    /// origin at which browsers open the node by host name. Clients other than browsers are not affected.
+    /// Web origins whose pages may call this node, such as `https://app.example.com`. Without authentication,
+    /// also list every origin at which browsers open the node by host name. Clients other than browsers are
+    /// not affected.
     ///
     /// Unit: an origin or a list of origins. Default: `[]`.
     #[serde(deserialize_with = "one_or_many")]
     pub allowed_origins: Vec<String>,
-    /// Turn it on while `laneway ctl` or a Rust client of release 0.3 is in use, which cannot read a rate that has a `burst`.
-    /// Responses then leave that out if the request has no `User-Agent`. Those of release 0.4 lose it too, also in `export`.
+    /// Turn it on while `laneway ctl` or a Rust client of release 0.3 is in use, which cannot read a rate
+    /// that has a `burst`. Responses then leave that out if the request has no `User-Agent`. Those of release
+    /// 0.4 lose it too, also in `export`.
     ///
     /// Unit: boolean. Default: `false`.
     pub omit_burst_for_old_clients: bool,
@@ -335,11 +353,13 @@ pub(super) struct RawTls {
     ///
     /// Unit: `off`, `accept` or `require`. Default: `""`.
     pub tyo: String,
-    /// Mutual TLS between nodes. Nodes at adjacent stages can connect. Empty means `require` if `ca_file` is set.
+    /// Mutual TLS between nodes. Nodes at adjacent stages can connect. Empty means `require` if `ca_file` is
+    /// set.
     ///
     /// Unit: `off`, `accept`, `dial` or `require`. Default: `""`.
     pub peers: String,
-    /// The DNS name that identifies a node in its certificate. `{node}` is its number, and `{ordinal}` one less.
+    /// The DNS name that identifies a node in its certificate. `{node}` is its number, and `{ordinal}` one
+    /// less.
     ///
     /// Unit: text. Default: `"node-{node}.laneway.internal"`.
     pub peer_name: String,
@@ -377,12 +397,13 @@ pub(super) struct RawTyo {
     ///
     /// Unit: connections, from 1. Default: `20000`.
     pub connections_max: usize,
-    /// JSON file whose `auth` block holds realms and tokens, the same on every node. Empty uses `TYO_MQ_SETTINGS_FILE`. Without
-    /// one this port has no authentication, whatever `[http]` says.
+    /// JSON file whose `auth` block holds realms and tokens, the same on every node. Empty uses
+    /// `TYO_MQ_SETTINGS_FILE`. Without one this port has no authentication, whatever `[http]` says.
     ///
     /// Unit: path. Default: `""`.
     pub settings_file: String,
-    /// Memory for large frames, chunks and events that have arrived and are not yet stored. When it is full, reading pauses.
+    /// Memory for large frames, chunks and events that have arrived and are not yet stored. When it is full,
+    /// reading pauses.
     ///
     /// Unit: bytes, from 67108864. Default: `268435456`.
     pub buffers_bytes_max: usize,

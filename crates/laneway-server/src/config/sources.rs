@@ -1,4 +1,5 @@
-//! Merges a node's settings. A flag wins over a variable, a variable over a file, and a file over the default.
+//! Merges a node's settings. A flag wins over a variable, a variable over a file, and a file over the
+//! default.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -69,7 +69,8 @@ fn size(text: &str) -> Result<u64, String> {
     Ok(bytes)
 }
 
-/// A value without surrounding white space and quotes. `docker run --env-file` passes an env file's quotes on.
+/// A value without surrounding white space and quotes. `docker run --env-file` passes an env file's quotes
+/// on.
 pub(crate) fn unquoted(text: &str) -> &str {
     let text = text.trim_start_matches('\u{feff}').trim();
     let inside = |quote| {
@@ -82,7 +83,8 @@ pub(crate) fn unquoted(text: &str) -> &str {
 
 /// Resolves a path against `base`, removing quotes and expanding `~` and `${VAR}`.
 ///
-/// A path that exists exactly as written is left alone, so a node never abandons data in a directory named `~` or `"data"`.
+/// A path that exists exactly as written is left alone, so a node never abandons data in a directory named
+/// `~` or `"data"`.
 pub(crate) fn path(base: &Path, text: &str) -> Result<PathBuf, String> {
     let literal = base.join(text);
     if literal.exists() {

@@ -22,7 +22,8 @@ pub(super) enum KeysCommand {
     Create {
         /// A label for the key.
         name: String,
-        /// admin, operator, producer, consumer, queues-read-only, read-only or read-write. Repeat it, or separate roles with commas.
+        /// admin, operator, producer, consumer, queues-read-only, read-only or read-write. Repeat it, or
+        /// separate roles with commas.
         #[arg(
             long = "role",
             value_name = "ROLE",
@@ -30,10 +31,12 @@ pub(super) enum KeysCommand {
             value_delimiter = ','
         )]
         roles: Vec<String>,
-        /// A single permission, such as queues.messages.send or 'queues.redrives.*'. Repeat it, or separate them with commas.
+        /// A single permission, such as queues.messages.send or 'queues.redrives.*'. Repeat it, or separate
+        /// them with commas.
         #[arg(long = "permission", value_name = "PERMISSION", value_delimiter = ',')]
         permissions: Vec<String>,
-        /// Limit the key to queues that match, such as 'orders.*'. Repeat it, or separate patterns with commas.
+        /// Limit the key to queues that match, such as 'orders.*'. Repeat it, or separate patterns with
+        /// commas.
         #[arg(long = "queue", value_name = "PATTERN", value_delimiter = ',')]
         queues: Option<Vec<String>>,
     },
@@ -48,7 +51,9 @@ pub(super) enum KeysCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct AuditArgs {
-    /// Only this action: peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, subscription.change, configure, seek, stream.reset, lock.free, job.cancel, workflow.cancel, schedule, key.create, key.revoke, quota.set, rate.change or cluster.change.
+    /// Only this action: peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe,
+    /// subscription.change, configure, seek, stream.reset, lock.free, job.cancel, workflow.cancel, schedule,
+    /// key.create, key.revoke, quota.set, rate.change or cluster.change.
     #[arg(long)]
     action: Option<String>,
     /// Only reads of payloads (data), or only the other events (management).

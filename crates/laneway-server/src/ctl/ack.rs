@@ -21,7 +21,8 @@ pub(super) struct AckArgs {
     /// Lane id from `pop`. Without it, the output of `pop --json` is read from standard input.
     #[arg(requires = "transactions")]
     lane_id: Option<String>,
-    /// Dedup ids, which `pop` shows as transaction ids. An ack also covers the messages before it in its lane.
+    /// Dedup ids, which `pop` shows as transaction ids. An ack also covers the messages before it in its
+    /// lane.
     #[arg(value_name = "TRANSACTION")]
     transactions: Vec<String>,
     /// Lease id from `pop`. If the lane is not leased, --status dlq works on its first unsettled message.
@@ -33,7 +34,8 @@ pub(super) struct AckArgs {
     /// Consumer group [default: queue mode].
     #[arg(long, requires = "lane_id")]
     group: Option<String>,
-    /// completed, failed (uses an attempt), retry (does not) or dlq [default: completed, or failed with --error].
+    /// completed, failed (uses an attempt), retry (does not) or dlq [default: completed, or failed with
+    /// --error].
     #[arg(long, value_parser = |word: &str| AckStatus::known(word).ok_or("expected completed, failed, retry or dlq"))]
     status: Option<AckStatus>,
     /// Why the messages failed.

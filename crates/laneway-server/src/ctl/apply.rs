@@ -1,7 +1,9 @@
-//! `laneway ctl apply` and `export`: queues, topics and schedules as a file whose fields are those of the API.
+//! `laneway ctl apply` and `export`: queues, topics and schedules as a file whose fields are those of the
+//! API.
 //!
-//! **Invariants.** Nothing is changed until the whole file is checked and the secrets that it needs are read. A setting that
-//! the file leaves out keeps its value. Nothing is deleted without `--prune`. No secret is printed.
+//! **Invariants.** Nothing is changed until the whole file is checked and the secrets that it needs are read.
+//! A setting that the file leaves out keeps its value. Nothing is deleted without `--prune`. No secret is
+//! printed.
 
 mod broker;
 mod check;
@@ -39,7 +41,8 @@ pub(super) struct ApplyArgs {
     /// Also delete everything in the project that the file does not have, after asking.
     #[arg(long)]
     prune: bool,
-    /// Replace the webhooks that have secrets. A changed secret cannot be detected, as the broker never returns it.
+    /// Replace the webhooks that have secrets. A changed secret cannot be detected, as the broker never
+    /// returns it.
     #[arg(long)]
     rotate_secrets: bool,
 }

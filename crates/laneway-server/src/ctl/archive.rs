@@ -17,9 +17,11 @@ pub(super) const RESPONSE_WAIT: Duration = Duration::from_secs(3600);
 pub(super) enum ArchiveCommand {
     /// Show whether the archive works, and what a disaster would lose now. Exits 1 unless its state is ok.
     Status,
-    /// Start a new base now, as after `laneway archive verify` has found damage. Returns before it is uploaded.
+    /// Start a new base now, as after `laneway archive verify` has found damage. Returns before it is
+    /// uploaded.
     Base {
-        /// Begin a new archive if the directory of a file:// archive is missing or empty. Check first that it is mounted.
+        /// Begin a new archive if the directory of a file:// archive is missing or empty. Check first that it
+        /// is mounted.
         #[arg(long)]
         start_over: bool,
     },

@@ -1,7 +1,7 @@
 //! `laneway ctl bench`: fills a temporary queue, drains it, and checks that every message arrived.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -10,6 +10,7 @@ use clap::builder::RangedU64ValueParser as Ranged;
 use indicatif::ProgressBar;
 use laneway_client::wire::{AckStatus, ConfigureRequest};
 use laneway_client::{Ack, Client, Pop, Push};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use tokio::task::JoinSet;
@@ -135,7 +136,7 @@ impl BenchArgs {
         while let Some(ended) = clients.join_next().await {
             ended??;
         }
-        let mut batches = phase.batches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batches = phase.batches.lock();
         let seconds = (batches.last().context("no batch was completed")?.1 - started).as_secs_f64();
         batches.sort_unstable_by_key(|&(start, end)| end - start);
         let [p50_ms, p99_ms, max_ms] = [50, 99, 100].map(|percent| {
@@ -222,10 +223,7 @@ impl Phase {
     }
 
     fn record(&self, started: Instant, messages: u64) {
-        self.batches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push((started, Instant::now()));
+        self.batches.lock().push((started, Instant::now()));
         self.bar.inc(messages);
     }
 }

@@ -18,7 +18,8 @@ use laneway_client::{Client, ClientError, ClusterChange};
 use super::table::{Table, masked};
 use super::{fail_after_printing, known_id, shown};
 
-/// How long adding a node is repeated: it first gets a copy of the data, which the broker waits for only so long.
+/// How long adding a node is repeated: it first gets a copy of the data, which the broker waits for only so
+/// long.
 const ADD_WAIT: Duration = Duration::from_secs(3600);
 
 /// How long another change is repeated when something else is in its way.
@@ -77,7 +78,8 @@ pub(super) enum ClusterCommand {
     Grow(super::grow::GrowArgs),
     /// Recover the partitions that lost their quorum for good, while the others keep serving.
     ///
-    /// Cannot be undone, and can lose acknowledged writes. Reports what may be lost and asks first. Safe to retry.
+    /// Cannot be undone, and can lose acknowledged writes. Reports what may be lost and asks first. Safe to
+    /// retry.
     Recover(recover::RecoverArgs),
     /// Transfer leadership to a node.
     TransferLeader {
@@ -225,8 +227,8 @@ fn may_fail(cluster: &ClusterResponse) -> Option<String> {
     })
 }
 
-/// Repeats the change while the broker says that it only takes time, and tells whether it did. What is waited for goes to
-/// standard error.
+/// Repeats the change while the broker says that it only takes time, and tells whether it did. What is waited
+/// for goes to standard error.
 async fn until_done(client: &Client, change: &ClusterChange) -> Result<(ClusterChangeResponse, bool)> {
     let wait = match change {
         ClusterChange::AddNode(_) => ADD_WAIT,

@@ -37,7 +37,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Fills in what the flags omit from the named or current context. Its credentials go only to its own address.
+    /// Fills in what the flags omit from the named or current context. Its credentials go only to its own
+    /// address.
     pub(super) fn resolve(&self, context: Option<&str>) -> Result<Self> {
         let mut given = self.clone();
         if context.is_none() && (given.url.is_some() || file().is_err()) {

@@ -88,7 +88,8 @@ pub(super) struct Which {
     /// An id from `dlq list` or the console, instead of LANE_ID and TRANSACTION. For any kind of queue.
     #[arg(long, conflicts_with = "lane_id")]
     id: Option<String>,
-    /// The queue that the dead letter is from. Without it, a retry takes an --id of only digits as one from `dlq list`.
+    /// The queue that the dead letter is from. Without it, a retry takes an --id of only digits as one from
+    /// `dlq list`.
     #[arg(long, value_name = "QUEUE")]
     from: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! Errors as the process reports them: for people, or with `--json` as `{"error":{"code","message","status"}}`.
+//! Errors as the process reports them: for people, or with `--json` as
+//! `{"error":{"code","message","status"}}`.
 
 use laneway_client::ClientError;
 use serde_json::json;

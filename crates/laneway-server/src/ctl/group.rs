@@ -93,7 +93,8 @@ pub(super) enum GroupCommand {
     Rate {
         /// Group name; __QUEUE_MODE__ is the default group. Without one, all rates are listed.
         group: Option<String>,
-        /// The new rate, such as 100/s, 5/10m or 100/s,burst=5, or off. With burst=0, no second has more than 100.
+        /// The new rate, such as 100/s, 5/10m or 100/s,burst=5, or off. With burst=0, no second has more
+        /// than 100.
         #[arg(requires = "queue", value_parser = rate_or_off)]
         rate: Option<Limit<Rate>>,
         /// Queue name.

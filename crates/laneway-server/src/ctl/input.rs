@@ -54,7 +54,8 @@ impl Lines {
         self.input.buffer().trim_ascii_start().iter().any(is_line_end)
     }
 
-    /// The next line without its end, or `None` at the end of the input. It stops reading a line that is over the limit.
+    /// The next line without its end, or `None` at the end of the input. It stops reading a line that is over
+    /// the limit.
     fn read_bytes(&mut self) -> io::Result<Option<Vec<u8>>> {
         if std::mem::take(&mut self.after_cr) && self.input.fill_buf()?.starts_with(b"\n") {
             self.input.consume(1);

@@ -56,7 +56,8 @@ pub(super) enum WorkflowCommand {
         #[command(flatten)]
         paging: Paging,
     },
-    /// Wait until a workflow ends or is parked, and show it. Exits 4 unless it succeeded, and 5 if --max-wait passes first.
+    /// Wait until a workflow ends or is parked, and show it. Exits 4 unless it succeeded, and 5 if --max-wait
+    /// passes first.
     Wait(WaitArgs),
     /// Cancel a workflow and all its jobs that have not ended.
     Cancel { id: String },

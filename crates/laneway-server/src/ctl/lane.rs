@@ -180,7 +180,8 @@ impl ResumeArgs {
     }
 }
 
-/// Looks at the head first, and then names it. So the command never reaches another message than the one it asked about.
+/// Looks at the head first, and then names it. So the command never reaches another message than the one it
+/// asked about.
 pub(super) async fn act(
     client: &Client,
     mut target: LaneTarget,

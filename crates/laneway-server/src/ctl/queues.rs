@@ -48,7 +48,8 @@ pub(super) enum QueueCommand {
     Create {
         /// Queue name.
         name: String,
-        /// `lane` for push and pop, or `message` for send and receive [default: message, unless an option is only for lane queues].
+        /// `lane` for push and pop, or `message` for send and receive [default: message, unless an option is
+        /// only for lane queues].
         #[arg(long, ignore_case = true)]
         kind: Option<Kind>,
         /// Message queue: standard (the default) or fifo.

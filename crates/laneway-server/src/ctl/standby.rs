@@ -15,7 +15,8 @@ pub(super) enum StandbyCommand {
     Status,
     /// Make the standby the serving cluster, and fence the old one.
     ///
-    /// Cannot be undone, and loses the writes after the last point. Reports that point and asks first. Repeat it if it is interrupted.
+    /// Cannot be undone, and loses the writes after the last point. Reports that point and asks first. Repeat
+    /// it if it is interrupted.
     Promote(PromoteArgs),
 }
 
@@ -24,10 +25,12 @@ pub(super) struct PromoteArgs {
     /// Report what would be lost, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Promote although the old cluster still writes points, or the standby lacks points or an encryption key.
+    /// Promote although the old cluster still writes points, or the standby lacks points or an encryption
+    /// key.
     #[arg(long)]
     force: bool,
-    /// Promote what the node has without writing to the archive, for when that is unreachable. Nothing stops the old cluster then, and the new one needs a new prefix.
+    /// Promote what the node has without writing to the archive, for when that is unreachable. Nothing stops
+    /// the old cluster then, and the new one needs a new prefix.
     #[arg(long)]
     without_fence: bool,
 }

@@ -85,8 +85,8 @@ fn has_terminal() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Whether a person typed this command. A script inherits the terminal too, but only an interactive shell gives each
-/// command its own process group.
+/// Whether a person typed this command. A script inherits the terminal too, but only an interactive shell
+/// gives each command its own process group.
 pub(super) fn is_interactive() -> bool {
     has_terminal() && getpgrp() == getpid()
 }

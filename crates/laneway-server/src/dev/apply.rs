@@ -13,7 +13,8 @@ use crate::ctl::{Definitions, apply_at_start};
 
 pub(crate) struct Apply {
     definitions: Definitions,
-    /// `/readyz` fails while this file exists. Unlike a flag in memory, it also reaches the processes of `--nodes`.
+    /// `/readyz` fails while this file exists. Unlike a flag in memory, it also reaches the processes of
+    /// `--nodes`.
     marker: TempPath,
     failure: OnceLock<String>,
 }

@@ -95,7 +95,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Makes the folder and the files. Returns the lock, which is held while it lives, and what is to be told.
+    /// Makes the folder and the files. Returns the lock, which is held while it lives, and what is to be
+    /// told.
     pub(super) fn prepare(&self) -> Result<(File, Vec<String>)> {
         let found = Found::look(&self.data);
         found.refuse_data_of_one(&self.data)?;

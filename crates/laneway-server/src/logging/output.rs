@@ -1,9 +1,11 @@
-//! Standard output and standard error of a broker. Writing never blocks, because a stalled reader must not stall a failover.
+//! Standard output and standard error of a broker. Writing never blocks, because a stalled reader must not
+//! stall a failover.
 
 use std::io::{self, Write};
-use std::sync::{LazyLock, Mutex, PoisonError, mpsc};
+use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 
 /// Lines that may wait for the reader. Further ones are dropped.
@@ -35,10 +37,7 @@ fn start(writer: impl Write + Send + 'static) -> NonBlocking {
         .buffered_lines_limit(QUEUE_LINES_MAX)
         .lossy(true)
         .finish(writer);
-    WORKERS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .push(worker);
+    WORKERS.lock().push(worker);
     queue
 }
 
@@ -47,7 +46,7 @@ pub(crate) struct FlushOnDrop;
 
 impl Drop for FlushOnDrop {
     fn drop(&mut self) {
-        let workers = std::mem::take(&mut *WORKERS.lock().unwrap_or_else(PoisonError::into_inner));
+        let workers = std::mem::take(&mut *WORKERS.lock());
         if workers.is_empty() {
             return;
         }

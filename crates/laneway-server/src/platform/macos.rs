@@ -10,8 +10,8 @@ pub(crate) fn memory_bytes() -> Option<u64> {
     read("hw.memsize")
 }
 
-/// The kernel's cap on a process's open files. The hard limit is usually "unlimited", but a soft limit above this cap is rejected
-/// or has no effect, depending on the version of macOS.
+/// The kernel's cap on a process's open files. The hard limit is usually "unlimited", but a soft limit above
+/// this cap is rejected or has no effect, depending on the version of macOS.
 pub(crate) fn open_files_max() -> Option<u64> {
     read("kern.maxfilesperproc")
 }

@@ -5,10 +5,12 @@ use laneway_webhook::internal::REQUESTS_MAX;
 /// Files of storage, peer connections and the process itself.
 const OWN_FILES: usize = 1_000;
 
-/// When files are short, probes and a few webhook requests take some of those, so that connections get all the others.
+/// When files are short, probes and a few webhook requests take some of those, so that connections get all
+/// the others.
 const OWN_FILES_MIN: usize = OWN_FILES - PROBE_SOCKETS - WEBHOOK_REQUESTS_MIN * FILES_PER_WEBHOOK;
 
-/// Connections beyond `connections_max` that the HTTP listener keeps for health probes and for requests that wait.
+/// Connections beyond `connections_max` that the HTTP listener keeps for health probes and for requests that
+/// wait.
 const PROBE_SOCKETS: usize = 64;
 
 /// The same if there are files to spare.
@@ -17,7 +19,8 @@ const OVERFLOW_SOCKETS_MAX: usize = 1_024;
 /// A webhook request may try an IPv6 and an IPv4 connection at once.
 const FILES_PER_WEBHOOK: usize = 2;
 
-/// When files are short, webhooks still get this many requests, or one file in `WEBHOOK_SHARE` if that is less.
+/// When files are short, webhooks still get this many requests, or one file in `WEBHOOK_SHARE` if that is
+/// less.
 const WEBHOOK_REQUESTS_MIN: usize = 100;
 const WEBHOOK_SHARE: usize = 8;
 

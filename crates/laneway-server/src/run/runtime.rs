@@ -1,9 +1,10 @@
 //! A runtime that works on one thread for as long as one is enough.
 //!
-//! A message passes through a dozen tasks. With idle workers at hand, Tokio wakes one at most of those steps, and the log's
-//! writer is one more thread to wake and be woken by. So under a light load the spare workers rest in a blocking task, where
-//! Tokio leaves them alone, and the remaining worker writes the log itself when it runs out of tasks. A thread watches the
-//! load, and ends both when that worker is busy or stuck in a sync.
+//! A message passes through a dozen tasks. With idle workers at hand, Tokio wakes one at most of those steps,
+//! and the log's writer is one more thread to wake and be woken by. So under a light load the spare workers
+//! rest in a blocking task, where Tokio leaves them alone, and the remaining worker writes the log itself
+//! when it runs out of tasks. A thread watches the load, and ends both when that worker is busy or stuck in a
+//! sync.
 
 mod policy;
 #[cfg(test)]
@@ -29,10 +30,12 @@ use self::policy::{Mode, Policy, Sample};
 /// A worker that is stuck holds up the node for at most two of these, which is well below a heartbeat.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Tokio cannot move a task out of a worker's LIFO slot. That slot is empty when a rest begins; this bounds the harm if not.
+/// Tokio cannot move a task out of a worker's LIFO slot. That slot is empty when a rest begins; this bounds
+/// the harm if not.
 const REST_MAX: Duration = Duration::from_secs(1);
 
-/// The allocator keeps a freed payload for the thread that read it from disk, until that thread works again or ends.
+/// The allocator keeps a freed payload for the thread that read it from disk, until that thread works again
+/// or ends.
 const IDLE_THREAD_MAX: Duration = Duration::from_secs(1);
 
 /// Decides how many of a runtime's workers work, and whether they write the log.
@@ -111,7 +114,8 @@ fn build_for(cores: NonZeroUsize) -> io::Result<(Runtime, Governor)> {
 }
 
 impl Governor {
-    /// Governs until the result is dropped. Before and afterwards all workers work, and the log's own thread writes.
+    /// Governs until the result is dropped. Before and afterwards all workers work, and the log's own thread
+    /// writes.
     pub(super) fn start(&self, wal: Wal) -> Governing {
         let shared = Arc::clone(&self.0);
         wal.offer_writes(move || shared.take_write());
@@ -241,7 +245,8 @@ impl Shared {
         self.set_mode(Mode::threaded(self.workers), wal);
     }
 
-    /// Also passes a pending write to the log's thread, because a worker that is never idle would not get to it.
+    /// Also passes a pending write to the log's thread, because a worker that is never idle would not get to
+    /// it.
     fn set_mode(&self, mode: Mode, wal: &Wal) {
         let mut state = self.state();
         let has_more_workers = mode.workers > state.mode.workers;

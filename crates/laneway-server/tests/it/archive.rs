@@ -1,6 +1,7 @@
 //! Disaster recovery on real processes: the archive, restores to a time, standbys and the fence.
 //!
-//! The loss of a site is tested on MinIO if that is installed, and the rest on `file://`. `ARCHIVE_TEST_STORE=s3` moves all that can to MinIO.
+//! The loss of a site is tested on MinIO if that is installed, and the rest on `file://`.
+//! `ARCHIVE_TEST_STORE=s3` moves all that can to MinIO.
 
 mod bucket;
 mod credentials;

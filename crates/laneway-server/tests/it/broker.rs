@@ -96,7 +96,8 @@ impl Broker {
         }
     }
 
-    /// Starts a process on a free port and waits until it listens. Log segments are small, so that starts are quick.
+    /// Starts a process on a free port and waits until it listens. Log segments are small, so that starts are
+    /// quick.
     #[track_caller]
     pub(crate) fn start(data: &Path) -> Self {
         Self::start_with(data, &[])

@@ -180,7 +180,8 @@ fn remove_node_and_grow_ask_only_at_a_terminal() {
     use std::process::Command;
 
     let ctl = Ctl::start();
-    // `script` provides the terminal, and `exec` makes the command lead its process group, as an interactive shell would.
+    // `script` provides the terminal, and `exec` makes the command lead its process group, as an interactive
+    // shell would.
     let typed = |line: &str, reply: &str| {
         let plain = ctl.command(line);
         let words = [plain.get_program()].into_iter().chain(plain.get_args());

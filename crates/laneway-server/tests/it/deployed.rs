@@ -17,7 +17,8 @@ use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
 
 const LANES: usize = 4;
 
-/// The host and first port of a cluster. They are its own and below the ephemeral ports, so a restarted node finds them free.
+/// The host and first port of a cluster. They are its own and below the ephemeral ports, so a restarted node
+/// finds them free.
 fn next_address() -> (String, u16) {
     static NEXT: AtomicU8 = AtomicU8::new(2);
     let number = NEXT.fetch_add(1, SeqCst);

@@ -6,7 +6,8 @@ use laneway_client::{Client, Pop, Push, Start};
 
 use crate::broker::{Broker, laneway, output};
 
-/// Steps of a drain, of a move to another log segment, and of a checkpoint's purge, with the count at which to die.
+/// Steps of a drain, of a move to another log segment, and of a checkpoint's purge, with the count at which
+/// to die.
 const POINTS: [&str; 9] = [
     "drain-before-write:150",
     "drain-written:150",

@@ -1,5 +1,5 @@
-//! No request can end a node. `flood/charges.txt` declares what each route and action charges to the memory account, and these
-//! tests flood a real process accordingly.
+//! No request can end a node. `flood/charges.txt` declares what each route and action charges to the memory
+//! account, and these tests flood a real process accordingly.
 
 mod node;
 mod sockets;

@@ -131,7 +131,8 @@ async fn receive(http: &Http, queue: &str, count: u32) -> Vec<Value> {
     received["messages"].as_array().unwrap().clone()
 }
 
-/// Acks a message of the queue `source`, and sends `messages` in the same transaction. Returns whether it was admitted.
+/// Acks a message of the queue `source`, and sends `messages` in the same transaction. Returns whether it was
+/// admitted.
 async fn forward(http: &Http, received: &Value, queue: &str, messages: Vec<Value>) -> bool {
     let ack = json!({"type": "ackMessage", "queue": "source", "receipt": received["receipt"]});
     let send = |message| json!({"type": "sendMessage", "queue": queue, "message": message});

@@ -3,11 +3,12 @@
 use std::io::{self, Write};
 use std::panic;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::sync::Once;
 use std::thread::{self, JoinHandle, ThreadId};
 
 use laneway_rig::{WAIT_MAX, wait_for};
 use laneway_server::logging::FILTER_DEFAULT;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
@@ -104,7 +105,7 @@ impl Drop for InProcess {
 }
 
 fn logs() -> MutexGuard<'static, Vec<Log>> {
-    LOGS.lock().unwrap_or_else(PoisonError::into_inner)
+    LOGS.lock()
 }
 
 /// Like the binary, it logs a panic of a task as an error.
@@ -125,7 +126,8 @@ fn install_logging() {
 
 /// Adds each event to the log of the node whose thread or runtime it comes from.
 ///
-/// The threads that write to disk are outside any runtime. Their events go to every log, so that no warning is missed.
+/// The threads that write to disk are outside any runtime. Their events go to every log, so that no warning
+/// is missed.
 struct LogRouter;
 
 impl Write for LogRouter {

@@ -136,7 +136,8 @@ async fn hung_node_is_replaced_and_stays_out_when_it_wakes() {
         .until(503, "another process serves as node 3", "GET /readyz/node")
         .await;
 
-    // The old process gets in while the new one is down. Node 1 also restarts, with the old address in its file.
+    // The old process gets in while the new one is down. Node 1 also restarts, with the old address in its
+    // file.
     new.kill();
     one.kill();
     let one = site.start(1);

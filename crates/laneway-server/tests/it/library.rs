@@ -1,13 +1,15 @@
-//! The producer and worker of `laneway-client`, against a real node. `cargo xtask libraries` adds faults of a cluster.
+//! The producer and worker of `laneway-client`, against a real node. `cargo xtask libraries` adds faults of a
+//! cluster.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use laneway_client::wire::queues::{QueueRequest, QueueType};
 use laneway_client::{Client, Cluster, Failure, Message, NewMessage, Pop, ProducerOptions, Push, Queue};
+use parking_lot::Mutex;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
@@ -223,7 +225,7 @@ async fn transaction_settles_its_message_once() {
         let (calls, all_seen) = shared.clone();
         async move {
             let n: u64 = message.data()?;
-            calls.lock().unwrap().push(n);
+            calls.lock().push(n);
             if n.is_multiple_of(2) {
                 return Ok(());
             }
@@ -241,7 +243,7 @@ async fn transaction_settles_its_message_once() {
         .group("g")
         .run(forward, all_seen.notified());
     timeout(WAIT_MAX, worker).await.unwrap().unwrap();
-    assert_eq!(*calls.lock().unwrap(), Vec::from_iter(0..20));
+    assert_eq!(*calls.lock(), Vec::from_iter(0..20));
     let forwarded = drain(&cluster.lane_queue("next"), 10, |_| Ok(())).await;
     assert_eq!(
         Vec::from_iter(forwarded.iter().map(|(_, n)| *n)),

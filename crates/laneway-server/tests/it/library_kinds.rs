@@ -38,7 +38,8 @@ fn number(n: u64) -> NewMessage {
     NewMessage::json(&n).unwrap()
 }
 
-/// Works until `count` messages were handled, and returns their numbers in that order. The handler must not fail.
+/// Works until `count` messages were handled, and returns their numbers in that order. The handler must not
+/// fail.
 async fn work<F>(
     cluster: &Cluster,
     queue: Queue,

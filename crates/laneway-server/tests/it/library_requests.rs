@@ -62,13 +62,14 @@ impl Setup {
 
     /// The bodies of the requests to one of the queue's routes.
     fn requests(&self, route: &str) -> Vec<Value> {
-        let requests = self.proxy.requests.lock().unwrap();
+        let requests = self.proxy.requests.lock();
         let matching = requests.iter().filter(|(path, _)| path.ends_with(route));
         matching.map(|(_, body)| body.clone()).collect()
     }
 }
 
-/// Works with 8 handlers, which end in groups of `together`. Returns the lane, number and attempt of `count` messages.
+/// Works with 8 handlers, which end in groups of `together`. Returns the lane, number and attempt of `count`
+/// messages.
 async fn work(queue: Queue, together: usize, count: usize) -> Vec<(String, u32, u32)> {
     let ((sender, mut handled), barrier) = (mpsc::unbounded_channel(), Arc::new(Barrier::new(together)));
     let handler = move |message: Message| {
@@ -151,7 +152,7 @@ async fn many_waits_share_few_connections_and_none_is_starved() {
         waits.spawn(async move { handle.result().await.map_err(|_| handle.id().to_owned()) });
     }
     let test = async {
-        while setup.proxy.requests.lock().unwrap().len() <= WAITS {
+        while setup.proxy.requests.lock().len() <= WAITS {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         quick.cancel().await.unwrap();

@@ -146,7 +146,8 @@ fn metrics_reference_is_current_and_complete() {
         );
     }
 
-    // In these files only help texts end with a full stop. So this finds a series that `scrape` does not bring about.
+    // In these files only help texts end with a full stop. So this finds a series that `scrape` does not
+    // bring about.
     for entry in fs::read_dir(path("crates/laneway-http/src/admin")).unwrap() {
         let file = entry.unwrap().path();
         let literals = if file.is_file() {

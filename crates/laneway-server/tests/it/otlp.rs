@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use laneway_node::spans::TraceParent;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::trace::v1::Span;
+use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -68,11 +69,10 @@ impl Mock {
                 .flat_map(|scope| scope.spans);
             self.spans
                 .lock()
-                .unwrap()
                 .extend(spans.map(|span| ([span.trace_id.clone(), span.span_id.clone()], span)));
             200
         } else {
-            *self.webhook_parent.lock().unwrap() = header("traceparent").map(str::to_owned);
+            *self.webhook_parent.lock() = header("traceparent").map(str::to_owned);
             404
         };
         write!(
@@ -90,7 +90,7 @@ impl Mock {
     }
 
     fn trace(&self, trace: u128) -> Vec<String> {
-        let spans = self.spans.lock().unwrap();
+        let spans = self.spans.lock();
         let describe = |span: &Span| {
             let parent = if span.parent_span_id == PRODUCER_SPAN.to_be_bytes() {
                 ""
@@ -189,7 +189,7 @@ async fn lane_queue(http: &Http, mock: &Mock) {
             parent.trace_id.to_be_bytes().to_vec(),
             parent.span_id.to_be_bytes().to_vec(),
         ];
-        eventually(|| mock.spans.lock().unwrap().get(&key).map(|_| ()));
+        eventually(|| mock.spans.lock().get(&key).map(|_| ()));
         (ack["type"], ack["status"], ack["error"]) = (json!("ack"), json!("dlq"), json!("declined"));
         let push = json!({"type": "push", "items": [{"queue": "next", "payload": 1}]});
         let line = if in_transaction {
@@ -269,10 +269,7 @@ async fn sqs_and_webhook(http: &Http, mock: &Mock, url: &str) {
         &format!("POST /v1/queues/q/subscriptions {}", json!({"url": url})),
     )
     .await;
-    assert_eq!(
-        eventually(|| mock.webhook_parent.lock().unwrap().clone()),
-        context(5)
-    );
+    assert_eq!(eventually(|| mock.webhook_parent.lock().clone()), context(5));
     http.until(200, r#""visible":1"#, "GET /v1/queues/dead").await;
     let line = r#"/ {"QueueUrl":"dead","MessageAttributeNames":["All"]}"#;
     let received = post(http, line, "", &[("x-amz-target", "AmazonSQS.ReceiveMessage")]).await;

@@ -16,7 +16,8 @@ use crate::http::Http;
 
 const LANES: usize = 40;
 
-/// A request that waited for a partition without a quorum would take this long, and fail by the client's timeout.
+/// A request that waited for a partition without a quorum would take this long, and fail by the client's
+/// timeout.
 const SETTINGS: &str =
     "listen = '127.0.0.1:0'\nlimits.leader_wait_ms = '10m'\nlimits.disk_free_bytes_min = 0\n";
 
@@ -31,7 +32,8 @@ pub(crate) fn request(url: &str, path: &str) -> RequestBuilder {
         .get(format!("{url}{path}"))
 }
 
-/// The body, once the header names exactly these partitions. On a loaded machine others can be missing for a moment.
+/// The body, once the header names exactly these partitions. On a loaded machine others can be missing for a
+/// moment.
 async fn list(http: &Http, path: &str, missing: &[&str]) -> String {
     let deadline = Instant::now() + WAIT_MAX;
     loop {

@@ -1,8 +1,9 @@
 //! An HTTP proxy in front of a node, which records what passes and can edit JSON responses.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -66,7 +67,7 @@ impl Proxy {
         }
         stream.read_exact(&mut body).await.ok()?;
         let json = serde_json::from_slice(&body).unwrap_or_default();
-        self.requests.lock().unwrap().push((path.to_owned(), json));
+        self.requests.lock().push((path.to_owned(), json));
 
         let response = request.body(body).send().await.ok()?;
         let (status, mut text) = (response.status(), response.text().await.ok()?);

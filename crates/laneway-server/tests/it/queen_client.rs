@@ -1,9 +1,10 @@
 //! The published Rust client, crate `queen-mq` 2.7.0, unmodified.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use queen_mq::{
     AckStatus, BufferOptions, Config, Message, PushItem, PushStatus, Queen, QueueBuilder, QueueOptions,
     StopReason, SubscriptionMode,
@@ -67,7 +68,7 @@ async fn consumed_messages_are_acked_and_stay_so() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let sink = Arc::clone(&seen);
     let handler = move |message: Message| {
-        sink.lock().unwrap().push(message.data["n"].as_i64().unwrap());
+        sink.lock().push(message.data["n"].as_i64().unwrap());
         async { Ok::<_, Infallible>(()) }
     };
     let summary = consumer(queue.group("billing"))
@@ -78,7 +79,7 @@ async fn consumed_messages_are_acked_and_stay_so() {
 
     assert_eq!((summary.processed, summary.acked, summary.nacked), (5, 5, 0));
     assert_eq!(summary.stopped_by, StopReason::Limit);
-    assert_eq!(*seen.lock().unwrap(), [0, 1, 2, 3, 4]);
+    assert_eq!(*seen.lock(), [0, 1, 2, 3, 4]);
     assert!(fixture.pop("orders", "billing").await.is_empty());
     fixture.broker.stop();
 }
@@ -142,7 +143,7 @@ async fn batch_handler_settles_and_fails_whole_claims() {
     queue.push_many((0..6).map(|n| json!({ "n": n }))).await.unwrap();
     let first = Arc::new(Mutex::new(true));
     let handler = move |_batch: Vec<Message>| {
-        let fails = std::mem::take(&mut *first.lock().unwrap());
+        let fails = std::mem::take(&mut *first.lock());
         async move { if fails { Err("not yet") } else { Ok(()) } }
     };
     let summary = consumer(queue.group("g"))

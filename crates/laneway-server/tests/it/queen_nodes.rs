@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use queen_mq::{
     AckResult, Cancel, Config, Message, PushItem, PushStatus, Queen, QueueBuilder, QueueOptions,
     SubscriptionMode,
@@ -29,7 +30,8 @@ const LANES: usize = 8;
 /// Messages of one push, each to another lane.
 const AT_ONCE: usize = 4;
 
-/// After so many messages a node is killed, the next one each time; before that, the one before must serve again.
+/// After so many messages a node is killed, the next one each time; before that, the one before must serve
+/// again.
 const KILL_AT: [usize; 3] = [100, 300, 500];
 
 const LEASE: Duration = Duration::from_secs(4);
@@ -82,13 +84,13 @@ async fn consumed_in_order_and_once(queen: &Queen, queue: &str) {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let sink = Arc::clone(&seen);
     let handler = move |message: Message| {
-        sink.lock().unwrap().extend(numbers(&[message]));
+        sink.lock().extend(numbers(&[message]));
         async { Ok::<_, Infallible>(()) }
     };
     let consumer = builder.group("billing").subscription_mode(SubscriptionMode::All);
     let summary = consumer.limit(5).consume(handler).await.unwrap();
     assert_eq!((summary.acked, summary.nacked), (5, 0));
-    assert_eq!(*seen.lock().unwrap(), [0, 1, 2, 3, 4]);
+    assert_eq!(*seen.lock(), [0, 1, 2, 3, 4]);
     assert!(pop(queen, queue, "billing").await.is_empty());
 }
 
@@ -204,8 +206,8 @@ impl Ledger {
 }
 
 impl Ledger {
-    /// Later messages of a lane come only once the earlier ones are settled: an acknowledgment of those of which only the answer was
-    /// lost had been done.
+    /// Later messages of a lane come only once the earlier ones are settled: an acknowledgment of those of
+    /// which only the answer was lost had been done.
     fn settle(&mut self, at: At) {
         let (lane, place) = at;
         let done: Vec<At> = self
@@ -221,7 +223,8 @@ impl Ledger {
     }
 }
 
-/// A consumer that acknowledges each batch itself, to learn what became of that; tells how many messages are settled.
+/// A consumer that acknowledges each batch itself, to learn what became of that; tells how many messages are
+/// settled.
 fn work_off(
     queen: &Queen,
     queue: QueueBuilder,
@@ -232,11 +235,9 @@ fn work_off(
     let handler = move |messages: Vec<Message>| {
         let (queen, ledger, settled) = (queen.clone(), Arc::clone(&ledger), settled.clone());
         async move {
-            messages
-                .iter()
-                .for_each(|message| ledger.lock().unwrap().saw(message));
+            messages.iter().for_each(|message| ledger.lock().saw(message));
             let answer = queen.ack_all(&messages).await;
-            let mut ledger = ledger.lock().unwrap();
+            let mut ledger = ledger.lock();
             ledger.acked(&messages, &answer);
             settled.send_replace(ledger.settled.len());
             Ok::<_, Infallible>(())
@@ -306,7 +307,7 @@ async fn nothing_is_lost_or_doubled_while_each_of_three_nodes_dies() {
     until_back(&mut parent, dead).await;
     let worked_off = all_settled.wait_for(|count| *count == MESSAGES);
     let worked_off = tokio::time::timeout(SETTLED_MAX, worked_off).await;
-    let ledger = std::mem::take(&mut *ledger.lock().unwrap());
+    let ledger = std::mem::take(&mut *ledger.lock());
     assert!(
         matches!(worked_off, Ok(Ok(_))),
         "{failures} pushes failed; {ledger:#?}"

@@ -69,7 +69,8 @@ impl Load {
         self.read(|writer| &writer.acknowledged)
     }
 
-    /// Waits until at least `lanes` lanes have had `pushes` more pushes, and returns those that had more than two.
+    /// Waits until at least `lanes` lanes have had `pushes` more pushes, and returns those that had more than
+    /// two.
     async fn advance(&self, lanes: usize, pushes: u64) -> Vec<usize> {
         let (before, deadline) = (self.acknowledged(), Instant::now() + WAIT_MAX);
         loop {

@@ -40,8 +40,8 @@ fn nine() -> Vec<Push> {
     (0..9).map(|n| push("q", n)).collect()
 }
 
-/// Nine messages in three lanes: one lane is leased and left so, the head of another goes to the dead-letter store, the third
-/// is worked off.
+/// Nine messages in three lanes: one lane is leased and left so, the head of another goes to the dead-letter
+/// store, the third is worked off.
 async fn work(client: &Client) -> Before {
     let options = QueueOptionsPatch {
         retry_limit: Given::Value(Int(0)),

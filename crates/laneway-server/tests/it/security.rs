@@ -3,10 +3,11 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use laneway_client::{Client, ClientError, Downloader};
+use parking_lot::Mutex;
 use reqwest::Method;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -64,7 +65,7 @@ fn serve_jwks(kid: Arc<Mutex<&'static str>>) -> String {
                 .map_while(Result::ok)
                 .any(|line| line.is_empty())
             {
-                jwk["kid"] = json!(*kid.lock().unwrap());
+                jwk["kid"] = json!(*kid.lock());
                 let body = json!({"keys": [jwk]}).to_string();
                 let _ = write!(
                     stream,
@@ -111,7 +112,7 @@ async fn jwks_behind_a_private_ca_is_fetched_again_for_a_new_key() {
         assert!(!format!("{lines:?}").contains("hunter2"), "{lines:?}");
         assert_eq!(status_with(broker, "old").await, 200);
     }
-    *kid.lock().unwrap() = "new";
+    *kid.lock() = "new";
     assert_eq!(status_with(&brokers[0], "new").await, 200);
 }
 

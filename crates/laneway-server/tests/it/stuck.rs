@@ -33,7 +33,8 @@ async fn metric(http: &Http, series: &str) -> Option<u64> {
     values.next().map(|value| value.parse().unwrap())
 }
 
-/// Waits until the overview has this one queue under attention, with a message that has been unsettled for a second.
+/// Waits until the overview has this one queue under attention, with a message that has been unsettled for a
+/// second.
 async fn attention(http: &Http, reasons: &[&str]) -> Value {
     let mut overview = until(http, "/v1/overview", |overview| {
         let queue = &overview["attention"]["queues"][0];
@@ -44,7 +45,8 @@ async fn attention(http: &Http, reasons: &[&str]) -> Value {
     overview["attention"]["queues"][0].take()
 }
 
-/// Fails the message of the lane `bad` for the group `g`. The lane `busy` is leased, and the lane `idle` waits.
+/// Fails the message of the lane `bad` for the group `g`. The lane `busy` is leased, and the lane `idle`
+/// waits.
 async fn fail_one_lane(http: &Http) {
     let item = |lane| json!({"queue": "q", "partition": lane, "payload": 1});
     let push = json!({"items": (["bad", "busy", "idle"].map(item))});

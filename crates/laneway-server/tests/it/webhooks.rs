@@ -125,7 +125,8 @@ fn respond(mut stream: TcpStream, status: u16) {
 async fn failing_subscription_shows_on_every_node_in_metrics_and_in_one_log_line() {
     let (cluster, receiver) = (Cluster::start(3, "", Broker::node).await, Receiver::start());
     let path = cluster.subscribe(json!({"url": receiver.url()})).await;
-    // Leadership, which the subscription follows, is balanced shortly after the start. So this repeats until it holds still.
+    // Leadership, which the subscription follows, is balanced shortly after the start. So this repeats until
+    // it holds still.
     cluster.send("a!", 5).await;
     let deadline = std::time::Instant::now() + crate::broker::WAIT_MAX;
     loop {
@@ -256,7 +257,8 @@ async fn silent_receiver_stays_within_its_files_and_the_shared_budget() {
             .subscribe(json!({"url": silent.url(), "maxInFlight": 750, "timeout": 900}))
             .await;
     }
-    // 236 files are spare, which is 118 requests. Two subscriptions of one project get between a half and two thirds.
+    // 236 files are spare, which is 118 requests. Two subscriptions of one project get between a half and two
+    // thirds.
     let deadline = std::time::Instant::now() + crate::broker::WAIT_MAX;
     while cluster
         .metric("prometheus", "laneway_webhook_requests_in_flight")

@@ -70,7 +70,8 @@ impl Model {
         acked
     }
 
-    /// Without any lease, completed items count only below the first signal, and only the next message can be dead-lettered.
+    /// Without any lease, completed items count only below the first signal, and only the next message can be
+    /// dead-lettered.
     pub(super) fn nack_v2(&mut self, ack: Ack, context: &NackContext) -> Acked {
         let unleased = self.lane_at(ack.lane).and_then(|lane_at| {
             let groups = &self.lanes[lane_at].groups;
@@ -109,8 +110,8 @@ impl Model {
         }
     }
 
-    /// The row "snapshot loss" of the contract: of the batch's signals the deciding one lies below the head, and filing
-    /// is what it asks for.
+    /// The row "snapshot loss" of the contract: of the batch's signals the deciding one lies below the head,
+    /// and filing is what it asks for.
     fn would_file_a_deleted_message(
         &self,
         lane_at: usize,

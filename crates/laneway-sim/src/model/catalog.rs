@@ -41,7 +41,8 @@ impl Model {
         }
     }
 
-    /// What is ripe by the old delay, or by the new one, stays ripe whatever the delay becomes: by the shorter one.
+    /// What is ripe by the old delay, or by the new one, stays ripe whatever the delay becomes: by the
+    /// shorter one.
     fn keep_ripe(&mut self, queue: QueueId, delay: u64) {
         for lane in self.lanes.iter_mut().filter(|lane| lane.queue == queue) {
             for message in &mut lane.messages {

@@ -41,8 +41,8 @@ impl Model {
         }))
     }
 
-    /// Lanes that surely give at least one message, in the order to take them: of all lanes only those swept into the
-    /// ready order; a pinned one also if its lease lapsed or it ripened since.
+    /// Lanes that surely give at least one message, in the order to take them: of all lanes only those swept
+    /// into the ready order; a pinned one also if its lease lapsed or it ripened since.
     pub(super) fn candidates(
         &self,
         queue: QueueId,

@@ -1,7 +1,8 @@
-//! Pause, backoff, the limit on lease expiries, purge, parking, and an operator's actions on the head of a lane.
+//! Pause, backoff, the limit on lease expiries, purge, parking, and an operator's actions on the head of a
+//! lane.
 //!
-//! Not modelled: the truncation of errors, the limit on corrected payloads, and the leader's command that dead-letters after
-//! too many expiries.
+//! Not modelled: the truncation of errors, the limit on corrected payloads, and the leader's command that
+//! dead-letters after too many expiries.
 
 use laneway_core::command::{NackContext, Trim};
 use laneway_core::controls::{ControlCommand, Expiries, Failures, LastNack, REASON_EXPIRED};
@@ -275,7 +276,8 @@ impl Model {
         }
     }
 
-    /// Forgets what concerns messages that the group has passed, and works out when it may be given the next one.
+    /// Forgets what concerns messages that the group has passed, and works out when it may be given the next
+    /// one.
     pub(super) fn update_controls(&mut self, lane_at: usize, group_at: usize) {
         let lane = &mut self.lanes[lane_at];
         let tail = lane.tail();

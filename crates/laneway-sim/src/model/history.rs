@@ -1,6 +1,7 @@
 //! The histories of failures. The model keeps every failure, and the machine must have the last five.
 //!
-//! Not modelled: attempt numbers, classes and stack traces, the truncation of errors, and the limit for a queue.
+//! Not modelled: attempt numbers, classes and stack traces, the truncation of errors, and the limit for a
+//! queue.
 
 use laneway_core::ids::{DeadLetterId, Offset};
 use laneway_core::internal::history::{Cause, HistoryKey};

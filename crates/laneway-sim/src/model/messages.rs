@@ -1,8 +1,9 @@
 //! A naive model of one partition's message queues: a single list of messages, scanned for every command.
 //!
-//! It has no lanes, pages or indexes. The contract leaves two things to the engine: where a message is stored, and which
-//! of the deliverable messages a receive takes. The model is told these choices, checks that they are allowed, and
-//! computes everything else. Capacity limits other than the in-flight limit are not modelled.
+//! It has no lanes, pages or indexes. The contract leaves two things to the engine: where a message is
+//! stored, and which of the deliverable messages a receive takes. The model is told these choices, checks
+//! that they are allowed, and computes everything else. Capacity limits other than the in-flight limit are
+//! not modelled.
 
 mod delivery;
 mod jobs;

@@ -1,4 +1,5 @@
-//! The state store: KV entries, permits and timers. Stream state, cursor moves and the memory limit are not modelled.
+//! The state store: KV entries, permits and timers. Stream state, cursor moves and the memory limit are not
+//! modelled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -353,7 +354,8 @@ impl Model {
         Ok((verdict, vec![record]))
     }
 
-    /// A blank record with the next version. A token counts microseconds; a version counts milliseconds and ends in its slot.
+    /// A blank record with the next version. A token counts microseconds; a version counts milliseconds and
+    /// ends in its slot.
     fn new_record(&self, part: &Part, key: &Key) -> Record {
         let (slot, time) = (key.slot(), self.stamps.wall);
         let own = part

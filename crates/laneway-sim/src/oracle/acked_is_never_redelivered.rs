@@ -1,6 +1,6 @@
-//! Invariants 12 to 14: cursors move forward only; what was settled is never delivered to that group again; a cursor never
-//! passes what nobody settled. All of that from one seek to the next: where a seek took the group is rule 20, of which a part is
-//! judged here.
+//! Invariants 12 to 14: cursors move forward only; what was settled is never delivered to that group again; a
+//! cursor never passes what nobody settled. All of that from one seek to the next: where a seek took the
+//! group is rule 20, of which a part is judged here.
 
 use super::Violation;
 use super::evidence::{AckFact, DeliveryFact, Era, Evidence, GroupKey, Moves, QUEUE_MODE, violation};

@@ -1,9 +1,9 @@
-//! Invariant 12: a group's cursor on a lane moves forward only, but for a seek; over restarts, snapshots and changes of
-//! leaders too.
+//! Invariant 12: a group's cursor on a lane moves forward only, but for a seek; over restarts, snapshots and
+//! changes of leaders too.
 //!
-//! Needs journals or positions. Journals: claims of a (lane, group) in the order of the log never begin below an earlier
-//! one, or below where the model says the cursor is. Positions: the same of what clients were given, put into the order of
-//! the log. That cursors do not go back within one client's sight is rule 14.
+//! Needs journals or positions. Journals: claims of a (lane, group) in the order of the log never begin below
+//! an earlier one, or below where the model says the cursor is. Positions: the same of what clients were
+//! given, put into the order of the log. That cursors do not go back within one client's sight is rule 14.
 
 use std::collections::BTreeMap;
 
@@ -107,7 +107,8 @@ fn of_answers(evidence: &Evidence<'_>) -> (Vec<Violation>, u64) {
     (violations, judged)
 }
 
-/// Of all answers that stand surely before one, the one that shows the highest offset must not show a higher one.
+/// Of all answers that stand surely before one, the one that shows the highest offset must not show a higher
+/// one.
 fn went_back(
     evidence: &Evidence<'_>,
     of: GroupKey<'_>,

@@ -1,8 +1,9 @@
-//! Invariant 27: damage is refused. A node whose files were damaged repairs itself from a peer or does not serve; whatever it
-//! serves equals what the others have.
+//! Invariant 27: damage is refused. A node whose files were damaged repairs itself from a peer or does not
+//! serve; whatever it serves equals what the others have.
 //!
-//! Needs [`Fault`]s of the kind `damage`, each naming its nodes. Judged on each such node: it answered nothing from then on,
-//! or what it answered breaks no rule of what is read (2, 3, 25) and its digests are those of the others.
+//! Needs [`Fault`]s of the kind `damage`, each naming its nodes. Judged on each such node: it answered
+//! nothing from then on, or what it answered breaks no rule of what is read (2, 3, 25) and its digests are
+//! those of the others.
 
 use std::collections::BTreeMap;
 

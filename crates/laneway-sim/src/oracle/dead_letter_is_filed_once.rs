@@ -1,5 +1,5 @@
-//! Invariant 17: a message is dead-lettered once per group, unless a seek brought it back, only when its failures or a demand justify it, and its row has
-//! its payload and reason.
+//! Invariant 17: a message is dead-lettered once per group, unless a seek brought it back, only when its
+//! failures or a demand justify it, and its row has its payload and reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +105,8 @@ fn rows_missing(evidence: &Evidence<'_>) -> Vec<Violation> {
         };
         let seen = rows.get(&(ack.of, offset)).map_or(&[][..], Vec::as_slice);
         let listed = seen.iter().any(|fact| fact.op == listing);
-        // A row that no listing showed cannot have been asked for by its id, but for ids that a client guessed.
+        // A row that no listing showed cannot have been asked for by its id, but for ids that a client
+        // guessed.
         let removed = seen.iter().any(|fact| removed_ids.contains(fact.row.id.as_str()));
         if !listed && !removed {
             let what = format!("{offset} of {:?} was filed, but its row is not listed", ack.of);

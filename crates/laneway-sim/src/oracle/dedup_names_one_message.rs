@@ -1,4 +1,5 @@
-//! Invariant 21: within the window a (lane, transaction id) has at most one message, and every duplicate answer names it.
+//! Invariant 21: within the window a (lane, transaction id) has at most one message, and every duplicate
+//! answer names it.
 
 use std::collections::BTreeMap;
 

@@ -333,14 +333,16 @@ impl<'a> Evidence<'a> {
         self.queues.get(queue).copied()
     }
 
-    /// Whether the group may have met and settled messages of the lane that no client saw: an unknown pop under `auto_ack`.
+    /// Whether the group may have met and settled messages of the lane that no client saw: an unknown pop
+    /// under `auto_ack`.
     pub(super) fn may_have_lost(&self, to: GroupKey<'_>) -> bool {
         let (queue, lane, group) = (to.lane.queue, to.lane.lane, to.group);
         let lost = |lane| self.lost_pops.contains(&(queue, group, lane));
         lost(None) || lost(Some(lane))
     }
 
-    /// The first answer to the group that came from a pop begun after `moment`: when it came, and its operation.
+    /// The first answer to the group that came from a pop begun after `moment`: when it came, and its
+    /// operation.
     pub(super) fn next_answer(&self, to: GroupKey<'a>, moment: u64) -> Option<(u64, usize)> {
         self.answers_to.get(&to)?.at_or_after(moment.saturating_add(1))
     }
@@ -376,7 +378,8 @@ impl<'a> Evidence<'a> {
         others.filter(move |other| other.op != ack.op && other.repeats(ack))
     }
 
-    /// The offset below which the group may have passed messages that it never got: by bare acks and by seeks.
+    /// The offset below which the group may have passed messages that it never got: by bare acks and by
+    /// seeks.
     pub(super) fn unmet_below(&self, to: GroupKey<'a>) -> u64 {
         self.bare_acks_reach(to).max(self.moves_of(to).passed_over())
     }

@@ -1,7 +1,8 @@
 //! Invariant 16: what ends a lease without a failure, its expiry or a `retry`, costs no retry.
 //!
-//! Judged on each dead letter that was filed sooner than the charged failures allow (a breach of rule 15): if claims of that lane by
-//! that group had ended uncharged before, they were charged for. Asked of each lease that nothing was accepted under, and each `retry`.
+//! Judged on each dead letter that was filed sooner than the charged failures allow (a breach of rule 15): if
+//! claims of that lane by that group had ended uncharged before, they were charged for. Asked of each lease
+//! that nothing was accepted under, and each `retry`.
 
 use super::Violation;
 use super::evidence::{AckFact, Evidence, Hold, violation};

@@ -1,5 +1,6 @@
-//! Invariant 18: after the drain each acked push is settled or dead for a drained group: not both, not neither. A seek back
-//! lets a message have both fates, one after the other; a seek ahead passes over what is below it.
+//! Invariant 18: after the drain each acked push is settled or dead for a drained group: not both, not
+//! neither. A seek back lets a message have both fates, one after the other; a seek ahead passes over what is
+//! below it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

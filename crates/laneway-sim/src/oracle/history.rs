@@ -1,22 +1,30 @@
 //! What clients did and saw: the only evidence that the checkers judge by.
 //!
-//! A history is written as JSON lines, one [`Record`] a line, in any order. Every time is in microseconds of one monotonic
-//! clock, that of the harness. Rules for whoever writes one:
+//! A history is written as JSON lines, one [`Record`] a line, in any order. Every time is in microseconds of
+//! one monotonic clock, that of the harness. Rules for whoever writes one:
 //!
 //! * Payloads are unique over the whole history, and every payload is named by the same hash of its text.
-//! * A queue is configured once, before its first use, and is neither deleted nor trimmed while an undrained group needs it.
-//! * One HTTP request that spans several targets (lanes of a push; lane, group and lease of an ack) is one operation per
-//!   target. Each attempt is an operation of its own; attempts of one logical request share their `request_id`.
-//! * The acks and pushes of a transaction are operations, too, each with the transaction's name. They have no positions.
-//! * A target that is answered with `error` items is `Refused`; an answer that is not understood is `Unknown`.
-//! * No transaction id that a client makes up starts with `dlq:`: those are the broker's, of replayed dead letters.
+//! * A queue is configured once, before its first use, and is neither deleted nor trimmed while an undrained
+//!   group needs it.
+//! * One HTTP request that spans several targets (lanes of a push; lane, group and lease of an ack) is one
+//!   operation per target. Each attempt is an operation of its own; attempts of one logical request share
+//!   their `request_id`.
+//! * The acks and pushes of a transaction are operations, too, each with the transaction's name. They have no
+//!   positions.
+//! * A target that is answered with `error` items is `Refused`; an answer that is not understood is
+//!   `Unknown`.
+//! * No transaction id that a client makes up starts with `dlq:`: those are the broker's, of replayed dead
+//!   letters.
 //! * Client numbers are never shared by two tasks: the operations of one client never overlap in time.
-//! * A seek is done lane by lane: one of unknown outcome may have moved the group on some lanes and not on others.
-//! * `positions` of an operation are those of its whole request; a position is that of the entry which made the answer, or,
-//!   of an answer that rests on no entry (an empty pop, a listing), the index up to which the state was read.
-//! * What the harness does to the cluster is a [`Fault`] with its begin and its end; what it measures beside the operations of
-//!   its clients is a [`LeaseEnd`], a [`StuckLane`] or a [`Leftovers`]. All of them can be written by a simulation as well as by
-//!   a harness of real processes. A rule whose records a history lacks is not judged, and the verdict says so.
+//! * A seek is done lane by lane: one of unknown outcome may have moved the group on some lanes and not on
+//!   others.
+//! * `positions` of an operation are those of its whole request; a position is that of the entry which made
+//!   the answer, or, of an answer that rests on no entry (an empty pop, a listing), the index up to which the
+//!   state was read.
+//! * What the harness does to the cluster is a [`Fault`] with its begin and its end; what it measures beside
+//!   the operations of its clients is a [`LeaseEnd`], a [`StuckLane`] or a [`Leftovers`]. All of them can be
+//!   written by a simulation as well as by a harness of real processes. A rule whose records a history lacks
+//!   is not judged, and the verdict says so.
 //! * Journals of the nodes are files of their own, see [`super::journal`].
 
 use std::io::{self, BufRead, Write};
@@ -105,7 +113,8 @@ pub struct Operation {
     /// `x-laneway-request-id`, when one was sent: all attempts under one id take effect at most once.
     #[serde(default)]
     pub request_id: Option<String>,
-    /// The transaction that it is a part of, the same for all attempts at that: at most one of them takes effect, as a whole.
+    /// The transaction that it is a part of, the same for all attempts at that: at most one of them takes
+    /// effect, as a whole.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transaction: Option<String>,
     /// The node asked; 0 for the harness's own statements.
@@ -116,7 +125,8 @@ pub struct Operation {
     pub returned: u64,
     /// How it ended.
     pub outcome: Outcome,
-    /// Places in the logs of the partitions that the request touched, as the answer told them; empty when it did not.
+    /// Places in the logs of the partitions that the request touched, as the answer told them; empty when it
+    /// did not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub positions: Vec<Position>,
 }
@@ -227,9 +237,9 @@ pub enum Op {
         /// Where its cursors go.
         to: SeekTo,
     },
-    /// The harness has popped and completed everything of this group, until pops gave nothing with no lease of anybody
-    /// left and no fault going on. Written after the last such pop returned; nothing of the queue is pushed, popped, acked or
-    /// replayed afterwards. A listing of its dead letters may follow.
+    /// The harness has popped and completed everything of this group, until pops gave nothing with no lease
+    /// of anybody left and no fault going on. Written after the last such pop returned; nothing of the queue
+    /// is pushed, popped, acked or replayed afterwards. A listing of its dead letters may follow.
     Drained {
         /// The queue.
         queue: String,
@@ -246,8 +256,8 @@ pub enum Op {
 pub enum SeekTo {
     /// Behind the newest message of each lane.
     End,
-    /// To the first message of each lane that was pushed at or after this time, in microseconds since 1970 by the broker's
-    /// clock; behind the newest when all are older.
+    /// To the first message of each lane that was pushed at or after this time, in microseconds since 1970 by
+    /// the broker's clock; behind the newest when all are older.
     Time(u64),
 }
 
@@ -491,7 +501,8 @@ impl History {
         }
     }
 
-    /// Reads JSON lines. A last line without its newline is left out if it is no record: its writer was killed.
+    /// Reads JSON lines. A last line without its newline is left out if it is no record: its writer was
+    /// killed.
     pub fn read(mut input: impl BufRead) -> Result<Self, ReadError> {
         let mut history = Self::default();
         let mut text = String::new();

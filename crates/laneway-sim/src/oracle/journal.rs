@@ -1,7 +1,7 @@
 //! What the replicas say that they applied: journals, one JSON record of [`laneway_core::journal`] a line.
 //!
-//! A run's journals come from several nodes, and from each node again after every restart. What several of them hold of one
-//! index must be the same; together they must have no hole.
+//! A run's journals come from several nodes, and from each node again after every restart. What several of
+//! them hold of one index must be the same; together they must have no hole.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -120,7 +120,8 @@ impl Journals {
         self.records
     }
 
-    /// Adds a dump: any number of partitions, in any order; its first line may be a summary. `source_name` stands in errors.
+    /// Adds a dump: any number of partitions, in any order; its first line may be a summary. `source_name`
+    /// stands in errors.
     pub fn read(&mut self, source_name: &str, mut input: impl BufRead) -> Result<(), JournalError> {
         let mut text = String::new();
         for line in 1.. {

@@ -1,5 +1,5 @@
-//! Invariant 4: first deliveries per (lane, group) are in offset order, from seek to seek; pushes keep their real-time order (with that, the
-//! order of each producer); one answer holds a lane's messages without gaps.
+//! Invariant 4: first deliveries per (lane, group) are in offset order, from seek to seek; pushes keep their
+//! real-time order (with that, the order of each producer); one answer holds a lane's messages without gaps.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,8 @@ fn late_in_era<'a>(
     }
 }
 
-/// A push that had returned before another began has the lower offset. An unknown one counts once it was delivered.
+/// A push that had returned before another began has the lower offset. An unknown one counts once it was
+/// delivered.
 fn pushes_out_of_order(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut lanes: BTreeMap<LaneKey<'_>, Vec<(u64, u64, u64, usize)>> = BTreeMap::new();
     let mut delivered: BTreeMap<(LaneKey<'_>, u64), u64> = BTreeMap::new();

@@ -1,9 +1,10 @@
 //! Invariant 22: groups are isolated, and so are lanes: a stuck or poisoned lane slows no other.
 //!
-//! Needs [`StuckLane`] records: from when to when the harness kept a lane stuck (for one group or for all), and how long a
-//! message of another lane may wait. Each message that was answered to its producer in that time is followed to its first
-//! delivery to each group that reads the queue meanwhile. Time without a quorum (see [`super::history::Fault`]) does not
-//! count, nor does time in which a consumer of the same group held the message's own lane.
+//! Needs [`StuckLane`] records: from when to when the harness kept a lane stuck (for one group or for all),
+//! and how long a message of another lane may wait. Each message that was answered to its producer in that
+//! time is followed to its first delivery to each group that reads the queue meanwhile. Time without a quorum
+//! (see [`super::history::Fault`]) does not count, nor does time in which a consumer of the same group held
+//! the message's own lane.
 //!
 //! Undecided: nothing else was pushed and read in that time.
 

@@ -1,9 +1,10 @@
-//! Invariant 11: a lease ends. Its messages are claimable again within its deadline, one election and a second, after any
-//! number of elections, whether clients ask meanwhile or not.
+//! Invariant 11: a lease ends. Its messages are claimable again within its deadline, one election and a
+//! second, after any number of elections, whether clients ask meanwhile or not.
 //!
-//! Needs [`LeaseEnd`] records, one for each lease that was left alone and watched, and [`super::history::Promises`] for the
-//! length of an election. Time without a quorum (see [`super::history::Fault`]) does not count, and each such time allows
-//! for one more election. That a lease does not end early is rule 9.
+//! Needs [`LeaseEnd`] records, one for each lease that was left alone and watched, and
+//! [`super::history::Promises`] for the length of an election. Time without a quorum (see
+//! [`super::history::Fault`]) does not count, and each such time allows for one more election. That a lease
+//! does not end early is rule 9.
 //!
 //! Undecided: the watch ended before the lease had to.
 

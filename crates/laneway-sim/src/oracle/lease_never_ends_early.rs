@@ -1,5 +1,5 @@
-//! Invariant 9: while its holder surely has a lease, nobody else gets the lane and the holder's acks are not refused for
-//! their lease.
+//! Invariant 9: while its holder surely has a lease, nobody else gets the lane and the holder's acks are not
+//! refused for their lease.
 
 use super::Violation;
 use super::evidence::{AckFact, Evidence, Hold, violation};

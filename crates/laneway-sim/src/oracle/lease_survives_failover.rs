@@ -1,9 +1,10 @@
-//! Invariant 10: a lease survives a failover. Its holder's ack succeeds under the next leader, and nobody else gets the
-//! messages before the deadline.
+//! Invariant 10: a lease survives a failover. Its holder's ack succeeds under the next leader, and nobody
+//! else gets the messages before the deadline.
 //!
-//! Needs a lease that was surely held when leadership may have changed: a [`super::history::Fault`] begins while it is held,
-//! or the ack's position has a higher term than the pop's. It is judged on the leases of which an ack or another's delivery
-//! after that moment, and within the lease by its holder's clock, was seen.
+//! Needs a lease that was surely held when leadership may have changed: a [`super::history::Fault`] begins
+//! while it is held, or the ack's position has a higher term than the pop's. It is judged on the leases of
+//! which an ack or another's delivery after that moment, and within the lease by its holder's clock, was
+//! seen.
 
 use super::Violation;
 use super::evidence::{AckFact, Evidence, Hold, violation};

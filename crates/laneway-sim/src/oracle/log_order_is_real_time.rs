@@ -1,10 +1,11 @@
 //! Invariant 5: what returned before something else was begun stands before it in the log.
 //!
-//! Needs positions in answers. Of two answers of success, one of which came before the other was asked for, in one partition:
-//! the later one's entry has the higher index; what the later one only read was read no earlier than at the earlier one's
-//! entry. An index has one term, and terms never fall as indexes grow, in answers and journals together. Positions in the
-//! catalog are not judged: answers rest on its rows without an entry of their own. Nor are parts of a transaction, whose one answer would
-//! have the entries of all partitions that it touched.
+//! Needs positions in answers. Of two answers of success, one of which came before the other was asked for,
+//! in one partition: the later one's entry has the higher index; what the later one only read was read no
+//! earlier than at the earlier one's entry. An index has one term, and terms never fall as indexes grow, in
+//! answers and journals together. Positions in the catalog are not judged: answers rest on its rows without
+//! an entry of their own. Nor are parts of a transaction, whose one answer would have the entries of all
+//! partitions that it touched.
 //!
 //! Undecided: an answer that must have an entry shows no position, while others do.
 

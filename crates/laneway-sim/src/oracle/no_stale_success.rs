@@ -1,10 +1,12 @@
-//! Invariant 25: an answer of success is never older than its request. What a deposed leader might say from memory shows in
-//! two answers that other rules do not judge: a pop that found nothing, and a listing without a row.
+//! Invariant 25: an answer of success is never older than its request. What a deposed leader might say from
+//! memory shows in two answers that other rules do not judge: a pop that found nothing, and a listing without
+//! a row.
 //!
-//! A pop is judged where the history proves that a message was deliverable all the while: its push was answered before the
-//! pop began, nothing that may have settled it or passed it over began before the pop ended, and every lease that could cover
-//! it had surely been given up before. A pop over all lanes that delivered something may hold others too: it gathers from
-//! several partitions, and its answer does not tell of a claim whose outcome the gateway never learnt.
+//! A pop is judged where the history proves that a message was deliverable all the while: its push was
+//! answered before the pop began, nothing that may have settled it or passed it over began before the pop
+//! ended, and every lease that could cover it had surely been given up before. A pop over all lanes that
+//! delivered something may hold others too: it gathers from several partitions, and its answer does not tell
+//! of a claim whose outcome the gateway never learnt.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Invariant 29: nothing leaks. After the drain no message is leased, no pop waits, no byte is in flight, and the log can be
-//! purged.
+//! Invariant 29: nothing leaks. After the drain no message is leased, no pop waits, no byte is in flight, and
+//! the log can be purged.
 //!
-//! Needs [`Leftovers`] records, taken from each node when everything was drained and no client was left. Undecided: a record
-//! that tells of nothing, or one from before the last operation of a client.
+//! Needs [`Leftovers`] records, taken from each node when everything was drained and no client was left.
+//! Undecided: a record that tells of nothing, or one from before the last operation of a client.
 
 use super::evidence::violation;
 use super::history::{History, Leftovers, Op};

@@ -1,4 +1,5 @@
-//! Invariant 7: what two clients surely hold of one (lane, group) never overlaps in time; lease ids are unique.
+//! Invariant 7: what two clients surely hold of one (lane, group) never overlaps in time; lease ids are
+//! unique.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Invariant 3: an offset of a lane holds one message, for every client, node and time; offsets are dense; a lane has one id.
+//! Invariant 3: an offset of a lane holds one message, for every client, node and time; offsets are dense; a
+//! lane has one id.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,8 +1,9 @@
 //! Invariant 26: power loss of a minority, and of all nodes at once, breaks none of the other rules.
 //!
-//! Needs [`Fault`]s of the kind `power_loss`, and a drain after the last of them. It is a statement over the other rules:
-//! each message whose push was answered before a loss must be there afterwards (rule 1 asks the drained groups), and any
-//! other violation between something from before a loss and something from after it is one of this rule too.
+//! Needs [`Fault`]s of the kind `power_loss`, and a drain after the last of them. It is a statement over the
+//! other rules: each message whose push was answered before a loss must be there afterwards (rule 1 asks the
+//! drained groups), and any other violation between something from before a loss and something from after it
+//! is one of this rule too.
 //!
 //! Undecided: nothing was drained after a loss.
 

@@ -1,10 +1,10 @@
-//! Invariant 28: whenever a quorum is connected, also during a fault, there is soon a leader; then push, pop and ack work, and
-//! the backlog drains.
+//! Invariant 28: whenever a quorum is connected, also during a fault, there is soon a leader; then push, pop
+//! and ack work, and the backlog drains.
 //!
-//! Needs [`super::history::Promises`] and [`super::history::Fault`]s with their begin and end. No lane (of a push or an ack), and
-//! no group of a queue (of a pop), goes without a success for longer than `silence_us` while it is asked again and again. Time
-//! without a quorum does not count, and each such time allows for the promised silence once more. At the end every group that
-//! somebody popped for was drained.
+//! Needs [`super::history::Promises`] and [`super::history::Fault`]s with their begin and end. No lane (of a
+//! push or an ack), and no group of a queue (of a pop), goes without a success for longer than `silence_us`
+//! while it is asked again and again. Time without a quorum does not count, and each such time allows for the
+//! promised silence once more. At the end every group that somebody popped for was drained.
 //!
 //! Undecided: a group was not drained.
 

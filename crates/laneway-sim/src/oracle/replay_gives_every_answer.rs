@@ -1,10 +1,12 @@
-//! Invariant 6: the reference model, fed the log from its first entry on, gives every answer that the log holds, and every
-//! answer that clients saw is that of a command at its position.
+//! Invariant 6: the reference model, fed the log from its first entry on, gives every answer that the log
+//! holds, and every answer that clients saw is that of a command at its position.
 //!
-//! Needs journals without holes from index 1 on, or from the split that created the partition. Each answer of the journal is compared with the model's; each push, delivery
-//! and dead letter that clients saw with what the journal stored at its offset; and, of answers with a position, pushes by
-//! lane and items, pops by group and span, acks by lane, group, lease and items, seeks by group, target and lanes moved, extensions,
-//! replays and deletions by their ids. A listing is compared with the model's rows at the index that it was read at. What was only refused is not in the log.
+//! Needs journals without holes from index 1 on, or from the split that created the partition. Each answer of
+//! the journal is compared with the model's; each push, delivery and dead letter that clients saw with what
+//! the journal stored at its offset; and, of answers with a position, pushes by lane and items, pops by group
+//! and span, acks by lane, group, lease and items, seeks by group, target and lanes moved, extensions,
+//! replays and deletions by their ids. A listing is compared with the model's rows at the index that it was
+//! read at. What was only refused is not in the log.
 //!
 //! Undecided: a hole, a log that begins later, an index that a client saw and no journal has.
 

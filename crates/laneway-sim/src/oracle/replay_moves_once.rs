@@ -1,4 +1,5 @@
-//! Invariant 19: a replay moves exactly once: the message appears once, its row is gone, a repeat changes nothing.
+//! Invariant 19: a replay moves exactly once: the message appears once, its row is gone, a repeat changes
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -64,7 +65,8 @@ fn removed_twice(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// No listing that began after a known removal has the row, and none that began after its message was seen replayed.
+/// No listing that began after a known removal has the row, and none that began after its message was seen
+/// replayed.
 fn row_stays(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut gone: BTreeMap<String, (u64, usize)> = BTreeMap::new();

@@ -1,8 +1,8 @@
-//! Invariant 24: replicas that have applied the same entries are in the same state, whether they applied them one by one or
-//! took a snapshot in between.
+//! Invariant 24: replicas that have applied the same entries are in the same state, whether they applied them
+//! one by one or took a snapshot in between.
 //!
-//! Needs digests or journals. Two digests of one index differ, or two journals say different things of one entry: both break
-//! it. How often a digest was compared with one of another node is what it was judged on.
+//! Needs digests or journals. Two digests of one index differ, or two journals say different things of one
+//! entry: both break it. How often a digest was compared with one of another node is what it was judged on.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,10 @@
-//! Invariant 23: a request is atomic in each lane: of what it pushed there all is stored, one after the other, or nothing.
+//! Invariant 23: a request is atomic in each lane: of what it pushed there all is stored, one after the
+//! other, or nothing.
 //!
-//! Needs pushes of several messages to one lane. Known ones tell their offsets. Of the others, one message that was
-//! delivered tells where the rest must be: another message there, or none where a drained group must have met one, breaks
-//! it. Pushes are left out whose transaction ids others use too, that name one twice, or that give one to some messages only:
-//! of a repeat parts may be duplicates.
+//! Needs pushes of several messages to one lane. Known ones tell their offsets. Of the others, one message
+//! that was delivered tells where the rest must be: another message there, or none where a drained group must
+//! have met one, breaks it. Pushes are left out whose transaction ids others use too, that name one twice, or
+//! that give one to some messages only: of a repeat parts may be duplicates.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

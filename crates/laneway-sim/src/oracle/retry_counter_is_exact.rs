@@ -1,5 +1,5 @@
-//! Invariant 15: the retry counter equals the charged failures since it was last reset, by a seek too; with unknown outcomes it lies
-//! between the known ones and the known and unknown ones.
+//! Invariant 15: the retry counter equals the charged failures since it was last reset, by a seek too; with
+//! unknown outcomes it lies between the known ones and the known and unknown ones.
 
 use std::collections::HashMap;
 
@@ -47,8 +47,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Finding {
     finding
 }
 
-/// Spans of time in which something may have touched the counter that no lease puts in order: bare acks, pops under
-/// `auto_ack`, acks whose lease has no sure place.
+/// Spans of time in which something may have touched the counter that no lease puts in order: bare acks, pops
+/// under `auto_ack`, acks whose lease has no sure place.
 #[derive(Default)]
 struct Fog {
     /// Start, and the latest end of this and all earlier ones.
@@ -116,8 +116,8 @@ fn follow<'a>(
     true
 }
 
-/// What seeks between the claims of two leases leave of the counter. Whatever was accepted under the first one was before the
-/// seek, which ended it.
+/// What seeks between the claims of two leases leave of the counter. Whatever was accepted under the first
+/// one was before the seek, which ended it.
 fn sought<'a>(
     evidence: &Evidence<'a>,
     of: GroupKey<'a>,
@@ -138,8 +138,8 @@ fn sought<'a>(
 
 type Acks<'a> = Vec<&'a AckFact<'a>>;
 
-/// The acks under leases that may have had an effect: in the order of the leases, and those that have no sure place in
-/// it. `None` when an ack was accepted under a lease that no answer showed.
+/// The acks under leases that may have had an effect: in the order of the leases, and those that have no sure
+/// place in it. `None` when an ack was accepted under a lease that no answer showed.
 fn in_order<'a>(
     evidence: &'a Evidence<'a>,
     of: GroupKey<'a>,
@@ -166,14 +166,15 @@ fn in_order<'a>(
     Some((ordered.into_iter().map(|(_, ack)| ack).collect(), loose))
 }
 
-/// The place of each lease in the order of the claims, which is that of the answers, but for those that may have been
-/// claimed before an earlier answer's.
+/// The place of each lease in the order of the claims, which is that of the answers, but for those that may
+/// have been claimed before an earlier answer's.
 fn ranks<'a>(evidence: &Evidence<'a>, of: GroupKey<'a>) -> HashMap<&'a str, usize> {
     let holds = evidence.holds_of.get(&of).map_or(&[][..], Vec::as_slice);
     let mut ranks = HashMap::new();
     let mut earlier: Option<u64> = None;
     for (rank, hold) in holds.iter().map(|&at| &evidence.holds[at]).enumerate() {
-        // Claimed before the earlier one, it would have ended before that was claimed: then no ack of it was accepted.
+        // Claimed before the earlier one, it would have ended before that was claimed: then no ack of it was
+        // accepted.
         let accepted = || {
             let mut acks = evidence.acks_under(of, Some(hold.lease_id));
             acks.any(|ack| ack.known && !ack.all_refused())

@@ -1,11 +1,11 @@
-//! Invariant 20: a seek is exact: it moves the group on every lane that was meant, the group gets the whole range from there
-//! on, and no other group is moved.
+//! Invariant 20: a seek is exact: it moves the group on every lane that was meant, the group gets the whole
+//! range from there on, and no other group is moved.
 //!
-//! Needs seeks. Where one ends is told by the messages that surely were there before it, those that came after it, and the
-//! stamps in message ids. Judged on every lane on which a group got something after a seek: nothing comes from below its target
-//! until the next one (beyond it nothing is passed: told by the walk of rule 13), and a drained group got all that is above the
-//! target of the last one, once more if need be. That other groups stay where they are is rules 12 to 14, which excuse nobody
-//! but who was sought.
+//! Needs seeks. Where one ends is told by the messages that surely were there before it, those that came
+//! after it, and the stamps in message ids. Judged on every lane on which a group got something after a seek:
+//! nothing comes from below its target until the next one (beyond it nothing is passed: told by the walk of
+//! rule 13), and a drained group got all that is above the target of the last one, once more if need be. That
+//! other groups stay where they are is rules 12 to 14, which excuse nobody but who was sought.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Invariant 8: after a lease was settled, superseded or ended by a seek nothing done with its id has an effect, but a pure
-//! repeat gets the old answer.
+//! Invariant 8: after a lease was settled, superseded or ended by a seek nothing done with its id has an
+//! effect, but a pure repeat gets the old answer.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ fn acks(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// From when a hold is surely over, and the operation that proves it: its settling ack, another's delivery, or a seek.
+/// From when a hold is surely over, and the operation that proves it: its settling ack, another's delivery,
+/// or a seek.
 fn dead_from(evidence: &Evidence<'_>, hold: &Hold<'_>) -> Option<(u64, usize)> {
     let settled = evidence
         .acks_under(hold.of, Some(hold.lease_id))

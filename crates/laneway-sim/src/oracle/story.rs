@@ -1,5 +1,5 @@
-//! Hand-made histories: one queue `q` (retry limit 1, dedup window 60 s), one lane `l`, one group `g` unless another one is named,
-//! one node, one step after the other.
+//! Hand-made histories: one queue `q` (retry limit 1, dedup window 60 s), one lane `l`, one group `g` unless
+//! another one is named, one node, one step after the other.
 
 use laneway_core::ids::{LaneId, MessageId, Offset};
 use laneway_core::time::WallTime;

@@ -1,8 +1,8 @@
 //! Invariant 23, across lanes: of a transaction all is done, or nothing.
 //!
-//! The attempts under one name are one transaction. What it pushed and a group met, or a known answer, proves that it was carried
-//! out: then the rest of its messages must be there, and what it acked must not come again. When nothing of what it pushed is
-//! there, it cannot have settled anything either.
+//! The attempts under one name are one transaction. What it pushed and a group met, or a known answer, proves
+//! that it was carried out: then the rest of its messages must be there, and what it acked must not come
+//! again. When nothing of what it pushed is there, it cannot have settled anything either.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -128,8 +128,8 @@ impl<'e, 'a> Met<'e, 'a> {
         None
     }
 
-    /// Nothing that it pushed is anywhere. A message that was last delivered under its lease, to a group that has settled all,
-    /// was settled by it.
+    /// Nothing that it pushed is anywhere. A message that was last delivered under its lease, to a group that
+    /// has settled all, was settled by it.
     fn acked_for_nothing(&self, whole: &Whole<'a>) -> Option<Violation> {
         if whole.pushed.is_empty() || !whole.pushed.iter().all(|(lane, _)| self.would_be_met(*lane)) {
             return None;

@@ -1,4 +1,5 @@
-//! The journals, replayed by the reference model: what every entry should have answered, and what is stored where.
+//! The journals, replayed by the reference model: what every entry should have answered, and what is stored
+//! where.
 
 mod listings;
 #[cfg(test)]
@@ -63,7 +64,8 @@ pub(super) struct Witness<'a> {
     /// Claims that begin below what the group had reached, and how many were compared.
     pub(super) cursors_back: Vec<String>,
     pub(super) claims: u64,
-    /// Where seeks took their groups: by partition, index, and place in that entry. Repeats took nobody anywhere.
+    /// Where seeks took their groups: by partition, index, and place in that entry. Repeats took nobody
+    /// anywhere.
     pub(super) sought: HashMap<(u16, u64, usize), Vec<(LaneId, Offset)>>,
     /// Why a partition could not be replayed to its end.
     pub(super) holes: Vec<String>,

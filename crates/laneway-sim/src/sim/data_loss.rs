@@ -19,7 +19,8 @@ pub(super) struct DataLoss {
 }
 
 impl DataLoss {
-    /// Runs `work`, whose checks assume that nothing is lost. A loss cancels it, and it starts anew afterwards.
+    /// Runs `work`, whose checks assume that nothing is lost. A loss cancels it, and it starts anew
+    /// afterwards.
     pub(super) async fn restart_after(&self, mut work: impl AsyncFnMut()) {
         let mut is_pending = self.is_pending.subscribe();
         loop {

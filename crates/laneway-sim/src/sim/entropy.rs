@@ -1,8 +1,9 @@
 //! The process's only source of randomness.
 //!
-//! Everything that draws random numbers without being given a generator (the keys of hash maps, `rand`, openraft, tokio) takes
-//! its first ones from the C library's `getrandom`. Here that is ours and gives a sequence that the seed fixes. This is why there
-//! is one process for each seed. Programs that link this library but start no simulation get the system's randomness.
+//! Everything that draws random numbers without being given a generator (the keys of hash maps, `rand`,
+//! openraft, tokio) takes its first ones from the C library's `getrandom`. Here that is ours and gives a
+//! sequence that the seed fixes. This is why there is one process for each seed. Programs that link this
+//! library but start no simulation get the system's randomness.
 
 use std::fs::File;
 use std::io::Read;
@@ -50,7 +51,8 @@ extern "C" fn getrandom(buffer: *mut u8, bytes: usize, _flags: u32) -> isize {
     while left > 0 {
         let word = next().to_le_bytes();
         let part = left.min(word.len());
-        // SAFETY: the caller gives a buffer of `bytes` bytes, of which `left` are still to be written from `at` on.
+        // SAFETY: the caller gives a buffer of `bytes` bytes, of which `left` are still to be written from
+        // `at` on.
         unsafe {
             std::ptr::copy_nonoverlapping(word.as_ptr(), at, part);
             at = at.add(part);

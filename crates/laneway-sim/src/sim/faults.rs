@@ -1,7 +1,7 @@
 //! The faults of a run: what happens when, and how it ends.
 //!
-//! Anything may happen to any node at any time, but that data may be lost or damaged on one node only, the run's victim: what one
-//! replica has lost the others must be able to repair.
+//! Anything may happen to any node at any time, but that data may be lost or damaged on one node only, the
+//! run's victim: what one replica has lost the others must be able to repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -55,7 +55,8 @@ pub(super) const KINDS: [&str; 27] = [
 /// A machine whose process ended is started again after this.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
 
-/// A node without data, or out of the cluster, votes again within this time, unless something else happens to it.
+/// A node without data, or out of the cluster, votes again within this time, unless something else happens to
+/// it.
 const AWAY_MAX: Duration = Duration::from_secs(30);
 
 /// A node that refuses its damaged data so often will not take it.
@@ -287,7 +288,8 @@ impl Nemesis {
         }
     }
 
-    /// A node that is no voter of every group refuses damaged data instead of moving it aside. Whoever runs it does so then.
+    /// A node that is no voter of every group refuses damaged data instead of moving it aside. Whoever runs
+    /// it does so then.
     fn give_up_damage(&mut self, node: u16, why: &str) {
         if node != self.settings.victim || !why.contains("is corrupt") {
             return;
@@ -615,8 +617,8 @@ impl Nemesis {
         }
     }
 
-    /// Damages a file of the victim while it is down. The newest log segment is spared: damage at its end cannot be told from a
-    /// write that was torn.
+    /// Damages a file of the victim while it is down. The newest log segment is spared: damage at its end
+    /// cannot be told from a write that was torn.
     fn flip_bit(&mut self, sim: &mut Sim<'_>, now: Duration) {
         let victim = self.settings.victim;
         let down = self.ms(100, 1_000);

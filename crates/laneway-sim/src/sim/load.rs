@@ -133,7 +133,8 @@ pub(super) fn now_us() -> u64 {
     super::clock::micros(turmoil::sim_elapsed().unwrap_or_default())
 }
 
-/// Everything that the clients do, from the setup to the last digest. `loaded` is told once the faults may begin.
+/// Everything that the clients do, from the setup to the last digest. `loaded` is told once the faults may
+/// begin.
 pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -> Result<(), String> {
     let client = connector(Rc::clone(&shared));
     if let Some(bucket) = &shared.bucket {
@@ -256,7 +257,8 @@ fn connector(shared: Rc<Shared>) -> impl Fn() -> Client + Clone {
 /// Makes a node a member of every group again. It is refused while the node is not there yet.
 async fn put_back(client: &mut SimBroker, node: u16) -> Result<(), String> {
     let started = tokio::time::Instant::now();
-    // A removal that was asked for before the faults ended, over a node that was cut off, would still come after it.
+    // A removal that was asked for before the faults ended, over a node that was cut off, would still come
+    // after it.
     while Rc::strong_count(&client.shared.changing) > 1 {
         if started.elapsed() > SETUP_MAX {
             return Err("a change of the cluster does not end".to_owned());

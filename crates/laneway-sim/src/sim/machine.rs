@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -22,6 +22,7 @@ use laneway_storage::wal::{Wal, WalOpenError, WalRecovery};
 use laneway_topics::internal::{self as topics, Dispatcher, Topics};
 use laneway_webhook::AddressPolicy;
 use laneway_webhook::internal::{self as webhooks, Outbound};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{Notify, mpsc};
@@ -38,7 +39,8 @@ const WAL_SEGMENT_BYTES: u64 = 128 * 1024;
 /// Segments kept before what lives in the oldest is moved elsewhere.
 const WAL_SEGMENTS_MAX: u32 = 6;
 
-/// Most bytes of log that a node needs once nothing goes on. A segment with one large message is longer than others.
+/// Most bytes of log that a node needs once nothing goes on. A segment with one large message is longer than
+/// others.
 pub(super) const WAL_BYTES_MAX: u64 = 2 * WAL_SEGMENT_BYTES * (WAL_SEGMENTS_MAX as u64 + 1);
 
 /// No run grows beyond this.
@@ -153,7 +155,8 @@ impl Machine {
         })
     }
 
-    /// Keeps nearly all payload locations in the row store, reads every payload from disk, and needs snapshots sooner.
+    /// Keeps nearly all payload locations in the row store, reads every payload from disk, and needs
+    /// snapshots sooner.
     pub(super) fn spill_locations(&self) {
         self.spills.set(true);
         self.pipelines.delay_exports();
@@ -371,7 +374,7 @@ impl DiskPace {
 
     fn sync_takes(&self) -> Duration {
         let ms = self.slow_ms.load(Ordering::Relaxed);
-        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rng = self.rng.lock();
         Duration::from_millis(rng.random_range(0..=ms))
     }
 }

@@ -1,11 +1,12 @@
-//! Moves a partition round four nodes under load, and cuts the power of each participant at each step of the move.
+//! Moves a partition round four nodes under load, and cuts the power of each participant at each step of the
+//! move.
 //!
 //! Every move after the first few goes to a node that deleted a replica before.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::settings::GroupStart;
@@ -14,6 +15,7 @@ use laneway_node::{
     QUEUE_MODE_GROUP,
 };
 use laneway_storage::vfs::{Crash, Vfs};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -26,7 +28,8 @@ const NODES: u16 = 4;
 const SEED: u64 = 1;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The log message or new file that marks each step, and the ticks after it. The delays reach the joint and the final membership.
+/// The log message or new file that marks each step, and the ticks after it. The delays reach the joint and
+/// the final membership.
 const STEPS: [(&str, u32); 8] = [
     ("cluster layout changed", 0),
     ("copying a replica", 2),
@@ -58,7 +61,7 @@ impl Subscriber for Log {
             },
         );
         if !line.contains("partition=catalog") {
-            *self.0.lock().unwrap() += &(line + "\n");
+            *self.0.lock() += &(line + "\n");
         }
     }
 
@@ -181,7 +184,7 @@ impl World {
             assert!(
                 !matches!(*machine.process.borrow(), Process::Ended(_)),
                 "{machine:?}\n{}",
-                self.log.0.lock().unwrap().clone()
+                self.log.0.lock().clone()
             );
         }
         sim.step().unwrap();
@@ -196,7 +199,7 @@ impl World {
             assert!(
                 self.sim.borrow().elapsed() < deadline,
                 "no {what}:\n{}",
-                self.log.0.lock().unwrap().clone()
+                self.log.0.lock().clone()
             );
             self.tick();
         }
@@ -256,7 +259,7 @@ impl World {
         let before = self.settle(1);
         let (old, via) = (before.voters[turn % 3], before.voters[(turn + 1) % 3]);
         let new = (1..=NODES).find(|node| !before.voters.contains(node)).unwrap();
-        self.log.0.lock().unwrap().clear();
+        self.log.0.lock().clear();
         self.change(via, PlacementChange::RemoveNode(old));
         self.until(step, || {
             let files = self
@@ -264,7 +267,7 @@ impl World {
                 .vfs
                 .list(Path::new("/data/partitions/0000"))
                 .unwrap_or_default();
-            let is_logged = self.log.0.lock().unwrap().contains(step);
+            let is_logged = self.log.0.lock().contains(step);
             (is_logged || files.iter().any(|name| name.starts_with(step))).then_some(())
         });
         (0..ticks).for_each(|_| self.tick());
@@ -279,13 +282,9 @@ impl World {
         );
         assert!(!self.settle(via).voters.contains(&old), "after {step}");
         self.machine(old).vfs.cancel_faults();
-        // A power loss may tear the unsynced files of a snapshot in transit. They are checked and fetched again.
-        let log = self
-            .log
-            .0
-            .lock()
-            .unwrap()
-            .replace("arrived corrupt", "arrived torn");
+        // A power loss may tear the unsynced files of a snapshot in transit. They are checked and fetched
+        // again.
+        let log = self.log.0.lock().replace("arrived corrupt", "arrived torn");
         assert!(!log.contains("corrupt") && !log.contains("rolled back"), "{log}");
     }
 
@@ -336,7 +335,8 @@ impl World {
 
 #[test]
 fn move_survives_a_power_loss_at_every_step() {
-    // The seeded randomness belongs to the whole process, so the run repeats exactly only without other tests beside it.
+    // The seeded randomness belongs to the whole process, so the run repeats exactly only without other tests
+    // beside it.
     if !std::env::args().any(|argument| argument == "--exact") {
         let alone = ["sim::moves::move_survives_a_power_loss_at_every_step", "--exact"];
         let output = std::process::Command::new(std::env::current_exe().unwrap())

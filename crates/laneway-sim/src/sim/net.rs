@@ -1,19 +1,20 @@
 //! Streams between simulated machines.
 //!
-//! turmoil's TCP sends nothing again: a segment that a fault drops leaves its stream waiting for ever. Linux gives such a
-//! connection up after a while; here the fault's end does it, by [`Streams::cut`].
+//! turmoil's TCP sends nothing again: a segment that a fault drops leaves its stream waiting for ever. Linux
+//! gives such a connection up after a while; here the fault's end does it, by [`Streams::cut`].
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use laneway_raft::{PeerListener, PeerStream, PeerTransport};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -62,21 +63,21 @@ impl Cut {
         if self.done.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        let mut wakers = self.wakers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wakers = self.wakers.lock();
         wakers[side] = Some(context.waker().clone());
         Ok(())
     }
 
     fn cut(&self) {
         self.done.store(true, Ordering::Relaxed);
-        let wakers = std::mem::take(&mut *self.wakers.lock().unwrap_or_else(PoisonError::into_inner));
+        let wakers = std::mem::take(&mut *self.wakers.lock());
         wakers.into_iter().flatten().for_each(Waker::wake);
     }
 }
 
 impl Streams {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether the machine refuses connections.

@@ -17,7 +17,8 @@ pub struct RunOptions {
     pub seconds: u64,
     /// Where the trace goes, if it is wanted.
     pub trace: Option<PathBuf>,
-    /// The trace holds openraft's events, too. They tell the machine's own time, so that traces of one seed differ.
+    /// The trace holds openraft's events, too. They tell the machine's own time, so that traces of one seed
+    /// differ.
     pub deep: bool,
     /// Where the history goes, if it is wanted.
     pub history: Option<PathBuf>,
@@ -44,7 +45,8 @@ pub(super) struct Settings {
     pub(super) latency_ms_max: u64,
     /// By how much each node's clocks run fast, in millionths.
     pub(super) drift_ppm: Vec<i64>,
-    /// The node whose data may be wiped or damaged, and that may leave the cluster: the others hold everything.
+    /// The node whose data may be wiped or damaged, and that may leave the cluster: the others hold
+    /// everything.
     pub(super) victim: u16,
     /// Mean pause between two faults, in ms.
     pub(super) fault_pause_ms: u64,

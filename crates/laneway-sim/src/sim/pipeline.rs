@@ -1,13 +1,13 @@
-//! Entries that are rejected while others are in flight. Raft does that only around a lapsed leader lease, which is too rare to
-//! wait for.
+//! Entries that are rejected while others are in flight. Raft does that only around a lapsed leader lease,
+//! which is too rare to wait for.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_node::internal::PipelineFaults;
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -43,7 +43,7 @@ impl Pipelines {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn depth(&self) -> u16 {

@@ -1,9 +1,10 @@
 //! Losses of power at the storage's named steps (`laneway_storage::failpoint`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use laneway_storage::vfs::SimVfs;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, Id};
 
 /// Knows which machine is at which step, and takes its power away at one of them.
@@ -49,7 +50,7 @@ impl Steps {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The present runtime is that of the node's new process.
@@ -63,8 +64,8 @@ impl Steps {
         self.lock().met.iter().copied().collect()
     }
 
-    /// Takes the machine's power away at this step, once it has come through `times` times. One at a time: an earlier order is
-    /// forgotten.
+    /// Takes the machine's power away at this step, once it has come through `times` times. One at a time: an
+    /// earlier order is forgotten.
     pub(super) fn cut(&self, node: u16, step: &'static str, times: u32) {
         self.lock().cut = Some(Cut { node, step, times });
     }

@@ -1,13 +1,15 @@
-//! What happened, in order: every log event of every node, with simulated time. Two runs of one seed have the same trace.
+//! What happened, in order: every log event of every node, with simulated time. Two runs of one seed have the
+//! same trace.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -45,8 +47,8 @@ impl fmt::Debug for Trace {
 }
 
 impl Trace {
-    /// Hashes what happens, writes it to `file` if there is one, and shows what is at least `shown`. A `deep` one shows openraft's
-    /// events, too.
+    /// Hashes what happens, writes it to `file` if there is one, and shows what is at least `shown`. A `deep`
+    /// one shows openraft's events, too.
     pub(super) fn new(deep: bool, shown: Option<Level>, file: Option<&Path>) -> std::io::Result<Self> {
         let file = file.map(File::create).transpose()?.map(BufWriter::new);
         let state = State {
@@ -97,7 +99,7 @@ impl Trace {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -197,7 +199,8 @@ impl Subscriber for Trace {
         written.expect("writing to a string does not fail");
         event.record(&mut Fields(&mut line));
         let show = self.shown.is_some_and(|shown| *metadata.level() <= shown);
-        // The log's writer limits this warning by the machine's own time, so a slow run repeats it more often.
+        // The log's writer limits this warning by the machine's own time, so a slow run repeats it more
+        // often.
         let is_timed = metadata.target() == "laneway_storage::wal::writer"
             && metadata.fields().field("left_out").is_some();
         if metadata.fields().field("invariant").is_some() {

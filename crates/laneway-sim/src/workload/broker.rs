@@ -8,7 +8,8 @@ use rand::rngs::StdRng;
 use super::{AckTarget, Claim, LaneDrafts, Pop, QueuePlan, Transfer};
 use crate::oracle::history::{AckedItem, DeadLetterSeen, Position, PushedItem, Record, Replayed, SeekTo};
 
-/// One client's connection to the cluster. Each request is a single attempt at a node that the implementation picks.
+/// One client's connection to the cluster. Each request is a single attempt at a node that the implementation
+/// picks.
 #[expect(
     async_fn_in_trait,
     reason = "the futures are Send over HTTP, but not in the simulation"

@@ -66,7 +66,8 @@ impl<B: Broker> Client<B> {
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(ms))).await;
     }
 
-    /// Counts an attempt and decides whether to repeat it. Most clients retry an unknown outcome; some give up.
+    /// Counts an attempt and decides whether to repeat it. Most clients retry an unknown outcome; some give
+    /// up.
     pub(super) fn retries<T>(&mut self, attempt: &Attempt<T>, attempts: &mut u32) -> bool {
         match attempt {
             Ok(_) | Err(Failure::Refused(_)) => false,
@@ -166,8 +167,8 @@ impl<B: Broker> Client<B> {
         self.record(op, Some(request_id), &sent, |lanes| Ok(Reply::Sought(*lanes)))
     }
 
-    /// Lists a queue's dead letters. Several pages are consistent only while the queue is `quiet`; otherwise only the first
-    /// page is read, and it is recorded only if it is the whole listing.
+    /// Lists a queue's dead letters. Several pages are consistent only while the queue is `quiet`; otherwise
+    /// only the first page is read, and it is recorded only if it is the whole listing.
     pub async fn list_dead_letters(&mut self, queue: &str, quiet: bool) -> Attempt<Vec<DeadLetterSeen>> {
         let mut rows = Vec::new();
         loop {

@@ -235,8 +235,8 @@ impl<B: Broker> Handling<'_, B> {
         }
     }
 
-    /// Acks until the outcome is known or the client gives up; true when every item was accepted. A known ack is now and
-    /// then sent again: the repeat must change nothing.
+    /// Acks until the outcome is known or the client gives up; true when every item was accepted. A known ack
+    /// is now and then sent again: the repeat must change nothing.
     async fn ack(&mut self, targets: &[AckTarget]) -> bool {
         let (plan, group) = (self.plan, self.group);
         let request_id = self.client.chance(60).then(|| self.client.request_id());

@@ -1,4 +1,5 @@
-//! Couriers: they hand messages on, each claim in one transaction: it is acked and new messages are pushed elsewhere, or nothing is.
+//! Couriers: they hand messages on, each claim in one transaction: it is acked and new messages are pushed
+//! elsewhere, or nothing is.
 
 use std::time::Duration;
 

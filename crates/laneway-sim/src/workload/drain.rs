@@ -8,11 +8,13 @@ use super::plan::LEASE_SECONDS_MAX;
 use super::{Broker, Client, Failure, GroupPlan, Pop, QueuePlan, Sent};
 use crate::oracle::history::{Op, Reply, SeekTo};
 
-/// Longer than any lease that a dead client or node can leave behind. An auto-ack pop holds its lease for 5 seconds.
+/// Longer than any lease that a dead client or node can leave behind. An auto-ack pop holds its lease for 5
+/// seconds.
 const QUIET: Duration = Duration::from_secs(5 + 2);
 const _: () = assert!(LEASE_SECONDS_MAX <= 5);
 
-/// Settles everything that a group has left. Returns the number of failed requests, which may not exceed `failures_max`.
+/// Settles everything that a group has left. Returns the number of failed requests, which may not exceed
+/// `failures_max`.
 pub async fn drain<B: Broker>(
     mut client: Client<B>,
     plan: &QueuePlan,

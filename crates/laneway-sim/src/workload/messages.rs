@@ -1,7 +1,7 @@
 //! The message-queue workload: scenarios that run to a known end state, whatever faults happen meanwhile.
 //!
-//! Clients retry every request until they know its outcome, so the checks are exact. A message's body is its number,
-//! and in a FIFO queue its group is that number modulo the group count.
+//! Clients retry every request until they know its outcome, so the checks are exact. A message's body is its
+//! number, and in a FIFO queue its group is that number modulo the group count.
 
 mod broker;
 mod check;

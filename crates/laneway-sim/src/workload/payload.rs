@@ -12,7 +12,8 @@ pub fn payload_hash(text: &str) -> u64 {
     xxh3_64(text.as_bytes())
 }
 
-/// A JSON object, unique by (`client`, `number`), at least `bytes` long, with a filler that no byte run repeats.
+/// A JSON object, unique by (`client`, `number`), at least `bytes` long, with a filler that no byte run
+/// repeats.
 pub fn json_payload(client: u32, number: u64, poison: bool, bytes: usize) -> String {
     let mut text = format!("{{\"client\":{client},\"number\":{number}");
     if poison {

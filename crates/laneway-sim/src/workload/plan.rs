@@ -1,7 +1,7 @@
 //! Queues, lanes and groups of the load: between them every way in which a group can treat a message.
 //!
-//! At most one group of a queue fails messages, so that a message has at most one dead letter and the routes that name a
-//! dead letter by lane and transaction id mean exactly one row.
+//! At most one group of a queue fails messages, so that a message has at most one dead letter and the routes
+//! that name a dead letter by lane and transaction id mean exactly one row.
 
 /// Lease of a pop that asks for none.
 pub const QUEUE_LEASE_SECONDS: u64 = 2;
@@ -40,7 +40,8 @@ pub struct GroupPlan {
     pub consumers: u32,
     /// It is registered in mid-run, with mode `new`.
     pub late: bool,
-    /// Somebody seeks it now and then. A message can then have several dead letters, which the HTTP routes cannot tell apart.
+    /// Somebody seeks it now and then. A message can then have several dead letters, which the HTTP routes
+    /// cannot tell apart.
     pub sought: bool,
     /// One more consumer keeps a lane to itself all the time.
     pub holds_a_lane: bool,
@@ -72,7 +73,8 @@ pub enum Habit {
 }
 
 impl QueuePlan {
-    /// A queue that the load leaves alone: whoever adds it pushes and pops by himself. Messages are named and dead letters kept.
+    /// A queue that the load leaves alone: whoever adds it pushes and pops by himself. Messages are named and
+    /// dead letters kept.
     pub const BASE: Self = Self {
         name: "",
         lanes: 1,
@@ -88,7 +90,8 @@ impl QueuePlan {
 }
 
 impl GroupPlan {
-    /// A group without consumers of its own that reads from the beginning and settles all it gets, under leases.
+    /// A group without consumers of its own that reads from the beginning and settles all it gets, under
+    /// leases.
     pub const BASE: Self = Self {
         name: "",
         fails: false,

@@ -1,4 +1,5 @@
-//! Producers: small and large messages, one lane or several at once, repeats of what may have been lost and of what was not.
+//! Producers: small and large messages, one lane or several at once, repeats of what may have been lost and
+//! of what was not.
 
 use rand::Rng;
 
@@ -32,7 +33,8 @@ pub(super) async fn produce<B: Broker>(mut client: Client<B>, plan: &QueuePlan) 
     }
 }
 
-/// Repeats an attempt of unknown outcome, by the request id or by the transaction ids; true when it surely was stored.
+/// Repeats an attempt of unknown outcome, by the request id or by the transaction ids; true when it surely
+/// was stored.
 async fn push_until_known<B: Broker>(client: &mut Client<B>, plan: &QueuePlan, lanes: &[LaneDrafts]) -> bool {
     let named = !plan.transaction_ids || client.chance(50);
     let mut request_id = named.then(|| client.request_id());

@@ -1,5 +1,5 @@
-//! The oracle finds nothing wrong with a broker without faults, whatever its clients do and however many answers are lost;
-//! and it finds each of several faults.
+//! The oracle finds nothing wrong with a broker without faults, whatever its clients do and however many
+//! answers are lost; and it finds each of several faults.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,8 @@ impl Dice {
 enum Due {
     /// The client begins its next call.
     Call(u32),
-    /// A call takes effect; whoever waits for it is at this place in the history, with this delay of the answer.
+    /// A call takes effect; whoever waits for it is at this place in the history, with this delay of the
+    /// answer.
     Effect { place: usize, answer_us: Option<u64> },
 }
 

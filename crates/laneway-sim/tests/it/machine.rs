@@ -1,5 +1,5 @@
-//! The machine gives the model's answers and state, whatever is done to it: also while a checkpoint is being cut, after a
-//! restart from one, and when its whole log is replayed.
+//! The machine gives the model's answers and state, whatever is done to it: also while a checkpoint is being
+//! cut, after a restart from one, and when its whole log is replayed.
 
 use laneway_core::command::Command;
 use laneway_core::dump::StateDump;

@@ -1,4 +1,5 @@
-//! Random transactions of the state store against the engine and the model, with restores from checkpoints and a split.
+//! Random transactions of the state store against the engine and the model, with restores from checkpoints
+//! and a split.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,11 +5,12 @@
 //! after the read, the bytes are valid. Otherwise the reader retries.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::index::{Extent, FileId};
 use super::runs::Run;
@@ -462,7 +463,7 @@ pub(super) struct OpenFiles {
 impl OpenFiles {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<BacklogFile>>> {
         // A panic cannot leave the cache invalid.
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     fn get(&self, number: u64) -> Option<Arc<BacklogFile>> {

@@ -1,7 +1,7 @@
 //! Retries a failed read during maintenance, to repair lost rows and to tell a persistent failure from a
 //! transient one.
 
-use std::sync::{MutexGuard, PoisonError};
+use parking_lot::MutexGuard;
 
 use super::read::{Budget, Span};
 use super::{Maintenance, PayloadError, PayloadStore};
@@ -64,9 +64,6 @@ impl PayloadStore {
     }
 
     fn failed_read(&self) -> MutexGuard<'_, Option<FailedRead>> {
-        self.shared
-            .failed_read
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shared.failed_read.lock()
     }
 }

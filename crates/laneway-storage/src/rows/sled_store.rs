@@ -2,8 +2,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use sled::Db;
 
 use super::{ROW_BATCH_MAX, RowChange, RowStore, RowStoreError, StoredRow};
@@ -52,7 +52,7 @@ impl SledRowStore {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // At worst, a panic inside sled leaves a database that returns errors, and is then cleared.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn db_for_writing(&self) -> Result<Db, RowStoreError> {

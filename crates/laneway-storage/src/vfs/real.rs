@@ -132,7 +132,8 @@ impl Vfs for RealVfs {
         if recursive && metadata.is_dir() {
             for entry in std::fs::read_dir(path)? {
                 let entry = entry?;
-                // A link may lead out of the data directory, and a mount point's `lost+found` belongs to root.
+                // A link may lead out of the data directory, and a mount point's `lost+found` belongs to
+                // root.
                 if !entry.file_type()?.is_symlink() && entry.file_name() != "lost+found" {
                     self.make_private(&entry.path(), true)?;
                 }
@@ -153,7 +154,8 @@ impl Vfs for RealVfs {
 struct RealLock(File);
 
 impl Drop for RealLock {
-    /// Closing is not enough: a child process that another thread is starting shares the lock until its `exec`.
+    /// Closing is not enough: a child process that another thread is starting shares the lock until its
+    /// `exec`.
     fn drop(&mut self) {
         drop(self.0.unlock());
     }
@@ -205,8 +207,8 @@ impl VfsFile for RealFile {
         platform::sync_data(&self.0)
     }
 
-    // One page at a time. A larger write is cached as one large folio, and every later write to a part of it then counts as a write of
-    // all of it in the process's I/O statistics.
+    // One page at a time. A larger write is cached as one large folio, and every later write to a part of it
+    // then counts as a write of all of it in the process's I/O statistics.
     fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         const PAGE: [u8; 4096] = [0; 4096];
         let mut at = from;

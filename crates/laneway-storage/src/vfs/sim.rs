@@ -4,7 +4,9 @@ mod disk;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::disk::{Coin, Content, Inode, State, power_is_off};
 use super::{Vfs, VfsFile, VfsLock};
@@ -19,8 +21,8 @@ pub enum Crash {
     Process,
     /// Power is lost, and with it everything that was not synced.
     Synced,
-    /// Power is lost; of what was not synced an arbitrary part is kept: any sectors of each file, and the first few
-    /// changes of names.
+    /// Power is lost; of what was not synced an arbitrary part is kept: any sectors of each file, and the
+    /// first few changes of names.
     Torn {
         /// Decides which.
         seed: u64,
@@ -57,8 +59,8 @@ impl SimVfs {
         self.lock().operations
     }
 
-    /// Powers the machine off at that operation: it is left undone or half done, and fails, as does every later call
-    /// until [`SimVfs::crash`].
+    /// Powers the machine off at that operation: it is left undone or half done, and fails, as does every
+    /// later call until [`SimVfs::crash`].
     pub fn power_off_at(&self, operation: u64) {
         self.lock().power_off_at = Some(operation);
     }
@@ -113,8 +115,8 @@ impl SimVfs {
         self.lock().syncs
     }
 
-    /// Makes that [`VfsFile::sync_data`] call (from 0) fail once, as Linux does it: the pages count as clean afterwards
-    /// and can still be read, yet never reach the disk unless written anew.
+    /// Makes that [`VfsFile::sync_data`] call (from 0) fail once, as Linux does it: the pages count as clean
+    /// afterwards and can still be read, yet never reach the disk unless written anew.
     pub fn fail_sync_at(&self, sync: u64) {
         self.lock().sync_fails_at = Some(sync);
     }
@@ -129,8 +131,8 @@ impl SimVfs {
         self.lock().used_bytes()
     }
 
-    /// Takes the machine (or only the process) down and up again. Handles and locks from before are dead; a set
-    /// [`SimVfs::power_off_at`] is forgotten. Tells what was lost.
+    /// Takes the machine (or only the process) down and up again. Handles and locks from before are dead; a
+    /// set [`SimVfs::power_off_at`] is forgotten. Tells what was lost.
     pub fn crash(&self, crash: Crash) -> Lost {
         let mut state = self.lock();
         state.epoch += 1;
@@ -154,7 +156,8 @@ impl SimVfs {
         lost
     }
 
-    /// Changes bytes on the disk behind everybody's back: bit rot, or a test's own torn write. Grows the file if need be.
+    /// Changes bytes on the disk behind everybody's back: bit rot, or a test's own torn write. Grows the file
+    /// if need be.
     pub fn corrupt(&self, path: &Path, at: usize, bytes: &[u8]) {
         let state = self.lock();
         let mut content = state
@@ -200,7 +203,7 @@ impl SimVfs {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn handle(&self, state: &State, inode: Arc<Inode>, writable: bool) -> Arc<dyn VfsFile> {

@@ -1,15 +1,18 @@
-//! Lets a thread that has nothing else to do write the log, which saves waking the writer's thread and being woken by it.
+//! Lets a thread that has nothing else to do write the log, which saves waking the writer's thread and being
+//! woken by it.
 
-use std::sync::{Mutex, Weak};
+use std::sync::Weak;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::Wal;
 
 /// Copying more would keep the thread from its own work for longer than a hand-over takes.
 pub(super) const INLINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Asked when a small write is queued while the writer's thread sleeps. `true` promises a call of [`Wal::write_inline`] or
-/// [`Wal::wake_writer`] soon, and the thread is left asleep.
+/// Asked when a small write is queued while the writer's thread sleeps. `true` promises a call of
+/// [`Wal::write_inline`] or [`Wal::wake_writer`] soon, and the thread is left asleep.
 pub(super) type TakesWrite = Box<dyn Fn() -> bool + Send + Sync>;
 
 #[doc(hidden)]
@@ -19,8 +22,8 @@ impl Wal {
         drop(self.handle.shared.takes_write.set(Box::new(takes_write)));
     }
 
-    /// Writes and syncs what is queued, on this thread. Blocks, but never waits for the writer's thread: if that is at
-    /// work, it looks at the queue again before it sleeps.
+    /// Writes and syncs what is queued, on this thread. Blocks, but never waits for the writer's thread: if
+    /// that is at work, it looks at the queue again before it sleeps.
     pub fn write_inline(&self) {
         let writer = self.handle.threaded.get().and_then(Weak::upgrade);
         match writer.as_deref().map(Mutex::try_lock) {

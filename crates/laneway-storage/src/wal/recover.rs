@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use laneway_core::ids::PartitionId;
+use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::buffer::SegmentBuffer;
 use super::format::{Metadata, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};

@@ -8,12 +8,11 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{
-    Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::buffer::SegmentBuffer;
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind};
@@ -74,15 +73,15 @@ impl Shared {
     }
 
     pub(crate) fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     pub(crate) fn log_read(&self) -> RwLockReadGuard<'_, LogState> {
-        self.log.read().unwrap_or_else(PoisonError::into_inner)
+        self.log.read()
     }
 
     pub(crate) fn log_write(&self) -> RwLockWriteGuard<'_, LogState> {
-        self.log.write().unwrap_or_else(PoisonError::into_inner)
+        self.log.write()
     }
 
     /// Queues the operation that `make` returns. `make` runs under the queue's lock, so the in-memory index
@@ -135,7 +134,7 @@ impl Shared {
         &self,
         access: impl FnOnce(&mut BTreeMap<PartitionId, RecoveredPartition>) -> T,
     ) -> T {
-        access(&mut self.latest.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.latest.lock())
     }
 
     /// Takes everything that is queued. Committed positions alone cause no write, unless the log is closing.
@@ -156,7 +155,7 @@ impl Shared {
         let mut queue = self.queue();
         while queue.items.is_empty() && !queue.closing {
             queue.writer_waits = true;
-            queue = self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            self.wake.wait(&mut queue);
         }
         queue.writer_waits = false;
         !queue.items.is_empty()
@@ -164,7 +163,7 @@ impl Shared {
 
     /// Releases the directory's lock. Nothing may be written afterwards.
     pub(crate) fn unlock(&self) {
-        drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.lock.lock().take());
     }
 
     pub(crate) fn close(&self) {

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
+use parking_lot::Mutex;
 
 use super::batch::{Batch, BatchEntry};
 use super::format::{

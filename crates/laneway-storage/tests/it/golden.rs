@@ -1,5 +1,6 @@
-//! Bytes of each persisted version still decode, and are still what is written. `LANEWAY_BLESS=1` writes files that are
-//! missing; a file that exists is never changed: a new format gets a new version and a new file.
+//! Bytes of each persisted version still decode, and are still what is written. `LANEWAY_BLESS=1` writes
+//! files that are missing; a file that exists is never changed: a new format gets a new version and a new
+//! file.
 
 use std::path::{Path, PathBuf};
 

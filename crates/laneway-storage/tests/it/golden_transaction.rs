@@ -1,4 +1,5 @@
-//! The stored forms of transactions with message queues. The rows come from a machine that has applied the commands.
+//! The stored forms of transactions with message queues. The rows come from a machine that has applied the
+//! commands.
 
 use std::sync::Arc;
 

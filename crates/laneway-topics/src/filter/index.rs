@@ -1,7 +1,7 @@
 //! Finds the matching policies among many, without evaluating each.
 //!
-//! Each rule that needs a value in the message gets a bit. One walk over the message sets the bits of the rules that its values
-//! meet, and only a policy that has all its bits is then evaluated.
+//! Each rule that needs a value in the message gets a bit. One walk over the message sets the bits of the
+//! rules that its values meet, and only a policy that has all its bits is then evaluated.
 
 use std::collections::HashMap;
 
@@ -141,7 +141,8 @@ impl Field {
     }
 }
 
-/// False if the rule can hold for a message that has none of its keys. The walk does not follow paths, so it may miss theirs.
+/// False if the rule can hold for a message that has none of its keys. The walk does not follow paths, so it
+/// may miss theirs.
 fn needs_value(rule: &Rule) -> bool {
     match rule {
         Rule::Leaf(key, _) | Rule::Nested(key, _) if key.is_path => false,

@@ -9,7 +9,8 @@ use serde_json::{Map, Value};
 
 use super::Scope;
 
-/// Each item of an array meets each condition on its key, so one message could otherwise hold a thread for minutes.
+/// Each item of an array meets each condition on its key, so one message could otherwise hold a thread for
+/// minutes.
 pub(crate) const COMPARISONS_MAX: usize = 2_000_000;
 
 /// Each part is parsed once, when the first policy needs it.

@@ -11,7 +11,8 @@ use rsa::sha2::Sha256;
 const SHA256_WITH_RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.11");
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// Returns PEM. Receivers trust it for the URL that it comes from, so it has no issuer of note and never expires.
+/// Returns PEM. Receivers trust it for the URL that it comes from, so it has no issuer of note and never
+/// expires.
 pub(super) fn self_signed(key: &PrivateKey) -> Result<String, Box<dyn Error>> {
     let algorithm = sequence(&[&SHA256_WITH_RSA.to_der()?, &Null.to_der()?])?;
     let common_name = sequence(&[

@@ -1,6 +1,7 @@
 //! Lets one subscription of a socket have a single message outstanding while the others wait.
 //!
-//! A consumer that crashes takes all of its unacknowledged messages with it. Only a message that was alone can be blamed.
+//! A consumer that crashes takes all of its unacknowledged messages with it. Only a message that was alone
+//! can be blamed.
 
 use std::collections::BTreeSet;
 

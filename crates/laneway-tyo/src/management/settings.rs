@@ -65,7 +65,8 @@ impl Broker {
         Ok(Arc::clone(&cached))
     }
 
-    /// The settings with every committed change. This needs a quorum, unless nobody could have signed a change.
+    /// The settings with every committed change. This needs a quorum, unless nobody could have signed a
+    /// change.
     pub(crate) async fn current_auth(&self) -> Result<Arc<AuthSettings>> {
         if self.options.auth.enabled || !self.options.auth.tokens.is_empty() {
             self.store.registry.sync(AUTH_CHANGES).await?;

@@ -16,7 +16,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
 const ROOM_WAIT: Duration = Duration::from_secs(30);
 
 impl Session {
-    /// Reserves room for a whole transfer at its first chunk, so that unfinished transfers cannot block each other.
+    /// Reserves room for a whole transfer at its first chunk, so that unfinished transfers cannot block each
+    /// other.
     pub(super) async fn add_chunk(&mut self, chunk: &Fields) -> Result<Option<String>> {
         let (result, started) = (self.chunks.add(chunk), Instant::now());
         while !self

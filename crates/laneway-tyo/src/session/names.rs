@@ -19,7 +19,8 @@ use crate::subscription::ANONYMOUS;
 
 /// Names and subscriptions of one socket.
 const REGISTRATIONS_MAX: usize = 1_000;
-/// A name is free once its holder's node has been silent for this long. A newcomer waits that out before it is rejected.
+/// A name is free once its holder's node has been silent for this long. A newcomer waits that out before it
+/// is rejected.
 const NAME_LEASE: Duration = Duration::from_millis(900);
 
 impl Session {
@@ -190,7 +191,8 @@ impl Session {
         if !directory.sockets.contains_key(&self.address) {
             return;
         }
-        // A remembered subscription takes memory on every node, and gets a queue with its first guaranteed message.
+        // A remembered subscription takes memory on every node, and gets a queue with its first guaranteed
+        // message.
         if !self.client.flow.trusted.load(SeqCst) {
             for active in self.subscriptions.values() {
                 let change = Change::Unsubscribe(Arc::clone(&active.subscription));

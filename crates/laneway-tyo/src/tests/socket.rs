@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
@@ -38,7 +39,7 @@ impl Socket {
         let ((events, incoming), shared) = (channel(), Arc::clone(&writer));
         std::thread::spawn(move || {
             while let Ok(Message::Text(packet)) = reader.read() {
-                let send = |text: &str| drop(shared.lock().unwrap().send(text.into()));
+                let send = |text: &str| drop(shared.lock().send(text.into()));
                 match packet.as_bytes() {
                     [b'0', ..] => send("40"),
                     b"2" => send("3"),
@@ -68,13 +69,13 @@ impl Socket {
     }
 
     fn send(&self, packet: String) {
-        drop(self.writer.lock().unwrap().send(packet.into()));
+        drop(self.writer.lock().send(packet.into()));
     }
 
     /// Writes bytes outside any frame, in a thread, because the server may not read them.
     pub(crate) fn write_raw(&self, bytes: Vec<u8>) {
         let writer = Arc::clone(&self.writer);
-        let mut stream = writer.lock().unwrap().get_ref().try_clone().unwrap();
+        let mut stream = writer.lock().get_ref().try_clone().unwrap();
         std::thread::spawn(move || stream.write_all(&bytes));
     }
 
@@ -131,7 +132,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        drop(self.writer.lock().unwrap().get_ref().shutdown(Shutdown::Both));
+        drop(self.writer.lock().get_ref().shutdown(Shutdown::Both));
     }
 }
 

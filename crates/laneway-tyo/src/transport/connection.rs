@@ -1,12 +1,14 @@
-//! What the layers of one TCP connection share: the socket that it carries, and the size of the message that is arriving.
+//! What the layers of one TCP connection share: the socket that it carries, and the size of the message that
+//! is arriving.
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::{Arc, Mutex};
 
 use futures_util::task::AtomicWaker;
 use laneway_node::budget::ConnectionCharge;
+use parking_lot::Mutex;
 
 use crate::broker::{Broker, lock};
 use crate::budget::{Charge, FRAME_BYTES_MAX};
@@ -77,7 +79,8 @@ impl Connection {
         lock(&self.state).buffers.grow(TLS_BYTES);
     }
 
-    /// Charges the buffers that hold heads and small messages. Without memory, that is an error on a socket that is not trusted.
+    /// Charges the buffers that hold heads and small messages. Without memory, that is an error on a socket
+    /// that is not trusted.
     pub(super) fn record_read(&self, bytes: usize, flow: Option<&Flow>) -> io::Result<()> {
         let state = &mut *lock(&self.state);
         state.arrived = state.arrived.saturating_add(bytes);
@@ -141,8 +144,8 @@ impl Connection {
         state.charge.resize(0);
     }
 
-    /// Whether reading may go on now. A large message is charged to the budget before it is read, and is an error on a
-    /// socket that is not trusted.
+    /// Whether reading may go on now. A large message is charged to the budget before it is read, and is an
+    /// error on a socket that is not trusted.
     pub(super) fn may_read(&self, flow: Option<&Flow>) -> io::Result<bool> {
         // In this order, because an event that admits the socket counts as unprocessed until it has done so.
         let unprocessed = flow.map_or(0, |flow| flow.unprocessed.load(SeqCst));

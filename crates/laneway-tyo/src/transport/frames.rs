@@ -1,5 +1,5 @@
-//! Reads the sizes of WebSocket messages from their frame headers. The Socket.IO library has one size limit for all
-//! sockets, and reports a message only when it is whole.
+//! Reads the sizes of WebSocket messages from their frame headers. The Socket.IO library has one size limit
+//! for all sockets, and reports a message only when it is whole.
 
 use std::io::{self, Cursor};
 use std::pin::Pin;

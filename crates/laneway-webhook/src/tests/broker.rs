@@ -58,7 +58,8 @@ impl Broker {
     }
 
     pub(super) async fn restart_dispatcher(&mut self, options: Options) {
-        // The new one first looks for subscriptions after a pause, by which time the old one has been told to stop.
+        // The new one first looks for subscriptions after a pause, by which time the old one has been told to
+        // stop.
         let new = Dispatcher::start_with(self.node.clone(), options);
         std::mem::replace(&mut self.dispatcher, new).shutdown().await;
     }

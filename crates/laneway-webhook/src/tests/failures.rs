@@ -144,7 +144,8 @@ async fn blocked_address_costs_no_receive() {
     let dir = tempfile::tempdir().unwrap();
     let mut broker = Broker::start(dir.path()).await;
     broker.standard_queue("dead").await;
-    // The first is blocked before a receive. The second is a name that this machine resolves by itself, and passes that check.
+    // The first is blocked before a receive. The second is a name that this machine resolves by itself, and
+    // passes that check.
     for (name, host) in [("address", "127.0.0.1"), ("name", "localhost")] {
         let mut policy = crate::AddressPolicy::default();
         if name == "name" {

@@ -8,8 +8,8 @@ use serde::de::{Deserializer, Error, Unexpected, Visitor};
 
 use crate::value::Text;
 
-/// A string in which each unpaired surrogate becomes U+FFFD. JavaScript, Java and C# leave one when they cut a text in the
-/// middle of an emoji.
+/// A string in which each unpaired surrogate becomes U+FFFD. JavaScript, Java and C# leave one when they cut
+/// a text in the middle of an emoji.
 ///
 /// Not for names, ids or payloads: two different ids would become one, and a payload would change.
 pub(crate) struct FreeText(String);
@@ -28,7 +28,8 @@ impl From<FreeText> for Text<'_> {
 
 impl<'de> Deserialize<'de> for FreeText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // serde_json allows unpaired surrogates only in a string that is read as bytes, and gives them as WTF-8.
+        // serde_json allows unpaired surrogates only in a string that is read as bytes, and gives them as
+        // WTF-8.
         deserializer.deserialize_bytes(FreeTextVisitor).map(Self)
     }
 }

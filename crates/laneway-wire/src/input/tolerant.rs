@@ -1,7 +1,8 @@
 //! Reading the types that requests and responses share.
 //!
-//! Such a type denies unknown fields, so that a request or a file with a mistyped setting fails. A response of a later
-//! release may have new fields, so a response type reads it through this module, which skips them at every depth.
+//! Such a type denies unknown fields, so that a request or a file with a mistyped setting fails. A response
+//! of a later release may have new fields, so a response type reads it through this module, which skips them
+//! at every depth.
 
 use std::cell::Cell;
 

@@ -1,5 +1,5 @@
-//! Keys of Queen's API that Laneway does not implement. Other unknown keys are ignored, but ignoring one of these would carry out
-//! part of a request and report success.
+//! Keys of Queen's API that Laneway does not implement. Other unknown keys are ignored, but ignoring one of
+//! these would carry out part of a request and report success.
 
 use std::cell::Cell;
 

@@ -1,6 +1,7 @@
 //! Alternative spellings of booleans, durations and names.
 //!
-//! Each type here parses one kind of value and converts into the type of the field ([`optional`], [`required`]).
+//! Each type here parses one kind of value and converts into the type of the field ([`optional`],
+//! [`required`]).
 
 use std::borrow::Cow;
 use std::fmt;
@@ -20,7 +21,8 @@ pub fn boolean(word: &str) -> Option<bool> {
     }
 }
 
-/// Parses a duration such as `30s` or `1h 30m` into a number of `unit`s, rounded up. A bare integer is that number.
+/// Parses a duration such as `30s` or `1h 30m` into a number of `unit`s, rounded up. A bare integer is that
+/// number.
 pub fn duration(text: &str, unit: Duration) -> Option<i64> {
     let text = text.trim();
     text.parse().ok().or_else(|| {
@@ -122,7 +124,8 @@ impl Visitor<'_> for FlagVisitor {
     }
 }
 
-/// An integer number of units, or a string that [`duration`] accepts. With `FRACTIONS`, any number, rounded up.
+/// An integer number of units, or a string that [`duration`] accepts. With `FRACTIONS`, any number, rounded
+/// up.
 pub(crate) struct Units<const UNIT_MS: u64, const FRACTIONS: bool>(Int);
 
 pub(crate) type Millis = Units<1, false>;

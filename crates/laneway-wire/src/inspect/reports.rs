@@ -1,4 +1,5 @@
-//! What is stuck, why a queue needs attention, and its history. Some types extend a released one, and keep its schema's name.
+//! What is stuck, why a queue needs attention, and its history. Some types extend a released one, and keep
+//! its schema's name.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,9 +12,11 @@ use crate::queues::Rate;
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Unsettled {
-    /// Estimated age of the oldest message that is not settled, whether it is ready, in flight or held back; 0 if none.
+    /// Estimated age of the oldest message that is not settled, whether it is ready, in flight or held back;
+    /// 0 if none.
     pub oldest_unsettled_age_ms: Option<u64>,
-    /// Lanes or FIFO groups whose first unsettled message has failed or timed out. In a standard queue, such messages.
+    /// Lanes or FIFO groups whose first unsettled message has failed or timed out. In a standard queue, such
+    /// messages.
     pub stuck_lanes: Option<u64>,
 }
 
@@ -93,14 +96,17 @@ pub struct OverviewReport {
     pub unsettled: Unsettled,
     /// The worst ten of the queues that need attention.
     pub attention: QueueReports,
-    /// Names that both a lane queue and a message queue have, the first hundred in order. The two share no messages.
+    /// Names that both a lane queue and a message queue have, the first hundred in order. The two share no
+    /// messages.
     #[serde(default)]
     pub twins: Vec<String>,
     /// The five largest backlogs.
     pub busiest: Vec<QueueReport>,
-    /// The totals of the last hour, oldest first, except while partitions were down. Needs the monitor permission.
+    /// The totals of the last hour, oldest first, except while partitions were down. Needs the monitor
+    /// permission.
     pub timeline: Vec<TimelinePoint>,
-    /// The nodes whose memory for stored state is full. Needs the monitor permission. Absent if there are none.
+    /// The nodes whose memory for stored state is full. Needs the monitor permission. Absent if there are
+    /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub full_nodes: Vec<FullNode>,
 }

@@ -13,7 +13,8 @@ words! {
 }
 
 words! {
-    /// Why a message is not being delivered. `key…` are the per-key limits, and `uniqueKey` is an earlier message with that key.
+    /// Why a message is not being delivered. `key…` are the per-key limits, and `uniqueKey` is an earlier
+    /// message with that key.
     #[non_exhaustive]
     WaitingFor {
         Time = "time", Retry = "retry", Paused = "paused", Group = "group", UniqueKey = "uniqueKey", Priority = "priority",
@@ -40,7 +41,8 @@ pub struct JobBatch {
 pub struct JobMessage {
     /// Any text.
     pub body: String,
-    /// At most 10. Names that start with the cluster's `attribute_prefix`, by default `laneway.`, are reserved.
+    /// At most 10. Names that start with the cluster's `attribute_prefix`, by default `laneway.`, are
+    /// reserved.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     #[serde(deserialize_with = "super::message::attributes")]
     pub attributes: Attributes,
@@ -62,7 +64,8 @@ pub struct JobMessage {
     /// Standard queues only: 0, the default, to 9, which is delivered first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
-    /// Standard queues only: up to 128 characters. While a message with this key is in the queue, the send is a duplicate.
+    /// Standard queues only: up to 128 characters. While a message with this key is in the queue, the send is
+    /// a duplicate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub unique_key: Option<String>,
@@ -178,7 +181,8 @@ pub struct Rate {
     #[serde(deserialize_with = "super::required_seconds")]
     pub per: u32,
     /// How many deliveries can come at once after a lull, on top of the rate: up to `count`, which is the
-    /// default. With 0 they are spread out, and no span of `per` has more than `count`. Needs feature level 4.
+    /// default. With 0 they are spread out, and no span of `per` has more than `count`. Needs feature
+    /// level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burst: Option<u32>,
 }

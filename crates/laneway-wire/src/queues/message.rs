@@ -33,7 +33,8 @@ pub struct SendRequest {
 pub struct SendMessage {
     /// Any text.
     pub body: String,
-    /// At most 10. Names that start with the cluster's `attribute_prefix`, by default `laneway.`, are reserved.
+    /// At most 10. Names that start with the cluster's `attribute_prefix`, by default `laneway.`, are
+    /// reserved.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     #[serde(deserialize_with = "attributes")]
     pub attributes: Attributes,
@@ -123,7 +124,8 @@ pub struct ReceiveOptions {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "super::settle::optional_receipts")]
     pub ack: Vec<String>,
-    /// Returns at most one message of each group. It needs a FIFO queue, and a request without an idempotency key.
+    /// Returns at most one message of each group. It needs a FIFO queue, and a request without an idempotency
+    /// key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub one_per_group: bool,
 }

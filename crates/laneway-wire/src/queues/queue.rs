@@ -26,8 +26,8 @@ words! {
 }
 
 words! {
-    /// What happens to a message that has spent its retries. With `park` it stays at the head of its lane or FIFO group,
-    /// which stops until it is resumed.
+    /// What happens to a message that has spent its retries. With `park` it stays at the head of its lane or
+    /// FIFO group, which stops until it is resumed.
     #[non_exhaustive]
     OnExhausted { DeadLetter = "deadLetter", Park = "park" }
 }
@@ -96,7 +96,8 @@ pub struct QueueSettings {
     /// At most 50, shared with SQS. They replace all earlier tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<BTreeMap<String, String>>,
-    /// The attributes of SQS that have no field here, such as `ReceiveMessageWaitTimeSeconds`. They replace all earlier ones.
+    /// The attributes of SQS that have no field here, such as `ReceiveMessageWaitTimeSeconds`. They replace
+    /// all earlier ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sqs_attributes: Option<BTreeMap<String, String>>,
 }

@@ -13,8 +13,8 @@ words! {
 }
 
 words! {
-    /// What a redrive does with a message that is older than its destination's retention: delete it, leave it in the
-    /// dead-letter queue, or move it and restart its retention.
+    /// What a redrive does with a message that is older than its destination's retention: delete it, leave it
+    /// in the dead-letter queue, or move it and restart its retention.
     #[non_exhaustive]
     OnExpired { Drop = "drop", Skip = "skip", Renew = "renew" }
 }
@@ -74,7 +74,8 @@ pub struct Redrive {
     pub max_messages_per_second: u32,
     /// Messages moved.
     pub moved: u64,
-    /// Messages left behind: in flight, not dead letters, without a queue to go to, or expired under `onExpired: skip`.
+    /// Messages left behind: in flight, not dead letters, without a queue to go to, or expired under
+    /// `onExpired: skip`.
     pub skipped: u64,
     /// Messages dropped because they were older than the destination's retention.
     pub expired: u64,

@@ -21,7 +21,8 @@ pub struct SubscriptionRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub timeout: Option<u32>,
-    /// Key of the `Laneway-Signature` header, 1 to 1024 bytes. It is never returned. Without it deliveries are not signed.
+    /// Key of the `Laneway-Signature` header, 1 to 1024 bytes. It is never returned. Without it deliveries
+    /// are not signed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
 }
@@ -48,11 +49,12 @@ pub struct SubscriptionSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub timeout: Option<u32>,
-    /// Key of the `Laneway-Signature` header, 1 to 1024 bytes. It is never returned. Without it deliveries are not signed.
+    /// Key of the `Laneway-Signature` header, 1 to 1024 bytes. It is never returned. Without it deliveries
+    /// are not signed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Headers of every delivery, such as `Authorization`: at most 10, of 8192 bytes together. Their values are stored
-    /// encrypted and are never returned.
+    /// Headers of every delivery, such as `Authorization`: at most 10, of 8192 bytes together. Their values
+    /// are stored encrypted and are never returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headers: Option<BTreeMap<String, String>>,
 }
@@ -92,7 +94,8 @@ pub struct Subscription {
     pub id: String,
     /// The queue that it receives from.
     pub queue_id: String,
-    /// Where messages are sent. For a caller who may not manage subscriptions, `***` replaces the path and query.
+    /// Where messages are sent. For a caller who may not manage subscriptions, `***` replaces the path and
+    /// query.
     pub url: String,
     /// Concurrent requests.
     pub max_in_flight: u32,
@@ -123,7 +126,8 @@ pub struct SubscriptionPage {
 pub enum SubscriptionState {
     /// The last attempt succeeded.
     Active,
-    /// The delivering node has made no attempt: the subscription is new, or that node has restarted or taken it over.
+    /// The delivering node has made no attempt: the subscription is new, or that node has restarted or taken
+    /// it over.
     Untried,
     /// The last attempt failed.
     Failing,

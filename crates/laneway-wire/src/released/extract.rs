@@ -1,6 +1,7 @@
 //! Reads `onExhausted` beside the fields of a released struct.
 //!
-//! With `#[serde(flatten)]`, the struct could neither reject unknown keys nor accept other spellings of its own.
+//! With `#[serde(flatten)]`, the struct could neither reject unknown keys nor accept other spellings of its
+//! own.
 
 use std::fmt;
 

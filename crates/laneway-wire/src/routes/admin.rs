@@ -1,4 +1,5 @@
-//! Routes for health checks, metrics and operators. Without authentication, `/admin` serves only the node's own machine.
+//! Routes for health checks, metrics and operators. Without authentication, `/admin` serves only the node's
+//! own machine.
 
 use serde_json::{Map, Value};
 

@@ -1,4 +1,5 @@
-//! What pushes and transactions have gained since their types were released. The gateway reads these members in a second pass.
+//! What pushes and transactions have gained since their types were released. The gateway reads these members
+//! in a second pass.
 
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::de::IgnoredAny;
@@ -106,7 +107,8 @@ pub enum MessageOperationResult {
         message_id: Option<String>,
         /// Its unique key is taken, or an earlier message of the transaction has its dedup id.
         duplicate: bool,
-        /// Only if it was sent with `keep`. For a duplicate, the id of the first message's job, if it has one.
+        /// Only if it was sent with `keep`. For a duplicate, the id of the first message's job, if it has
+        /// one.
         #[serde(skip_serializing_if = "Option::is_none")]
         job_id: Option<String>,
     },

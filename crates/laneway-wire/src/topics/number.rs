@@ -30,7 +30,8 @@ impl AttributeNumber {
         &self.0
     }
 
-    /// Whether the broker accepts it: 0, or at most 38 significant digits and a magnitude from 1e-128 to 1e126.
+    /// Whether the broker accepts it: 0, or at most 38 significant digits and a magnitude from 1e-128 to
+    /// 1e126.
     pub fn is_in_range(&self) -> bool {
         let unsigned = self.0.trim_start_matches('-');
         let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));

@@ -1,6 +1,7 @@
 //! Builds and runs the Dockerfile without a container engine or an image registry.
 //!
-//! Both base images are stood in for by a Debian from `debootstrap`. The Rust one also gets this machine's toolchain.
+//! Both base images are stood in for by a Debian from `debootstrap`. The Rust one also gets this machine's
+//! toolchain.
 
 use std::fs;
 use std::path::Path;

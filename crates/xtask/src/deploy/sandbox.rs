@@ -1,4 +1,5 @@
-//! Runs containers as processes. Their ports become free loopback ports, and their mounts become scratch directories.
+//! Runs containers as processes. Their ports become free loopback ports, and their mounts become scratch
+//! directories.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -17,7 +17,8 @@ use super::{Dist, VERSION, npm, python, system};
 use crate::broker::Broker;
 use crate::repo::{self, command, say};
 
-/// From an empty folder to a job's result. It should take under a minute, but a busy machine must not fail the check.
+/// From an empty folder to a job's result. It should take under a minute, but a busy machine must not fail
+/// the check.
 const FIRST_JOB_MAX: Duration = Duration::from_secs(300);
 
 /// The starts of the names of variables that a new user's machine would not have.

@@ -52,7 +52,8 @@ impl Compiler {
         let mut cargo = self.zigbuild.as_ref().map_or_else(repo::cargo, command);
         // Selecting only this package keeps out the features that tests need.
         cargo.args([subcommand, "--release", "--locked", "--package", "laneway-server"]);
-        // Naming the target keeps RUSTFLAGS away from build scripts and macros, whose counts would join a profile.
+        // Naming the target keeps RUSTFLAGS away from build scripts and macros, whose counts would join a
+        // profile.
         cargo.arg("--target");
         if self.uses_zig() {
             cargo.arg(format!("{}.2.{GLIBC_MINOR}", self.triple));
@@ -70,7 +71,8 @@ impl Compiler {
     }
 }
 
-/// Copies a binary without its debug information. Unlike the system's `strip`, Rust's tool reads those of every processor.
+/// Copies a binary without its debug information. Unlike the system's `strip`, Rust's tool reads those of
+/// every processor.
 pub(super) fn strip_debug(from: &Path, to: &Path) -> Result<()> {
     let sysroot = repo::output(command("rustc").args(["--print", "sysroot"]))?;
     let mut objcopy = command(toolchain_tool("rust-objcopy")?);

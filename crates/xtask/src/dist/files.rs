@@ -21,7 +21,8 @@ pub(super) fn copy(from: &Path, to: PathBuf) -> Result<()> {
     Ok(())
 }
 
-/// Copies only the files that git tracks, so that keys made beside an example and old build output are never shipped.
+/// Copies only the files that git tracks, so that keys made beside an example and old build output are never
+/// shipped.
 pub(super) fn copy_tracked(from: &Path, paths: &[&str], to: &Path) -> Result<()> {
     let tracked = repo::output(
         command("git")

@@ -28,7 +28,8 @@ pub(super) fn build(compiler: &Compiler) -> Result<PathBuf> {
 
     let mut flags = vec!["-Cprofile-generate"];
     if compiler.uses_zig() {
-        // zig cannot link the profiler's runtime. The linker changes no function's name, so the profile still fits.
+        // zig cannot link the profiler's runtime. The linker changes no function's name, so the profile still
+        // fits.
         flags.push("-Clinker=cc");
     }
     let instrumented = build_with(compiler, &flags, &[])?;
@@ -39,7 +40,8 @@ pub(super) fn build(compiler: &Compiler) -> Result<PathBuf> {
             .args([&profile, &counts]),
     )?;
 
-    // Setting LTO in a cargo profile would rename the functions, unless the slow instrumented build had it too.
+    // Setting LTO in a cargo profile would rename the functions, unless the slow instrumented build had it
+    // too.
     let profile_use = format!("-Cprofile-use={}", profile.display());
     let mut link_flags = vec!["-Clto=thin".to_owned()];
     link_flags.extend(cold_functions_flag(compiler));
@@ -87,7 +89,8 @@ fn build_with(compiler: &Compiler, flags: &[&str], link_flags: &[String]) -> Res
     }
     let mut build = compiler.cargo("rustc");
     build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
-    // LTO optimizes all crates at the binary's level, which the release profile lowers. A profile fits only its own level.
+    // LTO optimizes all crates at the binary's level, which the release profile lowers. A profile fits only
+    // its own level.
     build.args(["--bin", "laneway", "--", "-Copt-level=3"]);
     repo::run(build.args(link_flags))?;
     Ok(compiler.binary())

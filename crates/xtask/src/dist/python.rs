@@ -66,7 +66,8 @@ struct Audit {
     overall_tag: String,
 }
 
-/// Writes the wheel with the binary. On Linux, returns the `N` of the glibc 2.`N` that auditwheel finds it to need.
+/// Writes the wheel with the binary. On Linux, returns the `N` of the glibc 2.`N` that auditwheel finds it to
+/// need.
 pub(super) fn write_server_wheel(dist: &Dist, tools: &Tools) -> Result<Option<u32>> {
     let root = dist.work.join("wheel");
     let scripts = root.join(format!("laneway_server-{VERSION}.data/scripts"));
@@ -90,7 +91,8 @@ pub(super) fn write_server_wheel(dist: &Dist, tools: &Tools) -> Result<Option<u3
     Ok(Some(glibc_minor))
 }
 
-/// Writes a wheel for any platform, whose `laneway` only says what to do. Installers prefer one with a binary.
+/// Writes a wheel for any platform, whose `laneway` only says what to do. Installers prefer one with a
+/// binary.
 pub(super) fn write_fallback_wheel(dist: &Dist, tools: &Tools) -> Result<()> {
     let root = dist.work.join("fallback-wheel");
     copy(

@@ -1,7 +1,7 @@
 //! Scenarios that disturb the nodes while producers and workers run.
 //!
-//! Producers run until the faults are over, and each step waits for their progress. So every fault meets traffic, however
-//! slow the machine is.
+//! Producers run until the faults are over, and each step waits for their progress. So every fault meets
+//! traffic, however slow the machine is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,8 @@ const PAUSE_MS: u32 = 700;
 /// Leaves time within a lease to give up on a hung node.
 pub(super) const REQUEST_TIMEOUT_MS: u32 = 4000;
 
-/// Outlasts a failover, so no handler has a reason to run twice. A receive whose response is lost delays its messages this long.
+/// Outlasts a failover, so no handler has a reason to run twice. A receive whose response is lost delays its
+/// messages this long.
 const LEASE_SECONDS: u32 = 20;
 
 pub(super) fn kills(cluster: &mut Cluster, subjects: &[Subject]) -> Result<()> {
@@ -35,7 +36,8 @@ pub(super) fn kills(cluster: &mut Cluster, subjects: &[Subject]) -> Result<()> {
     load.finish()
 }
 
-/// Sends and handlers go on while a node accepts connections and never responds. It then gets to its stale requests.
+/// Sends and handlers go on while a node accepts connections and never responds. It then gets to its stale
+/// requests.
 pub(super) fn hung_node(cluster: &mut Cluster, subjects: &[Subject]) -> Result<()> {
     let load = Load::start(subjects)?;
     cluster.node(1).signal(Signal::STOP)?;
@@ -140,7 +142,8 @@ fn wait_until_handled(subject: &Subject) -> Result<()> {
     })
 }
 
-/// No message was handled twice. With `is_ordered`, each lane's were handled one at a time, in order and without gaps.
+/// No message was handled twice. With `is_ordered`, each lane's were handled one at a time, in order and
+/// without gaps.
 fn check(events: &[Event], is_ordered: bool) -> Result<()> {
     let mut started = BTreeSet::new();
     let mut finished = BTreeMap::<&str, u64>::new();

@@ -107,7 +107,8 @@ pub(super) fn postpone(subject: &Subject) -> Result<()> {
     subject.expect("start", &[0, 1, 1, 2, 3, 4])
 }
 
-/// The running handler finishes, no other starts, and the prefetched rest comes back without using an attempt.
+/// The running handler finishes, no other starts, and the prefetched rest comes back without using an
+/// attempt.
 pub(super) fn sigterm(subject: &Subject) -> Result<()> {
     const SLOW: u64 = 20;
     // With a single attempt, a message that was charged one would never be handled.

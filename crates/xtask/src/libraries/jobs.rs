@@ -6,7 +6,8 @@ use serde_json::json;
 
 use super::subject::{Kind, Subject, expect_exit};
 
-/// One process sends a job and a workflow and then cancels a running job. Another, with a plain key, runs them.
+/// One process sends a job and a workflow and then cancels a running job. Another, with a plain key, runs
+/// them.
 pub(super) fn jobs(subject: &Subject) -> Result<()> {
     if subject.kind != Kind::Standard {
         return Ok(());

@@ -50,7 +50,8 @@ pub(super) fn install(languages: &[Language]) -> Result<Vec<Agent>> {
     languages.iter().map(agent).collect()
 }
 
-/// Needs [`install`]. The packages are checked side by side, because their tests mostly wait for leases and delays.
+/// Needs [`install`]. The packages are checked side by side, because their tests mostly wait for leases and
+/// delays.
 pub(super) fn check(languages: &[Language], binary: &Path) -> Result<()> {
     let has_typescript = languages.contains(&Language::Typescript);
     side_by_side(
@@ -175,7 +176,8 @@ fn typescript_agent() -> PathBuf {
 fn check_typescript(binary: &Path) -> Result<()> {
     run_generator(typescript_generator(), binary, &["--check"])?;
     let package = repo::root().join(TYPESCRIPT);
-    // `npm pack` has compiled the package. Compiling again would rewrite files that Python's tests are loading.
+    // `npm pack` has compiled the package. Compiling again would rewrite files that Python's tests are
+    // loading.
     run(npm(&package).args(["run", "lint", "--ignore-scripts"]))?;
     run(npm(&package)
         .args(["test", "--ignore-scripts"])
@@ -210,7 +212,8 @@ fn run_example(binary: &Path, interpreter: &Path, example: &str, project: &Path)
     Ok(())
 }
 
-/// npm cannot install from a subfolder. As the manual does, this makes a branch of the package's folder, in a clone.
+/// npm cannot install from a subfolder. As the manual does, this makes a branch of the package's folder, in a
+/// clone.
 fn typescript_branch(clone: &Path) -> Result<String> {
     run(repo::command("git")
         .args(["clone", "--quiet", "--bare", "--shared", "."])

@@ -1,7 +1,7 @@
 //! One language on one queue in one scenario: its agents, and what they have reported.
 //!
-//! An agent is a small program that uses only its library's public API. `chaos-tests/clients/libraries/README.md` has the
-//! protocol.
+//! An agent is a small program that uses only its library's public API.
+//! `chaos-tests/clients/libraries/README.md` has the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -75,7 +75,8 @@ impl Subject {
             queue,
             kind,
             api: api.clone(),
-            // A receive that times out strands its messages for a whole lease, so a slow node must not cause that.
+            // A receive that times out strands its messages for a whole lease, so a slow node must not cause
+            // that.
             timeout_ms: 60_000,
             agent: agent.clone(),
             parsed: Mutex::default(),
@@ -232,7 +233,8 @@ impl Subject {
         Ok(events.map(|event| (event.lane, event.n)).collect())
     }
 
-    /// Fails unless the events with this name are about these messages. Only a standard queue may change their order.
+    /// Fails unless the events with this name are about these messages. Only a standard queue may change
+    /// their order.
     pub(super) fn expect(&self, name: &str, expected: &[u64]) -> Result<()> {
         let mut found = self.numbers(name)?;
         if self.kind == Kind::Standard {

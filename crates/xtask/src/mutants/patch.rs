@@ -1,7 +1,9 @@
-//! A mutant's file: a summary line, a line `Test: CARGO_ARGUMENTS -- TEST_FUNCTION`, and a unified diff with one hunk.
+//! A mutant's file: a summary line, a line `Test: CARGO_ARGUMENTS -- TEST_FUNCTION`, and a unified diff with
+//! one hunk.
 //!
-//! Line numbers are ignored and the hunk must match exactly one place. So a patch needs little context (`git diff -U0` is often
-//! enough), survives nearby edits, and cannot drift to a similar line as it could with `git apply`.
+//! Line numbers are ignored and the hunk must match exactly one place. So a patch needs little context
+//! (`git diff -U0` is often enough), survives nearby edits, and cannot drift to a similar line as it could
+//! with `git apply`.
 
 use std::path::{Path, PathBuf};
 

@@ -67,7 +67,8 @@ impl Artifacts {
     }
 }
 
-/// Every platform builds the libraries and the launcher. The first folder's copy is taken, so that each run takes the same.
+/// Every platform builds the libraries and the launcher. The first folder's copy is taken, so that each run
+/// takes the same.
 fn verified_files(folder: &Path) -> Result<BTreeMap<String, PathBuf>> {
     let entries = fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))?;
     let mut jobs = entries

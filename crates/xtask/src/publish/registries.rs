@@ -1,6 +1,7 @@
 //! For each registry, the commands that upload what it lacks of a release.
 //!
-//! A version that a registry has with other content is an error: it comes from another build, or from someone else.
+//! A version that a registry has with other content is an error: it comes from another build, or from someone
+//! else.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -39,7 +40,8 @@ pub(super) fn crates(release: &Release) -> Result<Vec<Command>> {
     if missing.is_empty() {
         return Ok(Vec::new());
     }
-    // Cargo orders them by their dependencies. The workflow has compiled the packages in a job without credentials.
+    // Cargo orders them by their dependencies. The workflow has compiled the packages in a job without
+    // credentials.
     let mut publish = command("cargo publish --locked --no-verify", []);
     publish.args(missing);
     Ok(vec![publish])

@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use crate::repo;
 
-/// The version that `tag` names. Pre-releases are refused, because PyPI spells them differently from the other registries.
+/// The version that `tag` names. Pre-releases are refused, because PyPI spells them differently from the
+/// other registries.
 pub(super) fn of_tag(tag: &str) -> Result<&str> {
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     tag.strip_prefix('v')

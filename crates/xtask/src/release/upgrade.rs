@@ -17,8 +17,9 @@ use crate::release::{self, PREVIOUS_VERSION};
 use crate::repo::{self, run, say};
 use crate::walkthrough;
 
-/// The differences that are no faults, because they correct a wrong result or close a security hole. Each has the check
-/// that finds it, the name under which it is reported, and the reason. A new release starts with an empty list.
+/// The differences that are no faults, because they correct a wrong result or close a security hole. Each has
+/// the check that finds it, the name under which it is reported, and the reason. A new release starts with an
+/// empty list.
 const CORRECTIONS: &[(Check, &str, &str)] = &[];
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
@@ -34,7 +35,8 @@ const PAGES: [&str; 7] = [
 
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
-    /// A binary of the previous release, instead of building one. One of an earlier release leaves out `ctl` and `mixed`.
+    /// A binary of the previous release, instead of building one. One of an earlier release leaves out `ctl`
+    /// and `mixed`.
     #[arg(long, value_name = "PATH")]
     from_binary: Option<PathBuf>,
     /// Only these checks [default: all].

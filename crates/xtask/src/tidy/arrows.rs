@@ -8,7 +8,8 @@ use serde::Deserialize;
 use crate::Breach;
 use crate::repo::cargo;
 
-/// For each crate of ours the crates of ours that it may depend on. A new arrow needs a decision record in docs/adr/.
+/// For each crate of ours the crates of ours that it may depend on. A new arrow needs a decision record in
+/// docs/adr/.
 const ARROWS: &[(&str, &[&str])] = &[
     ("laneway-core", &[]),
     ("laneway-wire", &[]),
@@ -101,7 +102,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("laneway-rig", &[]),
     ("laneway-bench", &["laneway-client", "laneway-rig"]),
     ("xtask", &["laneway-rig"]),
-    ("base2histogram", &[]),
     ("test-features", &["laneway-node"]),
     (
         "laneway-fuzz",
@@ -184,7 +184,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("zstd", &["laneway-archive", "laneway-http"]),
 ];
 
-/// Crates whose whole list of outside dependencies is fixed: pure data, pure machines, and the rig, which xtask must build quickly.
+/// Crates whose whole list of outside dependencies is fixed: pure data, pure machines, and the rig, which
+/// xtask must build quickly.
 const CLOSED: [(&str, &[&str]); 3] = [
     ("laneway-rig", &["anyhow", "rustix", "serde_json"]),
     ("laneway-core", &["bytes", "serde", "thiserror", "xxhash-rust"]),

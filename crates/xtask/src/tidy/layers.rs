@@ -1,5 +1,5 @@
-//! Layers among the top-level modules of a crate: imports point downwards, and form no cycle. In the node, the
-//! files of one module form none either. Tests are exempt.
+//! Layers among the top-level modules of a crate: imports point downwards, and form no cycle. In the node,
+//! the files of one module form none either. Tests are exempt.
 
 mod imports;
 

@@ -27,7 +27,8 @@ pub(super) fn check() -> Result<Vec<Breach>> {
     Ok(found)
 }
 
-/// Every tracing macro's message with its line: the last string literal that stands as an argument of its own.
+/// Every tracing macro's message with its line: the last string literal that stands as an argument of its
+/// own.
 fn messages(text: &str) -> Vec<(usize, &str)> {
     let mut found = Vec::new();
     let mut offset = 0;

@@ -71,7 +71,8 @@ pub(super) fn variable(name: &str) -> Option<String> {
     Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// Reads AWS's credentials file, or lines of `NAME=value`. Of several profiles it takes the named one, or `default`.
+/// Reads AWS's credentials file, or lines of `NAME=value`. Of several profiles it takes the named one, or
+/// `default`.
 pub(super) fn parse(text: &str, profile: Option<&str>) -> [Option<String>; 3] {
     let lines = text.split(['\r', '\n']).map(str::trim);
     let has_several = lines.clone().filter(|line| line.starts_with('[')).count() > 1;

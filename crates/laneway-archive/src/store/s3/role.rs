@@ -1,6 +1,7 @@
 //! Temporary credentials of a role, by web identity or EKS Pod Identity.
 //!
-//! Only variables name the server that issues them. There is no default address, and no metadata service is asked.
+//! Only variables name the server that issues them. There is no default address, and no metadata service is
+//! asked.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -43,7 +44,8 @@ enum Protocol {
     PodIdentity,
 }
 
-/// The outcome of the last request. The times are the wall clock's, which also runs while a machine is suspended.
+/// The outcome of the last request. The times are the wall clock's, which also runs while a machine is
+/// suspended.
 struct Lease {
     credentials: Result<Credentials, String>,
     expires_at: SystemTime,

@@ -1,4 +1,5 @@
-//! States whose checkpoint refers to payloads that are gone. That is normal if the log deletes their messages.
+//! States whose checkpoint refers to payloads that are gone. That is normal if the log deletes their
+//! messages.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Restores and first loads from a store that is damaged, down or slow.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_archive::restore::restore;
@@ -8,6 +8,7 @@ use laneway_archive::{ArchiveSettings, Archiver, Error, Fault, MemoryStore, Oper
 use laneway_core::time::WallTime;
 use laneway_node::internal::test_util::eventually;
 use laneway_storage::vfs::SimVfs;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::UNFENCED;
@@ -94,7 +95,8 @@ fn older_base_does_not_hide_a_missing_point() {
     });
 }
 
-/// Refuses every request for `outage`, from the first read of a name with this prefix. Returns the reads that succeed.
+/// Refuses every request for `outage`, from the first read of a name with this prefix. Returns the reads that
+/// succeed.
 fn fail_from(store: &MemoryStore, prefix: &'static str, outage: Duration) -> Arc<Mutex<Vec<String>>> {
     let (reads, mut began) = (Arc::<Mutex<Vec<String>>>::default(), None);
     let noted = Arc::clone(&reads);
@@ -106,7 +108,7 @@ fn fail_from(store: &MemoryStore, prefix: &'static str, outage: Duration) -> Arc
             return Some(Fault::Refused);
         }
         if operation == Operation::Get && !name.starts_with("chain/") {
-            noted.lock().unwrap().push(name.to_owned());
+            noted.lock().push(name.to_owned());
         }
         None
     });
@@ -124,7 +126,7 @@ fn restore_waits_minutes_for_the_store_and_keeps_its_progress() {
         for prefix in ["bases/", "points/"] {
             let (disk, reads) = (SimVfs::new(), fail_from(&store, prefix, Duration::from_mins(5)));
             restore(&chain(&store), target(&disk), None).await.unwrap();
-            let mut reads = reads.lock().unwrap().clone();
+            let mut reads = reads.lock().clone();
             reads.sort();
             assert!(reads.windows(2).all(|pair| pair[0] != pair[1]), "{reads:?}");
             let node = serve(target(&disk)).await;

@@ -16,24 +16,26 @@ use crate::failover::Backoff;
 pub struct HeldLock(Arc<RwLock<Permit>>);
 
 impl HeldLock {
-    /// The permit, for its token, `is_held` or a transaction's guard. A renewal changes the token, so it waits
-    /// until the result is dropped: keep it only briefly.
+    /// The permit, for its token, `is_held` or a transaction's guard. A renewal changes the token, so it
+    /// waits until the result is dropped: keep it only briefly.
     pub async fn permit(&self) -> impl Deref<Target = Permit> + '_ {
         self.0.read().await
     }
 }
 
 impl Lock {
-    /// Sets the longest wait of [`Self::hold`], after which it fails with the code `lock_timeout`. By default there is none.
+    /// Sets the longest wait of [`Self::hold`], after which it fails with the code `lock_timeout`. By default
+    /// there is none.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Waits for a permit, renews it while `work` runs, and releases it, also if this is cancelled or `work` panics.
+    /// Waits for a permit, renews it while `work` runs, and releases it, also if this is cancelled or `work`
+    /// panics.
     ///
-    /// `ttl` is how long the permit of a process that has died stays taken. If the permit did not last until `work`
-    /// returned, this fails with the code `lock_lost`.
+    /// `ttl` is how long the permit of a process that has died stays taken. If the permit did not last until
+    /// `work` returned, this fails with the code `lock_lost`.
     pub async fn hold<F: Future>(
         &self,
         ttl: Duration,

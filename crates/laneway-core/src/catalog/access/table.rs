@@ -65,8 +65,8 @@ impl AccessTable {
             .take_while(move |key| after < Some(*key))
     }
 
-    /// The event to evict after `added` was stored: the oldest of its own trail if that is over `trail_max`, or else the
-    /// oldest of the longest trail if all are over `total_max` together.
+    /// The event to evict after `added` was stored: the oldest of its own trail if that is over `trail_max`,
+    /// or else the oldest of the longest trail if all are over `total_max` together.
     pub(super) fn event_to_evict(
         &self,
         added: &AuditRecord,

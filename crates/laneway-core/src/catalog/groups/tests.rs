@@ -2,7 +2,8 @@ use super::*;
 use crate::catalog::{CatalogCommand, CatalogLimits, CatalogRefusal, Discovery, Patch, SettingsPatch};
 use crate::settings::GroupStart::{At, Beginning, Registration};
 
-/// Reloads the machine from incremental checkpoints after every command, so each test also covers recovery and snapshots.
+/// Reloads the machine from incremental checkpoints after every command, so each test also covers recovery
+/// and snapshots.
 struct Catalog {
     machine: CatalogMachine,
     rows: Vec<(CatalogRowKey, Option<crate::catalog::CatalogRow>)>,

@@ -1,8 +1,8 @@
 //! Failures in a lane that has no live lease, such as an operator's for a stuck message.
 //!
-//! The cursor stops at the lowest failed, retried or dead-lettered item. If that asks for a dead letter and is the lane's
-//! first unsettled message, it is dead-lettered. Every other failure is rejected: there is no delivery to charge a retry
-//! for, and passing earlier messages would take them from the group unseen.
+//! The cursor stops at the lowest failed, retried or dead-lettered item. If that asks for a dead letter and
+//! is the lane's first unsettled message, it is dead-lettered. Every other failure is rejected: there is no
+//! delivery to charge a retry for, and passing earlier messages would take them from the group unseen.
 
 use super::{Found, Judgement, Retries, Verdict, answer, find, head_signal, prefix};
 use crate::command::{Ack, AckStatus, Nack};

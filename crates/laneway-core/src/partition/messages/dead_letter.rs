@@ -1,7 +1,7 @@
 //! Moving exhausted messages to the dead-letter queue.
 //!
-//! The leader reads the payloads and proposes copies. A copy stays in its source's slot, so one command removes and
-//! appends it.
+//! The leader reads the payloads and proposes copies. A copy stays in its source's slot, so one command
+//! removes and appends it.
 
 use super::index::pages_of;
 use super::{Engine, MessageTables, MessageView};
@@ -22,7 +22,8 @@ impl MessageTables {
             && !self.queues[&queue].queue.parks()
     }
 
-    /// Exhausted messages that can move now. In a FIFO group only the leading ones can, which keeps their order.
+    /// Exhausted messages that can move now. In a FIFO group only the leading ones can, which keeps their
+    /// order.
     pub fn dead_letters_due(&self, queue: QueueId, messages_max: usize) -> Vec<MessageView<'_>> {
         if !self.has_dead_letters_due(queue) {
             return Vec::new();

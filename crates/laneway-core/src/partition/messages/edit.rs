@@ -119,7 +119,8 @@ impl Engine<'_> {
         self.tables.classify_successors_of(queue, page);
     }
 
-    /// Edits unsettled messages in the given order, and refreshes their lanes. Unread ones first get a record.
+    /// Edits unsettled messages in the given order, and refreshes their lanes. Unread ones first get a
+    /// record.
     pub(super) fn edit_messages(
         &mut self,
         positions: &[Position],

@@ -55,7 +55,8 @@ impl Engine<'_> {
             MessageAction::Resume(_) => return Intervened::Unneeded,
             MessageAction::DeadLetter { .. } if is_fifo && !is_head => return Intervened::HeadMoved,
             MessageAction::DeadLetter { target, block } => {
-                // Retention restarts, because a parked message may be older than the dead-letter queue allows.
+                // Retention restarts, because a parked message may be older than the dead-letter queue
+                // allows.
                 let copy = DeadLetterCopy {
                     from: position,
                     age: None,

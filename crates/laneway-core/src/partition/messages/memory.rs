@@ -94,7 +94,8 @@ impl MessageTables {
         }
     }
 
-    /// Whether a transaction's sends take memory while they wait. A standard queue's own few lanes do not count.
+    /// Whether a transaction's sends take memory while they wait. A standard queue's own few lanes do not
+    /// count.
     pub(in crate::partition) fn send_adds_rows(&self, part: &MessagePart) -> bool {
         let (Some(state), Some(index)) = (self.queues.get(&part.queue), self.index.queues.get(&part.queue))
         else {

@@ -1,7 +1,8 @@
-//! Finding a message by its id after it has moved to another queue, where its place no longer follows from the id.
+//! Finding a message by its id after it has moved to another queue, where its place no longer follows from
+//! the id.
 //!
-//! The leader that copies a message puts a tag of its id into the rank of its [`Age`]. That needs feature level 4,
-//! because earlier releases would sort such an age differently.
+//! The leader that copies a message puts a tag of its id into the rank of its [`Age`]. That needs feature
+//! level 4, because earlier releases would sort such an age differently.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -13,7 +14,8 @@ use crate::messages::jobs::id_tag;
 use crate::messages::{Age, Delivery, DeliveryState, PAGE_OFFSETS, Position};
 use crate::time::WallTime;
 
-/// Marks a rank whose next 31 bits are the order, and whose last 32 are the tag. No offset or time has this bit.
+/// Marks a rank whose next 31 bits are the order, and whose last 32 are the tag. No offset or time has this
+/// bit.
 const TAGGED: u64 = 1 << 63;
 const TAG_BITS: u32 = 32;
 const TAG_MASK: u64 = TAGGED | ((1 << TAG_BITS) - 1);
@@ -116,8 +118,8 @@ impl MessageTables {
             .flat_map(move |index| index.moved_within(tag..tag + 1))
     }
 
-    /// Moved messages without a tag: those whose retention began within `times`, latest first, and then the dead
-    /// letters without an age that may have come since the start of `times`.
+    /// Moved messages without a tag: those whose retention began within `times`, latest first, and then the
+    /// dead letters without an age that may have come since the start of `times`.
     pub fn moved_without_tag(
         &self,
         queue: QueueId,

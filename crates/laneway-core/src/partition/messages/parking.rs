@@ -1,6 +1,7 @@
 //! Parked FIFO groups. See [`crate::parking`].
 //!
-//! **Invariant.** Between commands, a group is parked exactly if its queue parks and its first message is exhausted.
+//! **Invariant.** Between commands, a group is parked exactly if its queue parks and its first message is
+//! exhausted.
 
 use super::{Engine, MessageTables, MessageView};
 use crate::ids::{LaneId, QueueId};
@@ -74,7 +75,8 @@ impl MessageTables {
 }
 
 impl Engine<'_> {
-    /// Brings the rows of the changed lanes up to date. It comes last, because a command passes through other states.
+    /// Brings the rows of the changed lanes up to date. It comes last, because a command passes through other
+    /// states.
     pub(super) fn update_parking(&mut self) {
         let mut lanes = std::mem::take(&mut self.may_park);
         lanes.dedup();
@@ -134,7 +136,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Gives a FIFO group's received messages fresh retries. Those behind the head failed only because they came in its batch.
+    /// Gives a FIFO group's received messages fresh retries. Those behind the head failed only because they
+    /// came in its batch.
     pub(super) fn reset_receives(&mut self, lane: LaneId) {
         let batch = self.tables.messages_from(Position::start_of(lane));
         let received = batch

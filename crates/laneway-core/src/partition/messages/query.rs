@@ -217,8 +217,8 @@ impl MessageTables {
             .map(move |record| MessageView::of(from.lane, record))
     }
 
-    /// The first visible message of each ready lane, starting with the lane that has waited longest. The lanes that a
-    /// per-key limit holds back follow.
+    /// The first visible message of each ready lane, starting with the lane that has waited longest. The
+    /// lanes that a per-key limit holds back follow.
     pub fn visible_heads(&self, queue: QueueId) -> impl Iterator<Item = MessageView<'_>> {
         self.index.queues.get(&queue).into_iter().flat_map(move |index| {
             let held = index.keys.iter().flat_map(|keys| keys.held_lanes());

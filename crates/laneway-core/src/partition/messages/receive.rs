@@ -67,7 +67,8 @@ impl Engine<'_> {
                 .busy_until
                 .max(LeaseTime(now.lease.0.saturating_add(grant.debt_us)));
         }
-        // The reader must not drop the backlog of a group that was parked, nor what belongs in the dead-letter queue.
+        // The reader must not drop the backlog of a group that was parked, nor what belongs in the
+        // dead-letter queue.
         let is_kept = |leased: &Leased| self.tables.parking.contains_key(&leased.receipt.position.lane);
         let retention_cutoff = if messages.iter().any(is_kept) || self.tables.dead_letters_expired(id) {
             WallTime(0)

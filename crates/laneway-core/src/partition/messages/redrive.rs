@@ -1,12 +1,12 @@
 //! A partition's part of a redrive.
 //!
-//! Messages move in numbered batches, one at a time per partition: the source holds them, each destination partition
-//! imports its share, and the source deletes them. Every step can be repeated, so any leader can resume a held batch
-//! and each message still moves exactly once.
+//! Messages move in numbered batches, one at a time per partition: the source holds them, each destination
+//! partition imports its share, and the source deletes them. Every step can be repeated, so any leader can
+//! resume a held batch and each message still moves exactly once.
 //!
-//! A destination recognizes a repeated batch by its number. A source that a recovery took back in time must therefore
-//! not use a number again, or the destination would report messages as imported that it never got. So from feature
-//! level 3 on, a batch's number is the wall time at which it was held.
+//! A destination recognizes a repeated batch by its number. A source that a recovery took back in time must
+//! therefore not use a number again, or the destination would report messages as imported that it never got.
+//! So from feature level 3 on, a batch's number is the wall time at which it was held.
 
 use super::{Engine, MessageTables, MessageView};
 use crate::ids::QueueId;
@@ -36,7 +36,8 @@ impl MessageTables {
             .zip(state.redrive.as_ref())
     }
 
-    /// The command that makes the queue's held batch visible again, unless it has none or it belongs to `running`.
+    /// The command that makes the queue's held batch visible again, unless it has none or it belongs to
+    /// `running`.
     #[doc(hidden)]
     pub fn release_batch(&self, queue: QueueId, running: Option<ResourceId>) -> Option<MessageCommand> {
         let redrive = self.queue(queue)?.redrive?.id;

@@ -121,7 +121,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Appends a message from another queue. Moves ignore `lanes_max`: they are how the source's lanes get freed.
+    /// Appends a message from another queue. Moves ignore `lanes_max`: they are how the source's lanes get
+    /// freed.
     pub(super) fn append_moved(
         &mut self,
         queue: QueueId,
@@ -191,7 +192,8 @@ impl Engine<'_> {
     }
 }
 
-/// Keeps the slot where [`LaneId::slot`] reads it and continues the number above it, where lane queues have zeros.
+/// Keeps the slot where [`LaneId::slot`] reads it and continues the number above it, where lane queues have
+/// zeros.
 pub(super) fn lane_id(slot: Slot, number: u64) -> LaneId {
     let (high, low) = (number >> LANE_SEQUENCE_BITS, number % (1 << LANE_SEQUENCE_BITS));
     LaneId(((high + 1) * u64::from(SLOTS) + u64::from(slot.0)) << LANE_SEQUENCE_BITS | low)

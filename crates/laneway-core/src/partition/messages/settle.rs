@@ -87,7 +87,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Handles at most `expire_max` pages. A receipt past its deadline is dead even before its page's turn comes.
+    /// Handles at most `expire_max` pages. A receipt past its deadline is dead even before its page's turn
+    /// comes.
     pub(super) fn pass_deadlines(&mut self) {
         let now = self.now.lease;
         for _ in 0..self.limits.expire_max {

@@ -14,7 +14,8 @@ impl MessageTables {
             .any(|progress| !progress.held.is_empty())
     }
 
-    /// The child's copy of a row. It keeps the record of imported batches, or a retried batch would be imported twice.
+    /// The child's copy of a row. It keeps the record of imported batches, or a retried batch would be
+    /// imported twice.
     pub(crate) fn child_row(&self, mut row: MessageRow, moves: impl Fn(LaneId) -> bool) -> MessageRow {
         if let MessageRow::Queue(state) = &mut row {
             let share = self.redrive_share(state, moves);

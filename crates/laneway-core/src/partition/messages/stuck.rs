@@ -1,7 +1,7 @@
 //! Finds stuck and old messages without visiting healthy lanes.
 //!
-//! A message is stuck from its first failed or timed-out receive until it is settled. A FIFO group is stuck while its first
-//! message is.
+//! A message is stuck from its first failed or timed-out receive until it is settled. A FIFO group is stuck
+//! while its first message is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +64,8 @@ fn is_stuck(record: &Delivery) -> bool {
 }
 
 impl MessageTables {
-    /// The stuck groups of a FIFO queue. In a standard queue no message waits for another, so each stuck message counts.
+    /// The stuck groups of a FIFO queue. In a standard queue no message waits for another, so each stuck
+    /// message counts.
     #[doc(hidden)]
     pub fn stuck_lanes(&self, queue: QueueId) -> u64 {
         let Some((row, index)) = self.queue(queue).zip(self.index.queues.get(&queue)) else {
@@ -77,8 +78,8 @@ impl MessageTables {
         }
     }
 
-    /// The first unsettled messages of the `limit` lanes that are stuck the longest, and of the `limit` oldest lanes.
-    /// Each comes with a time before which it was not appended.
+    /// The first unsettled messages of the `limit` lanes that are stuck the longest, and of the `limit`
+    /// oldest lanes. Each comes with a time before which it was not appended.
     #[doc(hidden)]
     pub fn oldest_heads(
         &self,

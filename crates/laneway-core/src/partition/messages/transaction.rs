@@ -1,9 +1,11 @@
 //! The acks and sends of transactions.
 //!
-//! A prepared part holds the messages that it acknowledges: they stay in flight without a deadline, and other commands on
-//! them must be retried. Its sends are stored only at the commit, and limits are not checked again then.
+//! A prepared part holds the messages that it acknowledges: they stay in flight without a deadline, and other
+//! commands on them must be retried. Its sends are stored only at the commit, and limits are not checked
+//! again then.
 //!
-//! A purge, retention or the deletion of the queue does not wait. It deletes a held message, as the ack would have.
+//! A purge, retention or the deletion of the queue does not wait. It deletes a held message, as the ack would
+//! have.
 
 use std::sync::Arc;
 
@@ -205,7 +207,8 @@ impl Engine<'_> {
             .map_err(MessageFailure::Queue)
     }
 
-    /// Unlike a plain ack, a repeated one fails. Otherwise the rest of its transaction would be applied twice.
+    /// Unlike a plain ack, a repeated one fails. Otherwise the rest of its transaction would be applied
+    /// twice.
     pub(super) fn check_receipt(&self, queue: QueueId, receipt: Receipt) -> Result<(), ReceiptError> {
         let message = self.tables.message_at(queue, receipt.position);
         let message = message.ok_or(ReceiptError::Gone)?;

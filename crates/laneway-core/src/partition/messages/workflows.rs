@@ -1,8 +1,9 @@
 //! Job records and workflows in a partition.
 //!
-//! **Invariants.** A record shares its slot with its message and its workflow. A job that has not ended has a message.
-//! [`Engine::edit_record`] and [`Engine::edit_workflow`] are the only ways to change those rows. Steps are decided by the
-//! command that ends their last job, and what that means for their messages is done in bounded rounds.
+//! **Invariants.** A record shares its slot with its message and its workflow. A job that has not ended has a
+//! message. [`Engine::edit_record`] and [`Engine::edit_workflow`] are the only ways to change those rows.
+//! Steps are decided by the command that ends their last job, and what that means for their messages is done
+//! in bounded rounds.
 
 mod commands;
 mod delete;

@@ -126,7 +126,8 @@ impl PartitionMachine {
     }
 }
 
-/// The cursor after an ack by position, or `None` if the ack does not name the last message that it would settle.
+/// The cursor after an ack by position, or `None` if the ack does not name the last message that it would
+/// settle.
 fn end_of(extent: &Extent, cursor: Offset, batch_end: Offset) -> Option<Offset> {
     match extent {
         Extent::Batch => Some(batch_end.max(cursor)),

@@ -219,7 +219,8 @@ impl Evaluator<'_> {
         self.write(&timer.key, self.due(delay_ms), timer.time, value)
     }
 
-    /// The live record. A prepared write may already be committed in its coordinator, so a read must wait for it.
+    /// The live record. A prepared write may already be committed in its coordinator, so a read must wait for
+    /// it.
     fn read(&mut self, key: &Key) -> Result<Option<Arc<Record>>, Rejection> {
         if let Some(written) = self.done.writes.get(key) {
             return Ok(written.clone());
@@ -286,8 +287,9 @@ impl Evaluator<'_> {
         Ok(())
     }
 
-    /// Both kinds follow the wall clock, so they go on rising after a restore or a recovery has lost the counters. A version ends in
-    /// its slot, which makes it unique, and outruns the clock beyond 1,000 writes a second. A token counts microseconds, so it cannot.
+    /// Both kinds follow the wall clock, so they go on rising after a restore or a recovery has lost the
+    /// counters. A version ends in its slot, which makes it unique, and outruns the clock beyond 1,000 writes
+    /// a second. A token counts microseconds, so it cannot.
     fn next_version(&mut self, slot: Slot, is_token: bool) -> u64 {
         let stored = self.table.slots.get(&slot).copied().unwrap_or_default();
         let stored = if is_token {

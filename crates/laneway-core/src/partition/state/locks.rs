@@ -55,7 +55,8 @@ impl Evaluator<'_> {
         self.write(&key, deadline, since, Value::Permit(Box::new(permit)))
     }
 
-    /// An owner may renew with an outdated token, because the response to its last renewal may have been lost.
+    /// An owner may renew with an outdated token, because the response to its last renewal may have been
+    /// lost.
     pub(super) fn renew(
         &mut self,
         current: Option<Arc<Record>>,

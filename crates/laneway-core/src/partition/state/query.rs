@@ -54,8 +54,9 @@ pub struct ScopeSize {
 
 #[doc(hidden)]
 impl PartitionMachine {
-    /// The reply to a transaction that only reads. `None` if it must go through the log, because it met a record whose expiry is not
-    /// committed yet. A later leader with a slower clock would otherwise bring that record back.
+    /// The reply to a transaction that only reads. `None` if it must go through the log, because it met a
+    /// record whose expiry is not committed yet. A later leader with a slower clock would otherwise bring
+    /// that record back.
     pub fn read_state(&self, part: &StatePart, now: Stamps) -> Option<StateReply> {
         let evaluation = match self.evaluate(part, now) {
             Ok(evaluation) if evaluation.saw_expired => return None,

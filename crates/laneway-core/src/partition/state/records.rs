@@ -1,4 +1,5 @@
-//! The records of a partition, by id and by key. Each index entry is one pointer, because there may be millions.
+//! The records of a partition, by id and by key. Each index entry is one pointer, because there may be
+//! millions.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -106,7 +107,8 @@ impl Records {
             .flat_map(|(_, scope)| self.with_prefix(format!("{scope}\0")))
     }
 
-    /// Replaces the record of the same id or key. A checkpoint's delta may list a key's new version before it removes the old one.
+    /// Replaces the record of the same id or key. A checkpoint's delta may list a key's new version before it
+    /// removes the old one.
     pub(super) fn insert(&mut self, record: Arc<Record>) {
         let same_key = self.get(record.key.as_str()).map(|old| old.id);
         for id in same_key.into_iter().chain([record.id]) {

@@ -1,7 +1,7 @@
 //! Keeps values in the payload store, so that they share its checkpoints, snapshots, splits and backups.
 //!
-//! Each slot appends its values to one lane. The lane's head passes dead values. A pin costs more memory than a record, so the head
-//! passes live values, and pins them, only while most values above it are dead.
+//! Each slot appends its values to one lane. The lane's head passes dead values. A pin costs more memory than
+//! a record, so the head passes live values, and pins them, only while most values above it are dead.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -113,7 +113,8 @@ impl PartitionMachine {
     /// The pinned payloads of live lanes that must exist.
     #[doc(hidden)]
     pub fn pinned_payloads(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
-        // Retention can delete a message between the proposal and the entry that dead-letters it for its expired leases.
+        // Retention can delete a message between the proposal and the entry that dead-letters it for its
+        // expired leases.
         let letters = self.tables.dead_letters.values();
         letters
             .filter(|letter| letter.reason != REASON_EXPIRED)

@@ -3,7 +3,8 @@ use crate::slots::Split;
 
 const OTHER: &str = "other";
 
-/// Offset 0 is a dead letter of [`GROUP`], which has replayed it for itself as offset 2. Offsets 1 and 3 are for all.
+/// Offset 0 is a dead letter of [`GROUP`], which has replayed it for itself as offset 2. Offsets 1 and 3 are
+/// for all.
 fn replayed() -> (Driver, LaneId) {
     let mut driver = Driver::new();
     driver.register(OTHER, GroupStart::Beginning);

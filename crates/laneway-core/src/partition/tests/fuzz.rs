@@ -1,5 +1,5 @@
-//! Random commands: two machines given the same log must answer alike, though one of them is restored from checkpoints
-//! again and again; and what is derived must always agree with the rows.
+//! Random commands: two machines given the same log must answer alike, though one of them is restored from
+//! checkpoints again and again; and what is derived must always agree with the rows.
 
 use std::collections::BTreeMap;
 

@@ -14,7 +14,8 @@ pub(super) const INLINE_BYTES_MAX: usize = 16 * 1024;
 /// Text around a message, roughly.
 const MESSAGE_TEXT_BYTES: usize = 512;
 
-/// Writes the answer as frames to send one after the other. `TRACED` adds `traceparent` to messages with a trace id.
+/// Writes the answer as frames to send one after the other. `TRACED` adds `traceparent` to messages with a
+/// trace id.
 pub(super) fn answer<const TRACED: bool>(
     queue: &str,
     group: &str,

@@ -1,4 +1,5 @@
-//! The answer of a pop in binary form, for clients that ask for `frames=true`: payloads are not put into JSON and out of it again.
+//! The answer of a pop in binary form, for clients that ask for `frames=true`: payloads are not put into JSON
+//! and out of it again.
 //!
 //! ```text
 //! "QPF1" ‖ u8 1 ‖ u32 bytes ‖ own keys as JSON ‖ u16 bytes ‖ queue ‖ u16 bytes ‖ lease id ‖ u16 bytes ‖ group ‖ u32 lanes ‖ lanes
@@ -7,7 +8,8 @@
 //! message:  u32 bytes ‖ u8 flags ‖ 16 bytes of id ‖ [16 bytes of trace id] ‖ u16 bytes ‖ transaction id ‖ [u16 bytes ‖ producer] ‖ payload
 //! ```
 //!
-//! All integers are little-endian; ids are in the order of their text. A record has messages of one push, without a gap.
+//! All integers are little-endian; ids are in the order of their text. A record has messages of one push,
+//! without a gap.
 
 use bytes::{BufMut, Bytes};
 use laneway_core::ids::LeaseId;

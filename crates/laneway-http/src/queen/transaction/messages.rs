@@ -95,7 +95,8 @@ fn check_count(count: usize) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Turns each push whose name only a message queue has into a send to that queue, in the same place of the order.
+/// Turns each push whose name only a message queue has into a send to that queue, in the same place of the
+/// order.
 pub(super) async fn redirect(
     gateway: &Gateway,
     caller: &Principal,
@@ -184,7 +185,8 @@ fn send_of(queue: &Queue, item: PushItem) -> Result<MessageOp, ApiError> {
     })
 }
 
-/// Confines the operations to the caller's project and queue patterns, and gives the sends the request's trace context.
+/// Confines the operations to the caller's project and queue patterns, and gives the sends the request's
+/// trace context.
 pub(super) async fn admit(gateway: &Gateway, parts: &Parts, ops: &mut [MessageOp]) -> Result<(), ApiError> {
     if ops.is_empty() {
         return Ok(());

@@ -399,7 +399,8 @@ async fn the_lane_message_of_a_timer_or_schedule_is_found_in_its_named_queue() {
         let item = json!([{"queue": "q", "partition": "p", "payload": "x".repeat(800_000)}]);
         broker.push_items(&item).await;
     }
-    // A timer's id is random, and may look like that of a deleted lane. This one has the same time, and does not.
+    // A timer's id is random, and may look like that of a deleted lane. This one has the same time, and does
+    // not.
     let unknown = format!("{}-7fff-bfff-ffffffffffff", &id_of(&run)[..13]);
     let response = broker.get(&format!("/v1/messages/{unknown}?queue=q")).await;
     assert_error(&response, 409, "search_incomplete");

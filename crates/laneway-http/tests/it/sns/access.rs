@@ -1,4 +1,5 @@
-//! Signatures, roles, projects, queue patterns, the audit trail, and the confirmation that needs no signature.
+//! Signatures, roles, projects, queue patterns, the audit trail, and the confirmation that needs no
+//! signature.
 
 use laneway_node::Node;
 use laneway_node::access::{AuditFilter, Principal};

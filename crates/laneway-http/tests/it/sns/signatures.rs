@@ -18,7 +18,8 @@ const KEY_BYTES: usize = 270;
 
 /// Verifies as Amazon's guide says. Returns the public key.
 ///
-/// The library here has no SHA-1, so version 1 only must not pass for version 2. A unit test of topics verifies it.
+/// The library here has no SHA-1, so version 1 only must not pass for version 2. A unit test of topics
+/// verifies it.
 async fn verify(broker: &Broker, envelope: &str, version: &str) -> Vec<u8> {
     let envelope: Value = serde_json::from_str(envelope).unwrap();
     let field = |name: &str| envelope[name].as_str().unwrap();

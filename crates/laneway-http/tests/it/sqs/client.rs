@@ -1,4 +1,5 @@
-//! A client for both protocols. It checks each response's framing, and returns its content as JSON with strings for leaves.
+//! A client for both protocols. It checks each response's framing, and returns its content as JSON with
+//! strings for leaves.
 
 use std::time::SystemTime;
 

@@ -1,8 +1,11 @@
-//! Runs tables of calls, one per line: `[until] Action queue {input} [=> expected]`. An indented line continues the last.
+//! Runs tables of calls, one per line: `[until] Action queue {input} [=> expected]`. An indented line
+//! continues the last.
 //!
 //! * The queue is `-` for none. `until` repeats the call until it matches.
-//! * `expected` is an error code, or members that the output must have. `null` means absent. Without it any success matches.
-//! * `"$x"` captures a value the first time, and stands for it afterwards. `"!x"` must differ from it; `"$"` is any value.
+//! * `expected` is an error code, or members that the output must have. `null` means absent. Without it any
+//!   success matches.
+//! * `"$x"` captures a value the first time, and stands for it afterwards. `"!x"` must differ from it; `"$"`
+//!   is any value.
 //! * `(a|b)` runs the line once for each alternative. `«text*3»` repeats text, with `#` as the counter.
 
 use std::collections::BTreeMap;

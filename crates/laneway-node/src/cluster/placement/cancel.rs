@@ -1,6 +1,7 @@
 //! Lists and cancels the running changes of the layout, and keeps what undoes them in the catalog.
 //!
-//! An [`Undo`] is committed before its change, and deleted once that is done. Without its change it has no effect.
+//! An [`Undo`] is committed before its change, and deleted once that is done. Without its change it has no
+//! effect.
 
 use bytes::Bytes;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};

@@ -1,4 +1,5 @@
-//! Changes the layout, on the catalog's leader: at an operator's request, and periodically as nodes come and go.
+//! Changes the layout, on the catalog's leader: at an operator's request, and periodically as nodes come and
+//! go.
 
 use std::time::Duration;
 
@@ -113,7 +114,8 @@ impl Cluster {
         Ok(placement)
     }
 
-    /// Adds or removes a node and waits for the moves. Returns `None` for a permitted leadership transfer, which is left to the caller.
+    /// Adds or removes a node and waits for the moves. Returns `None` for a permitted leadership transfer,
+    /// which is left to the caller.
     pub(in crate::cluster) async fn change_through_layout(
         &self,
         layout: &Layout,
@@ -207,7 +209,8 @@ impl Cluster {
             .collect()
     }
 
-    /// The committed layout, a working copy of it, and the actual state. A first layout lists the present members.
+    /// The committed layout, a working copy of it, and the actual state. A first layout lists the present
+    /// members.
     pub(super) async fn observe(&self) -> (KnownLayout, Layout, Survey) {
         let survey = self.survey().await;
         let known = self.router.refresh_layout();

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use laneway_core::ids::PartitionId;
 use laneway_raft::node_number;
 use laneway_replica::Replicas;
 use laneway_storage::codec;
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -29,7 +29,8 @@ const ROUND: Duration = Duration::from_secs(1);
 /// How long a replica that has moved away stays until its log is in the archive.
 const ARCHIVE_WAIT: Duration = Duration::from_secs(600);
 
-/// Asks a node to open a replica. A leader repeats it until that replica has caught up, and a voter until there is a leader.
+/// Asks a node to open a replica. A leader repeats it until that replica has caught up, and a voter until
+/// there is a leader.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OpenReplica {
     pub(super) partition: PartitionId,
@@ -66,7 +67,8 @@ impl Cluster {
         request.partition == PartitionId::CATALOG || peers.call(node, CALL_TIMEOUT, body).await.is_ok()
     }
 
-    /// Asks a joining node to open a partition that a split created. Its catalog may not list that partition yet.
+    /// Asks a joining node to open a partition that a split created. Its catalog may not list that partition
+    /// yet.
     pub(crate) async fn announce_partition(&self, node: u16, partition: PartitionId) {
         let initial = self.router.local.identity().partitions;
         if partition.0 >= initial {
@@ -111,13 +113,11 @@ impl Cluster {
     }
 
     fn incoming(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Instant>> {
-        self.placement
-            .incoming
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.placement.incoming.lock()
     }
 
-    /// Whether `child` comes from a replica here that has moved away, and has no leader to update or delete it.
+    /// Whether `child` comes from a replica here that has moved away, and has no leader to update or delete
+    /// it.
     async fn cannot_apply_split(&self, child: PartitionId) -> bool {
         let us = self.router.local.identity().node;
         let is_hosted = |id| self.replicas.partition(id).is_some();
@@ -133,8 +133,8 @@ impl Cluster {
 
     /// Asks the other voters of each leaderless partition to open their replicas. Runs until aborted.
     ///
-    /// A node that missed a split is a voter of the new partition without knowing it, and the election may need its vote.
-    /// The layout cannot tell it so, because that may already assign the partition elsewhere.
+    /// A node that missed a split is a voter of the new partition without knowing it, and the election may
+    /// need its vote. The layout cannot tell it so, because that may already assign the partition elsewhere.
     pub(super) async fn open_missing_voters(&self) {
         let us = self.router.local.identity().raft_id();
         loop {
@@ -182,7 +182,8 @@ impl Cluster {
                     removed_at.remove(&id);
                     continue;
                 }
-                // Its successor began with a snapshot, so it may have the only copy of entries that the archive lacks.
+                // Its successor began with a snapshot, so it may have the only copy of entries that the
+                // archive lacks.
                 let applied = partition.applied_index.load(Ordering::Acquire);
                 let unshipped = self.replicas.hold().first_unshipped(id);
                 if unshipped.is_some_and(|first| first <= applied)

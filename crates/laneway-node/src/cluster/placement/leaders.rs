@@ -1,4 +1,5 @@
-//! Picks each group's preferred leader among its assigned nodes, so that all nodes lead about equally many partitions.
+//! Picks each group's preferred leader among its assigned nodes, so that all nodes lead about equally many
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,5 @@
-//! Moves the groups that this node leads towards their assignments: add a learner, let it catch up, swap voters.
+//! Moves the groups that this node leads towards their assignments: add a learner, let it catch up, swap
+//! voters.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
@@ -133,7 +134,8 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// The replicas that stand for these nodes. A new data directory replaces a member only after the takeover time.
+    /// The replicas that stand for these nodes. A new data directory replaces a member only after the
+    /// takeover time.
     fn raft_ids<'n>(&self, nodes: impl Iterator<Item = &'n u16>) -> BTreeSet<u64> {
         let raft_id = |node: &u16| {
             let member = self
@@ -167,9 +169,11 @@ impl Step<'_> {
     }
 }
 
-/// Promotes the wanted replicas that are in sync, and removes unwanted voters down to `count`, the leader last.
+/// Promotes the wanted replicas that are in sync, and removes unwanted voters down to `count`, the leader
+/// last.
 ///
-/// A voter that is in sync goes only if `count` others are, so a move never lowers the number of current copies.
+/// A voter that is in sync goes only if `count` others are, so a move never lowers the number of current
+/// copies.
 pub(super) fn next_voters(
     voters: &BTreeSet<u64>,
     wanted: &BTreeSet<u64>,

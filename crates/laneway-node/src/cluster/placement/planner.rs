@@ -1,7 +1,8 @@
-//! Assigns replicas to nodes. A pure function that changes as little as it can, and nothing when run on its own result.
+//! Assigns replicas to nodes. A pure function that changes as little as it can, and nothing when run on its
+//! own result.
 //!
-//! Its goals, in order: the replication factor, distinct zones, equal replica counts, and few peers for each node. The last only
-//! chooses among the moves that the others need.
+//! Its goals, in order: the replication factor, distinct zones, equal replica counts, and few peers for each
+//! node. The last only chooses among the moves that the others need.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,7 +137,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// How many partitions `node` shares with the voters of `id` other than `except`. Appends to one peer share a write and a sync.
+    /// How many partitions `node` shares with the voters of `id` other than `except`. Appends to one peer
+    /// share a write and a sync.
     fn affinity(&self, id: PartitionId, node: u16, except: u16) -> usize {
         let others = self.voters(id).iter().filter(|other| **other != except);
         others.filter_map(|other| self.shared.get(&(node, *other))).sum()
@@ -155,7 +157,8 @@ impl<'a> Planner<'a> {
                 .is_none_or(|bytes| pending + bytes < self.survey.nodes[&node].spare_bytes)
     }
 
-    /// How many voters other than `except` are in the zone of `node`. A node without a zone shares it with none.
+    /// How many voters other than `except` are in the zone of `node`. A node without a zone shares it with
+    /// none.
     fn in_zone(&self, id: PartitionId, node: u16, except: u16) -> usize {
         let zone_of = |node| self.layout.nodes.get(&node)?.zone.as_ref();
         zone_of(node).map_or(0, |zone| {
@@ -234,8 +237,8 @@ impl<'a> Planner<'a> {
         (self.in_zone(id, to, from) < self.in_zone(id, from, from)).then_some((from, to))
     }
 
-    /// A move from the fullest possible node to the emptiest. It prefers redirecting a pending copy, then no copy at all, then few
-    /// peers, then small partitions.
+    /// A move from the fullest possible node to the emptiest. It prefers redirecting a pending copy, then no
+    /// copy at all, then few peers, then small partitions.
     fn balance_swap(&self) -> Option<(PartitionId, u16, u16)> {
         let mut nodes: Vec<_> = self
             .targets

@@ -88,7 +88,8 @@ impl Undo {
     }
 }
 
-/// Like [`describe`], and not settled while one of these changes runs. A replacement that has not started yet causes no move.
+/// Like [`describe`], and not settled while one of these changes runs. A replacement that has not started yet
+/// causes no move.
 pub(super) fn describe_with(layout: &Layout, survey: &Survey, undos: &[Undo]) -> Placement {
     let mut now = describe(layout, survey);
     if now.waiting_for.is_none() {

@@ -1,7 +1,6 @@
 //! The actual state of the cluster, collected from its nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -138,11 +137,7 @@ impl Cluster {
             .group_ids()
             .filter(|id| !survey.groups.contains_key(id))
             .collect();
-        let last_alive = self
-            .placement
-            .last_alive
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let last_alive = self.placement.last_alive.lock();
         survey.silent_seconds = last_alive
             .iter()
             .map(|(node, at)| (*node, at.elapsed().as_secs()))

@@ -1,7 +1,8 @@
-//! The Raft ids that recoveries have declared lost. No member ever accepts a connection from one of them again.
+//! The Raft ids that recoveries have declared lost. No member ever accepts a connection from one of them
+//! again.
 //!
-//! Each survivor stores them in a file before any group is forced, since the catalog may have no quorum then. Afterwards
-//! the catalog passes them on to the nodes that join.
+//! Each survivor stores them in a file before any group is forced, since the catalog may have no quorum then.
+//! Afterwards the catalog passes them on to the nodes that join.
 
 use std::collections::BTreeSet;
 use std::io;

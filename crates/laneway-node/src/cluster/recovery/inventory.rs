@@ -177,7 +177,8 @@ impl Cluster {
         let Some(last) = self.replicas.wal.last(id) else {
             return Ok(None);
         };
-        // A group publishes its state a moment after it has opened. Until then it would seem to have no members.
+        // A group publishes its state a moment after it has opened. Until then it would seem to have no
+        // members.
         if group.metrics().last_index.is_none() {
             return Err(not_open(id));
         }

@@ -1,7 +1,7 @@
 //! Decides which groups lost their quorum, and what to do next. Pure.
 //!
-//! A parent comes before the partitions that were split from it, because its log may still create their replicas. The
-//! catalog comes last, because it must move past everything that the partitions' logs hold.
+//! A parent comes before the partitions that were split from it, because its log may still create their
+//! replicas. The catalog comes last, because it must move past everything that the partitions' logs hold.
 
 #[cfg(test)]
 mod tests;

@@ -26,8 +26,8 @@ const INVENTORY_WAIT: Duration = Duration::from_secs(15);
 /// Covers replaying a replica's log.
 const STEP_WAIT: Duration = Duration::from_secs(120);
 
-/// Identifies the recovery that last fenced here; only its steps are run. The lock is held for a whole request, so a
-/// later recovery sees each step of an earlier one either done or rejected.
+/// Identifies the recovery that last fenced here; only its steps are run. The lock is held for a whole
+/// request, so a later recovery sees each step of an earlier one either done or rejected.
 pub(in crate::cluster) type Token = tokio::sync::Mutex<Option<u64>>;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -47,7 +47,8 @@ struct LaneWalk {
 }
 
 impl LaneWalk {
-    /// A partition moves one batch at a time, so a lane's letters failed after every earlier batch had been appended.
+    /// A partition moves one batch at a time, so a lane's letters failed after every earlier batch had been
+    /// appended.
     fn step(mut self, tables: &MessageTables, queue: QueueId) -> (Vec<SortKey>, Option<Self>) {
         let (mut starts, mut visited) = (Vec::new(), 0);
         for (id, lane) in tables.lanes_by_age(queue, self.after).take(STEP) {
@@ -154,7 +155,8 @@ impl<'a> Oldest<'a> {
             }
             return Ok(());
         }
-        // For each lane, the least key that its next letter can have, and how many letters to read from there.
+        // For each lane, the least key that its next letter can have, and how many letters to read from
+        // there.
         let mut heads: BTreeMap<SortKey, usize> = BTreeMap::new();
         let mut walk = Some(LaneWalk::default());
         loop {
@@ -222,7 +224,8 @@ impl<'a> Oldest<'a> {
         Ok(heads)
     }
 
-    /// Adds the matches among as many of the messages as one read allows, and returns the failure time of each that it read.
+    /// Adds the matches among as many of the messages as one read allows, and returns the failure time of
+    /// each that it read.
     async fn read(
         &mut self,
         leader: &Leader<'_>,

@@ -1,6 +1,7 @@
 //! Acts on one head, or deletes one message.
 //!
-//! An action first reads the head, and then names it in its command. So it never reaches a message that it has not seen.
+//! An action first reads the head, and then names it in its command. So it never reaches a message that it
+//! has not seen.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -188,7 +189,8 @@ impl Inspector {
         self.lanes.seal_correction(&queue.name, payload)
     }
 
-    /// The head of the selected lane, which must be the selected message. Without a lane, the message with the given id.
+    /// The head of the selected lane, which must be the selected message. Without a lane, the message with
+    /// the given id.
     async fn find_head(
         &self,
         queue: &Member,

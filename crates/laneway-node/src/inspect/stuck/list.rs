@@ -82,7 +82,8 @@ impl Inspector {
         })
     }
 
-    /// The heads of all lanes that have the name of a FIFO group. A dead-letter queue has one for each source.
+    /// The heads of all lanes that have the name of a FIFO group. A dead-letter queue has one for each
+    /// source.
     pub(super) async fn heads_named(&self, queue: QueueId, group: &str) -> Result<Vec<Head>, RequestError> {
         let list = ListHeads {
             fifo_queues: vec![queue],

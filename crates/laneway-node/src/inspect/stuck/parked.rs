@@ -71,7 +71,8 @@ impl Inspector {
         })
     }
 
-    /// Returns how many lanes it is known to have resumed. After an error some may be done, and a repeat does the rest.
+    /// Returns how many lanes it is known to have resumed. After an error some may be done, and a repeat does
+    /// the rest.
     #[doc(hidden)]
     pub fn resume_parked<'a>(
         &'a self,

@@ -1,6 +1,7 @@
 //! Deletes one message of a lane, for every consumer group.
 //!
-//! A lane is a log that loses messages only from its start, so the earlier messages that it still stores go too.
+//! A lane is a log that loses messages only from its start, so the earlier messages that it still stores go
+//! too.
 
 use std::sync::Arc;
 

@@ -95,7 +95,8 @@ impl Lanes {
         }
     }
 
-    /// Completes a head that a leader described. A conflating group is given the newest message of a batch, so that is its head.
+    /// Completes a head that a leader described. A conflating group is given the newest message of a batch,
+    /// so that is its head.
     pub(crate) async fn read_head(&self, head: &mut Head, with_payload: bool) -> Result<(), RequestError> {
         let (lane, group) = (head.lane, head.group.clone().unwrap_or_default());
         if self.replicas.catalog.machine().conflates(head.queue, &group) {

@@ -1,4 +1,5 @@
-//! Dead-letters the messages that a group has left waiting for longer than their queue's `maxWaitTimeSeconds`.
+//! Dead-letters the messages that a group has left waiting for longer than their queue's
+//! `maxWaitTimeSeconds`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,8 @@ pub(super) async fn enforce(lanes: &Lanes, limited: &mut Limited) -> Result<Next
     Ok(Next::after(POLL).despite(error))
 }
 
-/// The row may have changed while other queues were served, and an inert value that it had before must not take effect.
+/// The row may have changed while other queues were served, and an inert value that it had before must not
+/// take effect.
 fn is_enforced(lanes: &Lanes, queue: &QueueRow) -> bool {
     let catalog = lanes.replicas.catalog.machine();
     catalog.queue_by_id(queue.id) == Some(queue) && !is_max_wait_inert(&catalog, queue)
@@ -107,7 +109,8 @@ async fn in_partition(
     try_join_all(proposals).await.map(drop)
 }
 
-/// Finds the messages that are too old, of the groups that have no lease on their lane and have not parked it.
+/// Finds the messages that are too old, of the groups that have no lease on their lane and have not parked
+/// it.
 #[derive(Default)]
 struct Overdue {
     seconds: u64,

@@ -22,8 +22,8 @@ const ROWS_PER_CALL: usize = 4_000;
 const ROWS_IN_FLIGHT: usize = 500;
 
 impl Lanes {
-    /// Deletes a queue's dead letters, or only those of `group`, and returns how many. `None` if the queue does not exist.
-    /// Dead letters that are created meanwhile are kept.
+    /// Deletes a queue's dead letters, or only those of `group`, and returns how many. `None` if the queue
+    /// does not exist. Dead letters that are created meanwhile are kept.
     pub(crate) async fn purge_dead_letters(
         &self,
         queue: &str,

@@ -1,4 +1,5 @@
-//! Replaying a dead letter into another lane, which may be in another partition: push the message, then delete the row.
+//! Replaying a dead letter into another lane, which may be in another partition: push the message, then
+//! delete the row.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,8 @@ async fn push_and_delete(lanes: &Lanes, partition: &Arc<PartitionHandle>, replay
     let Some(mut message) = read_message(partition, &row).await? else {
         return Ok(at(None));
     };
-    // What was stored encrypted stays so, edited or not. Readers decrypt by the payload, whatever its queue's setting.
+    // What was stored encrypted stays so, edited or not. Readers decrypt by the payload, whatever its queue's
+    // setting.
     let encrypt = if is_sealed(&message.payload) {
         Encrypt::Always
     } else {
@@ -102,7 +104,8 @@ async fn push_and_delete(lanes: &Lanes, partition: &Arc<PartitionHandle>, replay
     })))
 }
 
-/// Deletes the row, and keeps the response for a retry with the same request id. Returns whether that succeeded.
+/// Deletes the row, and keeps the response for a retry with the same request id. Returns whether that
+/// succeeded.
 async fn finish(
     lanes: &Lanes,
     partition: &Arc<PartitionHandle>,
@@ -127,7 +130,8 @@ async fn finish(
         .is_ok()
 }
 
-/// Whether the message that has the transaction id of `item` has its payload too. One that was deleted since counts as equal.
+/// Whether the message that has the transaction id of `item` has its payload too. One that was deleted since
+/// counts as equal.
 async fn is_stored(lanes: &Lanes, item: &PushItem, pushed: &Pushed) -> Result<bool, RequestError> {
     let read = FetchRead {
         queue: Arc::clone(&item.queue),

@@ -1,4 +1,5 @@
-//! Claims messages at a partition's leader, trims the claim to the response's size limit, and reads the payloads.
+//! Claims messages at a partition's leader, trims the claim to the response's size limit, and reads the
+//! payloads.
 
 use std::sync::Arc;
 
@@ -37,10 +38,11 @@ pub(crate) struct Claim {
     pub(super) strict: bool,
     /// The client will ack by transaction id, so the leader caches the ids' offsets. False for auto-ack.
     pub(super) will_be_acked: bool,
-    /// Set for a conflating group, to the catalog version of its registration. Only the newest message of each lane is
-    /// returned, and the lease also covers the older ones.
+    /// Set for a conflating group, to the catalog version of its registration. Only the newest message of
+    /// each lane is returned, and the lease also covers the older ones.
     pub(super) newest_only: Option<CatalogVersion>,
-    /// The leader confirms its leadership with a quorum before it claims, so that an empty result is linearizable.
+    /// The leader confirms its leadership with a quorum before it claims, so that an empty result is
+    /// linearizable.
     pub(super) confirmed: bool,
 }
 
@@ -51,7 +53,8 @@ pub(crate) struct Delivered {
     position: Position,
     lease_id: LeaseId,
     pub(crate) lanes: Vec<PoppedLane>,
-    /// The length of each payload, in order. Set only between nodes, where payloads are sent apart from the other fields.
+    /// The length of each payload, in order. Set only between nodes, where payloads are sent apart from the
+    /// other fields.
     payload_bytes: Vec<u32>,
 }
 
@@ -71,7 +74,8 @@ impl AtLeader<Lanes> for Claim {
             Reply::Refused(Refusal::GroupUnknown | Refusal::QueueGone)
         ) && !self.confirmed
         {
-            // The gateway may know the queue or group from an entry that this node has not applied yet. Catch up and retry.
+            // The gateway may know the queue or group from an entry that this node has not applied yet. Catch
+            // up and retry.
             partition.read_index().await?;
             reply = partition.ask(Ask::Claim(self.ask.clone()), 0).await?;
         }
@@ -85,7 +89,8 @@ impl AtLeader<Lanes> for Claim {
                 let lanes = self.deliver(partition, guard, claimed).await?;
                 Ok((!lanes.is_empty()).then(|| Delivered::new(position, lease_id, lanes)))
             }
-            // The gateway has not seen the deletion yet. As with a deleted group, it must look the name up again.
+            // The gateway has not seen the deletion yet. As with a deleted group, it must look the name up
+            // again.
             Reply::Refused(Refusal::QueueGone) => Err(RequestError::of(
                 ErrorClass::Unavailable,
                 ErrorCode::QueueDeleted,
@@ -216,9 +221,9 @@ impl Lanes {
 }
 
 impl Claim {
-    /// Checks that the group still has the registration that conflates. A group that was deleted and created again may want
-    /// every message, and would lose the skipped ones. Checking after the claim is enough, because a registration's version
-    /// only grows.
+    /// Checks that the group still has the registration that conflates. A group that was deleted and created
+    /// again may want every message, and would lose the skipped ones. Checking after the claim is enough,
+    /// because a registration's version only grows.
     async fn check_registration(&self, partition: &PartitionHandle) -> Result<(), RequestError> {
         let Some(known) = self.newest_only else {
             return Ok(());
@@ -234,9 +239,9 @@ impl Claim {
         Err(refused(Refusal::GroupUnknown))
     }
 
-    /// Reads the claimed messages, and releases those that do not fit the response or cannot be read. Returns no lanes if
-    /// all messages were deleted meanwhile, and an error if damage leaves nothing to return. From here on, the gateway is
-    /// responsible for releasing the returned lanes.
+    /// Reads the claimed messages, and releases those that do not fit the response or cannot be read. Returns
+    /// no lanes if all messages were deleted meanwhile, and an error if damage leaves nothing to return. From
+    /// here on, the gateway is responsible for releasing the returned lanes.
     async fn deliver(
         &self,
         partition: &Arc<PartitionHandle>,
@@ -297,8 +302,8 @@ impl Claim {
         }
     }
 
-    /// Shortens or releases lanes until the claim fits `bytes_max`. Unless the claim is strict, the first message may
-    /// exceed it.
+    /// Shortens or releases lanes until the claim fits `bytes_max`. Unless the claim is strict, the first
+    /// message may exceed it.
     async fn cut_to_fit(
         &self,
         partition: &Arc<PartitionHandle>,
@@ -365,8 +370,8 @@ async fn read_lane(
     .map_err(|error| unreadable(&error))
 }
 
-/// Caches the hashes of a batch's transaction ids, so that an ack finds its offsets without a disk read. The cached span
-/// must be contiguous, so it ends at the first message that was deleted meanwhile.
+/// Caches the hashes of a batch's transaction ids, so that an ack finds its offsets without a disk read. The
+/// cached span must be contiguous, so it ends at the first message that was deleted meanwhile.
 fn cache_span(
     stores: &Stores,
     lease: LeaseId,
@@ -390,8 +395,8 @@ fn cache_span(
     stores.spans.put(lease, lane, first, hashes, conflated);
 }
 
-/// Stream runners sort a batch by time in milliseconds and then by id, and acknowledge by count. A timer's id was fixed before its
-/// offset, so its time is moved on where that order would differ from the lane's.
+/// Stream runners sort a batch by time in milliseconds and then by id, and acknowledge by count. A timer's id
+/// was fixed before its offset, so its time is moved on where that order would differ from the lane's.
 fn to_batch(lane: LaneId, stored: Vec<StoredMessage>) -> Vec<PoppedMessage> {
     let mut last = (0, MessageId(0));
     let sorted = stored.into_iter().map(|message| {

@@ -13,17 +13,19 @@ use super::{Claim, named_lane};
 use crate::api::{POP_LANES_MAX, PopLanes, PopRequest};
 use crate::lanes::PopReply;
 
-/// The lease of an auto-ack pop, which covers reading and settling. If this process dies in between, the lanes stay blocked
-/// for this long. A pop that takes longer settles nothing and releases its claim.
+/// The lease of an auto-ack pop, which covers reading and settling. If this process dies in between, the
+/// lanes stay blocked for this long. A pop that takes longer settles nothing and releases its claim.
 const AUTO_ACK_LEASE_MS: u64 = 5_000;
 
-/// What one pop response still has room for. A pop for several lanes may claim from several partitions under one lease id.
+/// What one pop response still has room for. A pop for several lanes may claim from several partitions under
+/// one lease id.
 pub(super) struct Capacity {
     /// The lease id that the claims in all partitions share. With `None`, each claim gets its own.
     lease_id: Option<LeaseId>,
     /// The lanes that may still be added.
     lanes: u16,
-    /// The pop takes a share of one partition's ready lanes and no more, so that other consumers find work too.
+    /// The pop takes a share of one partition's ready lanes and no more, so that other consumers find work
+    /// too.
     leaves_others: bool,
     /// The messages that may still be added.
     messages: u32,
@@ -40,7 +42,8 @@ impl Capacity {
             PopLanes::One | PopLanes::Share => POP_LANES_MAX,
         };
         let leaves_others = request.lanes == PopLanes::Share && queue.conflates.is_none() && lanes > 1;
-        // A shared id names the catalog instead of a partition, so requests about the lease go to every partition.
+        // A shared id names the catalog instead of a partition, so requests about the lease go to every
+        // partition.
         let shared = || LeaseId::new(queue.created, PartitionId::CATALOG, rand::random());
         Self {
             lease_id: (lanes > 1 && !leaves_others).then(shared),

@@ -1,7 +1,8 @@
-//! One attempt to fill a pop's response. It claims only where work is reported, and at most once per queue and partition.
+//! One attempt to fill a pop's response. It claims only where work is reported, and at most once per queue
+//! and partition.
 //!
-//! Work is reported in two ways: by the board, which is this node's view of where messages are ready (see `waiting`), and
-//! by asking the leaders.
+//! Work is reported in two ways: by the board, which is this node's view of where messages are ready (see
+//! `waiting`), and by asking the leaders.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ pub(super) struct Round<'a> {
     timeout: LeaderTimeout,
     /// All messages of a response come from one queue.
     batch: Option<Batch>,
-    /// The queues and partitions whose claim returned messages or failed. One that was empty may be tried again.
+    /// The queues and partitions whose claim returned messages or failed. One that was empty may be tried
+    /// again.
     done: BTreeSet<(QueueId, PartitionId)>,
     /// An error that may clear while the pop waits.
     transient: Option<RequestError>,
@@ -80,7 +82,8 @@ impl<'a> Round<'a> {
     /// Claims where the board shows work.
     pub(super) async fn claim_ready(&mut self, waiter: &Waiter<'_>) {
         let mut tried = BTreeSet::new();
-        // Once the pop has messages, it does not delay them for work that became ready after their claim began.
+        // Once the pop has messages, it does not delay them for work that became ready after their claim
+        // began.
         let mut ready_by = u64::MAX;
         let prefer = self.lanes.waiters.preference();
         while !self.is_full() {
@@ -96,7 +99,8 @@ impl<'a> Round<'a> {
                 ticket.fail();
                 continue;
             }
-            // The board names a partition, not slots, so the claim needs no route and takes whatever is ready there.
+            // The board names a partition, not slots, so the claim needs no route and takes whatever is ready
+            // there.
             match self
                 .claim(ticket.queue, Target::Group(ticket.partition), false)
                 .await
@@ -233,7 +237,8 @@ impl<'a> Round<'a> {
         None
     }
 
-    /// Claims from one partition. Returns whether it got messages, or `None` after an error or if it is throttled.
+    /// Claims from one partition. Returns whether it got messages, or `None` after an error or if it is
+    /// throttled.
     async fn claim(&mut self, queue: QueueId, target: Target, confirmed: bool) -> Option<bool> {
         let queue = self.sources.queue(queue)?;
         let mut batch = match self.batch.take() {
@@ -277,7 +282,8 @@ impl<'a> Round<'a> {
         match error.class {
             // A deleted queue is empty.
             _ if error.is(ErrorCode::QueueDeleted) => {}
-            // A claim with an unknown outcome is released in the background, and auto-ack has settled nothing yet.
+            // A claim with an unknown outcome is released in the background, and auto-ack has settled nothing
+            // yet.
             ErrorClass::Unavailable | ErrorClass::OutcomeUnknown => {
                 self.transient = Some(after_another_attempt(self.transient.take(), error))
             }
@@ -305,8 +311,8 @@ impl<'a> Round<'a> {
         self.fatal.take().map_or(Ok(None), Err)
     }
 
-    /// The reply when [`Self::ask_leaders`] found nothing. After a transient error it is that error, because there may be
-    /// messages.
+    /// The reply when [`Self::ask_leaders`] found nothing. After a transient error it is that error, because
+    /// there may be messages.
     pub(super) fn into_empty_reply(self) -> Result<PopReply, RequestError> {
         if let Some(error) = self.transient {
             return Err(error);

@@ -1,4 +1,5 @@
-//! Auto-ack: a pop claims and reads its messages, acks them, and then responds. It acks only what it can return.
+//! Auto-ack: a pop claims and reads its messages, acks them, and then responds. It acks only what it can
+//! return.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,11 +27,12 @@ struct LaneResult {
 }
 
 impl Lanes {
-    /// Acks every lane of `reply` up to its last message. A lane whose ack certainly failed is left out of the reply, and
-    /// is released if this claim still holds it.
+    /// Acks every lane of `reply` up to its last message. A lane whose ack certainly failed is left out of
+    /// the reply, and is released if this claim still holds it.
     ///
-    /// Errors: `OutcomeUnknown` if any lane's outcome is unknown. That lane's messages may then be settled without being
-    /// delivered, and those of the other lanes are. Otherwise, if no lane is left, the first lane's error.
+    /// Errors: `OutcomeUnknown` if any lane's outcome is unknown. That lane's messages may then be settled
+    /// without being delivered, and those of the other lanes are. Otherwise, if no lane is left, the first
+    /// lane's error.
     ///
     /// Cancel safety: dropping the future may settle some lanes, and releases the others.
     pub(super) async fn auto_ack(&self, group: &str, reply: PopReply) -> Result<PopReply, RequestError> {
@@ -74,8 +76,9 @@ impl Lanes {
                     answer: Reply::Refused(Refusal::BundlePending),
                     ..
                 }) => (refused(Refusal::BundlePending), true),
-                // The partition remembers its reply under the lease id, so a retry changes nothing and gets the first
-                // result. It does not remember for ever, so a refusal after an unknown outcome proves nothing.
+                // The partition remembers its reply under the lease id, so a retry changes nothing and gets
+                // the first result. It does not remember for ever, so a refusal after an unknown outcome
+                // proves nothing.
                 Ok(reply) => {
                     let outcome =
                         check_acked(reply.noted()).map_err(|error| after_another_attempt(earlier, error));
@@ -139,7 +142,8 @@ fn merge_results(mut reply: PopReply, results: Vec<LaneResult>) -> Result<PopRep
 fn check_acked(reply: Reply) -> Result<Acked, RequestError> {
     match reply {
         Reply::Acked(acked) => match acked.items.first() {
-            // `Noop`: an ack without a lease settled the message first, or retention deleted it after it was read.
+            // `Noop`: an ack without a lease settled the message first, or retention deleted it after it was
+            // read.
             Some(AckedItem::Done | AckedItem::Noop) => Ok(acked),
             _ => Err(RequestError::of(
                 ErrorClass::Unavailable,

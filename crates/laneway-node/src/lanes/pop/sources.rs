@@ -1,7 +1,7 @@
 //! Resolves a pop's names to queues, and registers its group on them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use laneway_core::catalog::{CatalogCommand, CatalogMachine, CatalogReply, GroupCommand, QueueFilter};
@@ -11,6 +11,7 @@ use laneway_core::time::WallTime;
 use laneway_replica::caller::WhoseOutcome;
 use laneway_replica::clock::Clock;
 use laneway_replica::ready::Consumer;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{LeaderTimeout, named_lane};
@@ -57,8 +58,8 @@ pub(super) struct Sources {
     pub(super) interest: Interest,
     pub(super) missing: Vec<Missing>,
     pub(super) version: CatalogVersion,
-    /// The timestamp of the last catalog entry at which nothing was missing. If a waiting pop must register its group
-    /// again, the group resumes from this time.
+    /// The timestamp of the last catalog entry at which nothing was missing. If a waiting pop must register
+    /// its group again, the group resumes from this time.
     pub(super) seen: Option<WallTime>,
     /// The catalog version of the group's newest registration on these queues.
     registered: CatalogVersion,
@@ -124,7 +125,8 @@ impl Sources {
     }
 }
 
-/// The sources of namespace and task pops, so that the catalog is scanned once per version rather than once per pop.
+/// The sources of namespace and task pops, so that the catalog is scanned once per version rather than once
+/// per pop.
 #[derive(Debug, Default)]
 pub(crate) struct SourceCache(Mutex<Cached>);
 
@@ -146,7 +148,7 @@ impl SourceCache {
                 task: task.as_deref().map(str::to_owned),
             },
         };
-        let cached = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = &mut *self.0.lock();
         if cached.version != catalog.version() || cached.weight > CACHE_WEIGHT_MAX {
             *cached = Cached {
                 version: catalog.version(),
@@ -164,8 +166,8 @@ impl SourceCache {
 }
 
 impl Lanes {
-    /// Resolves the pop's queues, and makes sure that every partition knows its group. A pop that has been waiting passes
-    /// [`Sources::seen`].
+    /// Resolves the pop's queues, and makes sure that every partition knows its group. A pop that has been
+    /// waiting passes [`Sources::seen`].
     pub(super) async fn sources(
         &self,
         request: &PopRequest,
@@ -210,8 +212,8 @@ impl Lanes {
         workers.record(DEFAULT_PROJECT, source, Some(&request.group), wait);
     }
 
-    /// Commits what is missing and waits for the local catalog to apply it. Returns the timestamp of the first registration
-    /// that it created.
+    /// Commits what is missing and waits for the local catalog to apply it. Returns the timestamp of the
+    /// first registration that it created.
     async fn register(
         &self,
         request: &PopRequest,

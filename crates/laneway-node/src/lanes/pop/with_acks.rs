@@ -1,4 +1,5 @@
-//! A pop that carries acks. Both go to their partitions at once, acks first, so they share an entry where they meet.
+//! A pop that carries acks. Both go to their partitions at once, acks first, so they share an entry where
+//! they meet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +38,8 @@ impl Lanes {
         Ok((acks, reply.unwrap_or_else(|| empty_reply(&request, &[]))))
     }
 
-    /// Claims where the board shows work, or else in `slots`. Always preferring `slots` would starve the other partitions.
+    /// Claims where the board shows work, or else in `slots`. Always preferring `slots` would starve the
+    /// other partitions.
     async fn pop_ready(
         &self,
         request: &PopRequest,

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// A reservation ends after this long, so that a stalled pop or a dead gateway does not hold up the others.
 const RESERVATION_US: u64 = 1_000_000;
 
-/// A refused pop asks again within these bounds. The lower one lets tokens add up to batches, and the upper one is how
-/// soon it notices another rate.
+/// A refused pop asks again within these bounds. The lower one lets tokens add up to batches, and the upper
+/// one is how soon it notices another rate.
 const RETRY_US_MIN: u64 = 10_000;
 const RETRY_US_MAX: u64 = 1_000_000;
 

@@ -1,10 +1,11 @@
 //! How a pop gets tokens.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::QueueId;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::bucket::Decision;
@@ -25,7 +26,7 @@ pub(super) struct Lines(Mutex<BTreeMap<Key, Arc<tokio::sync::Mutex<()>>>>);
 
 impl Lines {
     fn join(&self, key: Key) -> Arc<tokio::sync::Mutex<()>> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         if lines.len().is_power_of_two() && !lines.contains_key(&key) {
             lines.retain(|_, line| Arc::strong_count(line) > 1);
         }
@@ -33,7 +34,7 @@ impl Lines {
     }
 
     fn length(&self, key: Key) -> u32 {
-        let lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines = self.0.lock();
         let length = lines.get(&key).map_or(0, |line| Arc::strong_count(line) - 1);
         u32::try_from(length).unwrap_or(u32::MAX)
     }
@@ -83,7 +84,8 @@ impl Drop for Grant {
 }
 
 impl Lanes {
-    /// Reserves tokens if the group has a rate on `queue`. It waits for a leader until `leader_by(now)`, but not for tokens.
+    /// Reserves tokens if the group has a rate on `queue`. It waits for a leader until `leader_by(now)`, but
+    /// not for tokens.
     pub(in crate::lanes) async fn permit(
         &self,
         queue: QueueId,

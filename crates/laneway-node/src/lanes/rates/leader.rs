@@ -1,7 +1,7 @@
 //! The buckets of the partitions that this node leads.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
@@ -9,6 +9,7 @@ use laneway_raft::Leadership;
 use laneway_replica::caller::WhoseOutcome;
 use laneway_replica::clock::Clock;
 use laneway_replica::partition::PartitionHandle;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -66,7 +67,7 @@ impl Lanes {
         partition: &PartitionHandle,
         act: impl FnOnce(&mut Term, u64) -> T,
     ) -> Result<T, RequestError> {
-        let mut terms = self.rates.terms.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut terms = self.rates.terms.0.lock();
         let (leadership, now) = (*partition.leadership.borrow(), self.replicas.clock.monotonic_us());
         if terms
             .get(&partition.id)

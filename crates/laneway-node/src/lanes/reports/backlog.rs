@@ -20,7 +20,8 @@ use crate::routing::{AtLeader, unreadable};
 pub(crate) type Backlogs = Vec<(PartitionId, Backlog)>;
 
 impl Lanes {
-    /// Each partition's backlog of one queue or of all. The unsettled figures are `None` below feature level 3.
+    /// Each partition's backlog of one queue or of all. The unsettled figures are `None` below feature
+    /// level 3.
     pub(crate) async fn backlogs(
         &self,
         queue: Option<QueueId>,
@@ -58,7 +59,8 @@ pub(crate) struct Backlog {
     pub(crate) completed: u64,
     /// Messages whose timestamps are still to be read. That may block, so it happens outside the actor.
     unsettled: Vec<(QueueId, LaneId, Offset)>,
-    /// Lanes that are stuck for any group. Release 0.2 cannot decode it, so only [`MeasureUnsettled`] sends it.
+    /// Lanes that are stuck for any group. Release 0.2 cannot decode it, so only [`MeasureUnsettled`] sends
+    /// it.
     #[serde(skip)]
     stuck_lanes: BTreeMap<QueueId, u64>,
     /// The queue that the scan is in.
@@ -158,7 +160,8 @@ impl LaneVisitor for Backlog {
     }
 }
 
-/// Whether the queue's running sums show that every group has settled everything, so that its lanes need no visit.
+/// Whether the queue's running sums show that every group has settled everything, so that its lanes need no
+/// visit.
 fn is_settled(machine: &PartitionMachine, queue: QueueId) -> bool {
     let counts = machine.queue_counts(queue);
     // Beside named groups, the sums ignore the cursor of queue mode.

@@ -28,11 +28,12 @@ const CANDIDATES_MAX: usize = 20_000;
 /// How many of a lane's message headers are read at a time.
 const HEADERS_PER_READ: u64 = 64;
 
-/// The most consecutive messages that one request describes. Messages of one push are then read from disk only once.
+/// The most consecutive messages that one request describes. Messages of one push are then read from disk
+/// only once.
 const RUN_MESSAGES_MAX: usize = 32;
 
-/// The most groups and leases that one step of a status filter examines. The partition's actor does nothing else during a
-/// step.
+/// The most groups and leases that one step of a status filter examines. The partition's actor does nothing
+/// else during a step.
 const STEP_WORK_MAX: usize = 10_000;
 
 /// The approximate bytes that each consumer group adds to a message in the response.
@@ -235,13 +236,14 @@ impl LaneVisitor for MatchingLanes {
     }
 }
 
-/// An entry of the heap that merges lanes by push time: either one message, or a range whose headers are not read yet.
+/// An entry of the heap that merges lanes by push time: either one message, or a range whose headers are not
+/// read yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct HeapEntry {
     /// The message's push time. For a range, an upper bound of its push times.
     wall: WallTime,
-    /// `Some(start)` for the range `[start, offset)`, and `None` for the message at `offset`. At equal times a range is
-    /// popped first, because it may hold a message with that time.
+    /// `Some(start)` for the range `[start, offset)`, and `None` for the message at `offset`. At equal times
+    /// a range is popped first, because it may hold a message with that time.
     range_start: Option<Offset>,
     lane: LaneId,
     offset: Offset,

@@ -18,7 +18,8 @@ use crate::lanes::Lanes;
 use crate::routing::{AtLeader, unreadable};
 
 impl Lanes {
-    /// The lanes of one queue, or of all queues, with the most pending messages first. Empty if the queue does not exist.
+    /// The lanes of one queue, or of all queues, with the most pending messages first. Empty if the queue
+    /// does not exist.
     pub(crate) async fn busiest_lanes(
         &self,
         queue: Option<&str>,

@@ -21,8 +21,8 @@ use crate::routing::unexpected;
 const AHEAD_MAX_US: u64 = 60_000_000;
 
 impl Lanes {
-    /// All consumer groups on all queues, or the group of that name, by queue name. Sums are exact; `with_lanes` also gives the
-    /// lanes, up to ten thousand of each partition.
+    /// All consumer groups on all queues, or the group of that name, by queue name. Sums are exact;
+    /// `with_lanes` also gives the lanes, up to ten thousand of each partition.
     pub(crate) async fn groups(
         &self,
         name: Option<&str>,
@@ -31,7 +31,8 @@ impl Lanes {
         self.groups_on(None, name, with_lanes).await
     }
 
-    /// A consumer group on one queue, with up to ten thousand lanes of each partition; `None` when it is not registered there.
+    /// A consumer group on one queue, with up to ten thousand lanes of each partition; `None` when it is not
+    /// registered there.
     pub(crate) async fn group_on(&self, queue: &str, name: &str) -> Result<Option<GroupInfo>, RequestError> {
         Ok(self.groups_on(Some(queue), Some(name), true).await?.pop())
     }
@@ -107,7 +108,8 @@ impl Lanes {
         Ok(groups)
     }
 
-    /// Deletes a group on one queue, or on all: its cursors, leases and counters, and where it started. Its next pop is a first one.
+    /// Deletes a group on one queue, or on all: its cursors, leases and counters, and where it started. Its
+    /// next pop is a first one.
     pub(crate) async fn delete_group(
         &self,
         group: &str,
@@ -149,8 +151,8 @@ impl Lanes {
         Ok(deleted)
     }
 
-    /// Changes where a group starts on all queues that it is on: in lanes yet to come, and when its cursors are deleted. Those
-    /// that it has stay. Says how many queues there are.
+    /// Changes where a group starts on all queues that it is on: in lanes yet to come, and when its cursors
+    /// are deleted. Those that it has stay. Says how many queues there are.
     pub(crate) async fn set_group_start(&self, group: &str, at: WallTime) -> Result<u64, RequestError> {
         let known = self.groups(Some(group), false).await?;
         if known

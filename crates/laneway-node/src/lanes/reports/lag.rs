@@ -141,12 +141,14 @@ struct Collector {
     rows_listed: usize,
     /// The queue that `indexes` is for. Reset after each step, because groups may change in between.
     queue: Option<QueueId>,
-    /// For each group on a lane, its index in `lags`, if it was requested. Saves a lookup by name per lane and group.
+    /// For each group on a lane, its index in `lags`, if it was requested. Saves a lookup by name per lane
+    /// and group.
     indexes: Vec<Option<usize>>,
     unsettled: Vec<FirstUnsettled>,
 }
 
-/// A group's first unsettled message in a lane. Its timestamp may be on disk, so it is looked up outside the actor.
+/// A group's first unsettled message in a lane. Its timestamp may be on disk, so it is looked up outside the
+/// actor.
 struct FirstUnsettled {
     group: usize,
     /// Its index in [`GroupLag::lanes`], if it is listed.

@@ -1,5 +1,5 @@
-//! One page of a listing with payloads. Clients treat a short page as the last one, so a large page cannot be cut off. It
-//! is read in parts that each fit the response budget.
+//! One page of a listing with payloads. Clients treat a short page as the last one, so a large page cannot be
+//! cut off. It is read in parts that each fit the response budget.
 
 use std::fmt;
 
@@ -25,14 +25,16 @@ pub(crate) trait Row: Sized + Send + 'static {
     fn bytes(&self) -> usize;
 }
 
-/// How many keys a page of `limit` rows starts with. The spare ones replace rows that are deleted while it is read.
+/// How many keys a page of `limit` rows starts with. The spare ones replace rows that are deleted while it is
+/// read.
 pub(crate) fn candidates_for(limit: usize) -> usize {
     limit.saturating_mul(2)
 }
 
 /// The state of a page between two parts.
 pub(in crate::lanes) trait Reader<T>: Send {
-    /// Reads rows until they have about `bytes_max` bytes, and returns their size too. An error leaves the state as it was.
+    /// Reads rows until they have about `bytes_max` bytes, and returns their size too. An error leaves the
+    /// state as it was.
     fn read(&mut self, bytes_max: u64) -> BoxFuture<'_, Result<(Vec<T>, u64), RequestError>>;
 
     fn is_complete(&self) -> bool;

@@ -18,7 +18,8 @@ use crate::lanes::stored::read_some;
 use crate::routing::AtLeader;
 
 impl Lanes {
-    /// One message with its status and each group's state. `None` if the lane has no message with this transaction id.
+    /// One message with its status and each group's state. `None` if the lane has no message with this
+    /// transaction id.
     pub(crate) async fn message(
         &self,
         lane: LaneId,
@@ -154,8 +155,8 @@ pub(in crate::lanes) fn as_wall(now: Stamps, deadline: LeaseTime) -> WallTime {
 
 /// The progress of all groups on one lane, from which the status of each of its messages follows.
 pub(in crate::lanes) struct LaneProgress {
-    /// The lowest cursor of the named groups, or queue mode's cursor if there are none. `None` if no group has state on the
-    /// lane.
+    /// The lowest cursor of the named groups, or queue mode's cursor if there are none. `None` if no group
+    /// has state on the lane.
     settled: Option<Offset>,
     /// The batches under a live lease.
     pub(in crate::lanes) leased: Vec<Range<Offset>>,
@@ -188,7 +189,8 @@ impl LaneProgress {
         progress
     }
 
-    /// The status of the message at `offset`. A dead letter counts as such even if every group has moved past it.
+    /// The status of the message at `offset`. A dead letter counts as such even if every group has moved past
+    /// it.
     pub(in crate::lanes) fn status(&self, running: &Running, lane: LaneId, offset: Offset) -> MessageStatus {
         let mut dead_letters = running.machine.dead_letters_of_message(lane, offset);
         if dead_letters.next().is_some() {

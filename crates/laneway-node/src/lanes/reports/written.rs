@@ -19,13 +19,13 @@ use crate::routing::AtLeader;
 /// The most lanes that one partition returns for a request.
 const LANES_MAX: usize = 10_000;
 
-/// If a partition's last log entry is older than this, a listing appends a tick, so that `complete_to` advances on an idle
-/// partition.
+/// If a partition's last log entry is older than this, a listing appends a tick, so that `complete_to`
+/// advances on an idle partition.
 const STALE_US: u64 = 1_000_000;
 
 impl Lanes {
-    /// Returns one page of lanes for each listing. Lanes are ordered by id, not by creation time, so a client that is
-    /// paging may miss a new lane. A listing since the first page's `complete_to` finds it.
+    /// Returns one page of lanes for each listing. Lanes are ordered by id, not by creation time, so a client
+    /// that is paging may miss a new lane. A listing since the first page's `complete_to` finds it.
     pub(crate) async fn written_lanes(
         &self,
         listings: Vec<LaneListing>,
@@ -67,7 +67,8 @@ impl Lanes {
     }
 }
 
-/// Merges the partitions' pages into one. It ends at the lowest lane id that some partition has not scanned yet.
+/// Merges the partitions' pages into one. It ends at the lowest lane id that some partition has not scanned
+/// yet.
 fn merge_pages(pages: Vec<LanePage>, limit: usize) -> LanePage {
     let mut next = pages.iter().filter_map(|page| page.next).min();
     let mut lanes: Vec<WrittenLane> = pages.into_iter().flat_map(|page| page.lanes).collect();
@@ -131,7 +132,8 @@ impl AtLeader for ListLanes {
     }
 }
 
-/// The timestamp of the log's last entry, after appending a tick if it was stale. Every later push gets a later timestamp.
+/// The timestamp of the log's last entry, after appending a tick if it was stale. Every later push gets a
+/// later timestamp.
 async fn recent_log_time(partition: &Arc<PartitionHandle>) -> Result<At<WallTime>, RequestError> {
     let stamps = |running: &Running| (running.machine.stamps().wall, running.now().wall);
     let (last, now) = partition.look_linear(stamps).await?;

@@ -48,7 +48,8 @@ async fn push_retried_after_an_unknown_outcome_is_stored_once() {
     slow_to_sync.items[0].payload = vec![b'1'; 16 << 20].into();
     let mut pushing = pin!(futures_util::future::maybe_done(node.push(slow_to_sync)));
     assert!(pushing.as_mut().now_or_never().is_none());
-    // After two round trips through the mailbox the push is proposed. Both of its timeouts then fire before the disk has synced.
+    // After two round trips through the mailbox the push is proposed. Both of its timeouts then fire before
+    // the disk has synced.
     for _ in 0..2 {
         node.inner
             .replicas
@@ -91,7 +92,8 @@ async fn abandoned_participant_follows_the_coordinators_commit() {
             pushes,
         })
     };
-    // The commit names no participant, so only asking reveals it. On a slow machine the coordinator may abort first.
+    // The commit names no participant, so only asking reveals it. On a slow machine the coordinator may abort
+    // first.
     let mut id = BundleId(0);
     loop {
         id.0 += 1;

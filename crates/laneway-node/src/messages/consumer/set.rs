@@ -18,7 +18,8 @@ use crate::messages::{Messages, Queue, QueueRef, ResourceId};
 /// How long a drain waits for the messages of cancelled tasks to be released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// At most one consumer for each id. Dropping it aborts them, and leaves their messages to the visibility timeout.
+/// At most one consumer for each id. Dropping it aborts them, and leaves their messages to the visibility
+/// timeout.
 #[derive(Debug)]
 pub struct Consumers<H> {
     messages: Messages,

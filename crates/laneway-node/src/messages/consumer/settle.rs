@@ -42,8 +42,8 @@ impl Consumer {
         }
     }
 
-    /// Returns whether all were settled. It retries over a failover, because a lost ack means a duplicate, and a lost
-    /// release costs a receive.
+    /// Returns whether all were settled. It retries over a failover, because a lost ack means a duplicate,
+    /// and a lost release costs a receive.
     pub(super) async fn settle(&self, mut pending: Vec<(Receipt, SettleAction)>) -> bool {
         let started = Instant::now();
         let mut is_complete = true;

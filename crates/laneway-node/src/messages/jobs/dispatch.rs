@@ -1,16 +1,17 @@
 //! Receives from a queue that has limits or priorities, which no partition can apply alone.
 //!
-//! A dispatcher surveys the partitions, grants each receive a number of messages in one of them, and leases those. For limits,
-//! the leader of the queue's home partition is the only dispatcher, and its fence makes the partitions reject all others.
-//! While that partition is down, the next one stands in. For priorities alone, each gateway is its own.
+//! A dispatcher surveys the partitions, grants each receive a number of messages in one of them, and leases
+//! those. For limits, the leader of the queue's home partition is the only dispatcher, and its fence makes
+//! the partitions reject all others. While that partition is down, the next one stands in. For priorities
+//! alone, each gateway is its own.
 
 mod ledger;
 mod shares;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -19,6 +20,7 @@ use laneway_core::internal::jobs::{FencingToken, Grant, JobOperation};
 use laneway_core::messages::{Operation, Rejection};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -82,7 +84,7 @@ pub(in crate::messages) struct Dispatcher {
 
 impl Dispatcher {
     fn ledger(&self) -> MutexGuard<'_, Option<Ledger>> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 
     /// The caller has the turn, and has made a ledger.
@@ -122,7 +124,7 @@ fn retry(message: impl std::fmt::Display) -> Error {
 
 impl Messages {
     pub(in crate::messages) fn dispatcher(&self, queue: QueueId) -> Arc<Dispatcher> {
-        let mut all = self.dispatchers.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.dispatchers.0.lock();
         if !all.contains_key(&queue) {
             self.catalog(|catalog| all.retain(|id, _| catalog.queue(*id).is_some()));
         }
@@ -396,7 +398,8 @@ impl Messages {
 pub(crate) struct Dispatch(Lease, Duration);
 
 impl AtLeader<Messages> for Dispatch {
-    /// It writes only through calls of its own. Counting it as a write would make a split wait for it, and those calls for the split.
+    /// It writes only through calls of its own. Counting it as a write would make a split wait for it, and
+    /// those calls for the split.
     const WRITES: bool = false;
     type Answer = Result<Dispatched, Error>;
 

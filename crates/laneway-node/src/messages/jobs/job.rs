@@ -35,8 +35,8 @@ pub struct Job {
     /// With the time 0 it failed when it is appended, so that each lane stays in the order of failures.
     #[serde(skip)]
     pub dead_letter: Option<Box<DeadLetterInfo>>,
-    /// Keeps a record of the message until this long after its end. Needs feature level 4. It is hashed separately, so
-    /// that a send without it hashes as it did in 0.3.
+    /// Keeps a record of the message until this long after its end. Needs feature level 4. It is hashed
+    /// separately, so that a send without it hashes as it did in 0.3.
     #[serde(skip)]
     pub keep_seconds: Option<u32>,
 }
@@ -131,7 +131,8 @@ impl Messages {
             })
     }
 
-    /// Makes receives compare the priorities of all partitions. If this fails, the partitions' upkeep repeats it.
+    /// Makes receives compare the priorities of all partitions. If this fails, the partitions' upkeep repeats
+    /// it.
     pub(in crate::messages) async fn enable_priorities(&self, queue: QueueId) {
         // Each change of the queue makes the sends that are under way start again.
         let dispatcher = self.dispatcher(queue);

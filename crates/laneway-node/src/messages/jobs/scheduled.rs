@@ -1,4 +1,5 @@
-//! Messages that are sent for later: releasing them when they are due, and rescheduling or cancelling them before.
+//! Messages that are sent for later: releasing them when they are due, and rescheduling or cancelling them
+//! before.
 
 use std::time::Duration;
 
@@ -113,8 +114,8 @@ impl Leader<'_> {
 }
 
 impl Messages {
-    /// Moves a message that is not in flight to another time, or with `None` deletes it. Returns when it is due.
-    /// A dead letter is never moved, and deleted only with `deletes_dead_letter`.
+    /// Moves a message that is not in flight to another time, or with `None` deletes it. Returns when it is
+    /// due. A dead letter is never moved, and deleted only with `deletes_dead_letter`.
     #[doc(hidden)]
     pub async fn change_message(
         &self,
@@ -147,7 +148,8 @@ impl Messages {
         Ok(Err(Unchanged::Gone))
     }
 
-    /// Whether messages can have come from another queue. Looking for those is slow, and most cancels find nothing.
+    /// Whether messages can have come from another queue. Looking for those is slow, and most cancels find
+    /// nothing.
     fn may_hold_moved(&self, queue: &Queue) -> bool {
         let is_target = |other: &Queue| {
             other

@@ -1,7 +1,8 @@
-//! What a queue's job controls are doing: its counts, why each message waits, and how long limits held messages back.
+//! What a queue's job controls are doing: its counts, why each message waits, and how long limits held
+//! messages back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
@@ -9,6 +10,7 @@ use laneway_core::messages::{DeliveryState, Position};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::Stamps;
 use laneway_replica::Replicas;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -300,7 +302,7 @@ pub(in crate::messages) struct Throttling(Mutex<BTreeMap<(QueueId, Wait), (Insta
 
 impl Throttling {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(QueueId, Wait), (Instant, Duration)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(in crate::messages) fn observe(&self, queue: QueueId, limit: Wait) {

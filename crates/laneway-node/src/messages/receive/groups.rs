@@ -1,7 +1,7 @@
 //! A receive that takes at most one message from each FIFO group.
 //!
-//! A group with a message in flight delivers no other, so leases of one message each come from different groups. They run
-//! at the same time, and so share log entries.
+//! A group with a message in flight delivers no other, so leases of one message each come from different
+//! groups. They run at the same time, and so share log entries.
 
 use futures_util::future::join_all;
 
@@ -18,7 +18,8 @@ pub(super) fn split_off_other_groups(request: &mut ReceiveRequest) -> Result<u32
 }
 
 impl Receiver<'_> {
-    /// Adds the first message of up to `wanted` further groups, if it has found one. An error only leaves the batch short.
+    /// Adds the first message of up to `wanted` further groups, if it has found one. An error only leaves the
+    /// batch short.
     pub(super) async fn add_other_groups(&mut self, mut wanted: u32) {
         let message_bytes_max = u64::from(self.queue.settings.message_bytes_max);
         loop {

@@ -1,11 +1,11 @@
 //! Runs redrives on the catalog's leader, and remembers what each one waits for.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::OnExpired;
 use laneway_core::messages::{AdminAction, QueueAction};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -24,7 +24,7 @@ pub(in crate::messages) struct Waits(Mutex<BTreeMap<ResourceId, Option<String>>>
 
 impl Waits {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ResourceId, Option<String>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -217,7 +217,8 @@ impl Step {
                 batch: batch.number,
                 messages,
             };
-            // The destination decides what has expired and records it, so a repeated batch gets the same result.
+            // The destination decides what has expired and records it, so a repeated batch gets the same
+            // result.
             let import = match on_expired {
                 _ if !keys.is_empty() => {
                     Operation::Job(JobOperation::Import(import, on_expired != OnExpired::Drop, keys))
@@ -250,8 +251,9 @@ impl Step {
     }
 }
 
-/// A destination that has seen a later batch of this source rejects this one for ever. Normally the source has finished
-/// it then, and ignores the result. A source that a recovery took back in time still holds it, and keeps the messages.
+/// A destination that has seen a later batch of this source rejects this one for ever. Normally the source
+/// has finished it then, and ignores the result. A source that a recovery took back in time still holds it,
+/// and keeps the messages.
 fn keep_if_outdated(reply: MessageReply, positions: Vec<Position>) -> MessageReply {
     match reply {
         MessageReply::Rejected(Rejection::Outdated) => MessageReply::Imported(Imported {

@@ -1,7 +1,6 @@
 //! "Retry now" for a failing webhook: ends the backoff of its queue's messages, and its breaker's pause.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::MessageAction;
@@ -25,7 +24,7 @@ const ITEMS_PER_STEP: usize = 1_024;
 impl Deliveries {
     /// The subscriptions whose pause an operator has ended since the last call.
     pub fn take_retry_requests(&self) -> BTreeSet<ResourceId> {
-        std::mem::take(&mut self.retry_requests.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.retry_requests.lock())
     }
 }
 
@@ -101,8 +100,7 @@ impl AtLeader<Messages> for EndPause {
     type Answer = ();
 
     async fn run(self, messages: &Messages, _: PartitionId) -> Result<(), RequestError> {
-        let requests = messages.deliveries.retry_requests.lock();
-        requests.unwrap_or_else(PoisonError::into_inner).insert(self.0);
+        messages.deliveries.retry_requests.lock().insert(self.0);
         Ok(())
     }
 }

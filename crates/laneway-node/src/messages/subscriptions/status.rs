@@ -48,7 +48,7 @@ pub struct Deliveries {
     pub not_sent: AtomicU64,
     pub in_flight: AtomicU64,
     statuses: Mutex<BTreeMap<ResourceId, DeliveryStatus>>,
-    pub(super) retry_requests: Mutex<BTreeSet<ResourceId>>,
+    pub(super) retry_requests: parking_lot::Mutex<BTreeSet<ResourceId>>,
 }
 
 impl Deliveries {

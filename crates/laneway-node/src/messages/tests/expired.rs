@@ -10,7 +10,8 @@ use crate::dead_letters::messages::ResolveLetters;
 use crate::routing::AtLeader;
 
 impl Fixture {
-    /// Leaves two old dead letters and a young one in `dlq`. Then `q` keeps messages for 300 s, and `dlq` for a day.
+    /// Leaves two old dead letters and a young one in `dlq`. Then `q` keeps messages for 300 s, and `dlq` for
+    /// a day.
     async fn with_old_dead_letters(dead_letter_resets_age: bool) -> (Self, Vec<Message>) {
         let fixture = Self::start().await;
         for (name, seconds) in [("dlq", 86_400), ("q", 300)] {

@@ -89,7 +89,8 @@ impl Placed<'_> {
 
 #[doc(hidden)]
 impl Messages {
-    /// Creates a workflow wholly or not at all. The flag tells that its key, or else the idempotency key, had one already.
+    /// Creates a workflow wholly or not at all. The flag tells that its key, or else the idempotency key, had
+    /// one already.
     pub fn create_workflow<'a>(
         &'a self,
         project: &'a str,
@@ -203,7 +204,8 @@ impl Messages {
         Err(failed(Rejection::Outdated.into()))
     }
 
-    /// Each job's queue, which accepts it. `None` if one has changed meanwhile: a command has one version for all.
+    /// Each job's queue, which accepts it. `None` if one has changed meanwhile: a command has one version for
+    /// all.
     async fn queues_of(&self, jobs: &[Placed<'_>]) -> Result<Option<Vec<Arc<Queue>>>, RequestError> {
         let mut queues = Vec::with_capacity(jobs.len());
         for placed in jobs {

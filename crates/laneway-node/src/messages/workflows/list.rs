@@ -2,12 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::workflows::{Workflow, WorkflowId, WorkflowState};
 use laneway_core::partition::MessageTables;
 use laneway_replica::Replicas;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::errors::failed;
@@ -34,7 +34,7 @@ pub(crate) struct Parked(Mutex<BTreeMap<PartitionId, u64>>);
 
 impl Parked {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -47,7 +47,8 @@ impl Unpacker {
         self.replaces
     }
 
-    /// Unpacks a base that includes the archive's records up to `record`, in place of what an earlier call has left.
+    /// Unpacks a base that includes the archive's records up to `record`, in place of what an earlier call
+    /// has left.
     ///
     /// To cancel, end `chunks` and await the error: until then files are being written.
     pub async fn unpack(

@@ -45,7 +45,8 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Opens the state in `dir` at exactly `last_indexes`. Later entries are of an unfinished point, and are dropped.
+    /// Opens the state in `dir` at exactly `last_indexes`. Later entries are of an unfinished point, and are
+    /// dropped.
     pub(super) async fn open(
         dir: PathBuf,
         last_indexes: Vec<(PartitionId, u64)>,
@@ -226,7 +227,8 @@ pub(super) fn missing(group: PartitionId, index: u64) -> io::Error {
     )
 }
 
-/// Rejects an entry that this node cannot apply, and adds the ids of the keys that its payloads need to `keys`.
+/// Rejects an entry that this node cannot apply, and adds the ids of the keys that its payloads need to
+/// `keys`.
 pub(super) fn inspect(
     group: PartitionId,
     entry: &WalEntry,

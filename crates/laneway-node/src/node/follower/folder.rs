@@ -1,7 +1,8 @@
 //! The data directory of a standby, or of an unfinished restore from an archive. Calls block.
 //!
-//! Each loaded base is a numbered **state** in a folder of its own. The newest state with a progress file counts. An identity
-//! in a state means that it has become a new cluster, and only remains to be moved into the data directory.
+//! Each loaded base is a numbered **state** in a folder of its own. The newest state with a progress file
+//! counts. An identity in a state means that it has become a new cluster, and only remains to be moved into
+//! the data directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -49,7 +50,8 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Takes an empty data directory. A standby also takes its own; it gets `None` for that of a serving node.
+    /// Takes an empty data directory. A standby also takes its own; it gets `None` for that of a serving
+    /// node.
     pub(super) fn open(vfs: Arc<dyn Vfs>, dir: &Path, name: &str) -> Result<Option<Self>, OfflineError> {
         vfs.create_dir_all(dir)?;
         let path = dir.join(name);

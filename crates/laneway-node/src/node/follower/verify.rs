@@ -51,7 +51,8 @@ impl Follower {
     }
 }
 
-/// Damage is `InvalidData`. With `wants_keys`, it returns the encryption keys that the backlog files use. Blocking.
+/// Damage is `InvalidData`. With `wants_keys`, it returns the encryption keys that the backlog files use.
+/// Blocking.
 fn read_files(replicas: &Replicas, wants_keys: bool) -> io::Result<BTreeSet<u32>> {
     let damaged = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
     // Opening the log has read the newest segment.

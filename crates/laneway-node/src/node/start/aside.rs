@@ -1,4 +1,5 @@
-//! Damaged data of one node of several: it is moved aside, and the node comes back empty to learn everything from the others.
+//! Damaged data of one node of several: it is moved aside, and the node comes back empty to learn everything
+//! from the others.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,13 +35,14 @@ pub(super) const DATA: [&str; 13] = [
     crate::cluster::restored::FILE,
     laneway_replica::journal::FOLDER,
     super::corruption::FILE,
-    // Last: without them a start that finds the rest half moved would not know that the others have everything.
+    // Last: without them a start that finds the rest half moved would not know that the others have
+    // everything.
     VOTERS_FILE,
     OLD_VOTERS_FILE,
 ];
 
-/// Whether the others can give this node its data back: they can if they were enough when it last ran. The cluster file does not
-/// tell, as nodes may stand in it before they are added. Blocking.
+/// Whether the others can give this node its data back: they can if they were enough when it last ran. The
+/// cluster file does not tell, as nodes may stand in it before they are added. Blocking.
 pub(super) fn can_be_replaced(vfs: &dyn Vfs, options: &NodeOptions, error: &StartError) -> bool {
     if options.peers.is_none() || !is_damage(error) {
         return false;

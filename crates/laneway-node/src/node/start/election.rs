@@ -9,7 +9,8 @@ use crate::routing::Router;
 /// A node that cannot elect itself, such as on a full disk, must still start and report why.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until a node without peers leads every group and has a feature level, so that its first status is final.
+/// Waits until a node without peers leads every group and has a feature level, so that its first status is
+/// final.
 pub(super) async fn wait_if_alone(router: &Router) {
     if router.peers.is_some() {
         return;

@@ -137,7 +137,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// The file that a newer version wrote, if that is why the node does not start. The data directory is unchanged then.
+    /// The file that a newer version wrote, if that is why the node does not start. The data directory is
+    /// unchanged then.
     pub fn too_new(&self) -> Option<&TooNew> {
         let Self::Io { source, .. } = self else {
             return None;

@@ -17,7 +17,8 @@ use crate::level_file::{self, LEVEL_FILE};
 /// The name of [`VOTERS_FILE`] in version 0.1.
 pub(super) const OLD_VOTERS_FILE: &str = "voters";
 
-/// Reads the identity. Data of a newer version is reported ahead of any corruption, which could get it moved aside.
+/// Reads the identity. Data of a newer version is reported ahead of any corruption, which could get it moved
+/// aside.
 pub(super) fn read_identity(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Identity>, StartError> {
     let identity = match Identity::read(vfs, dir) {
         Ok(identity) => Ok(identity),
@@ -70,10 +71,11 @@ pub(super) fn read_level(vfs: &dyn Vfs, dir: &Path, max: FeatureLevel) -> Result
     }
 }
 
-/// Makes version 0.1 reject the directory. Must come before the first write to the log; repeating it is harmless.
+/// Makes version 0.1 reject the directory. Must come before the first write to the log; repeating it is
+/// harmless.
 ///
-/// That version takes a newer identity for corruption, and with its `voters` file would move the data aside and start
-/// empty. So the file must be durably gone before the identity changes.
+/// That version takes a newer identity for corruption, and with its `voters` file would move the data aside
+/// and start empty. So the file must be durably gone before the identity changes.
 pub(super) fn fence(vfs: &dyn Vfs, dir: &Path, identity: Option<&Identity>) -> io::Result<()> {
     let old = dir.join(OLD_VOTERS_FILE);
     if vfs.exists(&old)? {

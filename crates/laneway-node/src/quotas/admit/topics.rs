@@ -1,9 +1,10 @@
 //! How topics count towards a project's `storedBytes`.
 //!
-//! Topics and subscriptions count with the project's queues. Undelivered messages are in a project of their own and are
-//! limited apart, or else they could fill the quota that their own delivery needs. The usage that is shown has both.
+//! Topics and subscriptions count with the project's queues. Undelivered messages are in a project of their
+//! own and are limited apart, or else they could fill the quota that their own delivery needs. The usage that
+//! is shown has both.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use super::Admitted;
 use crate::quotas::ledger::Ledger;
@@ -25,7 +26,7 @@ impl Quotas {
     }
 
     pub(crate) fn topic_bytes(&self, project: &str) -> u64 {
-        let ledgers = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
+        let ledgers = self.ledgers.lock();
         ledgers.get(project).map_or(0, |ledger| ledger.topic_bytes())
     }
 
@@ -40,8 +41,8 @@ impl Quotas {
         shares.iter().flatten().map(|(_, share)| share.bytes).sum()
     }
 
-    /// Admits a definition in the catalog that grows by `bytes`: a topic, a subscription, a schedule or a stream's query.
-    /// A workflow with its jobs is admitted the same way.
+    /// Admits a definition in the catalog that grows by `bytes`: a topic, a subscription, a schedule or a
+    /// stream's query. A workflow with its jobs is admitted the same way.
     pub(crate) async fn admit_definition(&self, project: &str, bytes: u64) -> Admitted {
         reserve(self.ledger(project), self.limits(project), bytes).await
     }
@@ -58,7 +59,7 @@ impl Quotas {
     pub(crate) async fn admit_to_backlog(&self, project: &str, bytes: u64) -> Admitted {
         // A ledger measures again whenever it is given other limits, so these have their own.
         let ledger = {
-            let mut ledgers = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut ledgers = self.ledgers.lock();
             let new = || Arc::new(Ledger::new(Arc::clone(&self.router), &holder_of(project)));
             Arc::clone(ledgers.entry(format!("backlogs:{project}")).or_insert_with(new))
         };

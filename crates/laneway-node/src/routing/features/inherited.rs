@@ -1,7 +1,8 @@
-//! What a cluster keeps from its time below feature level 3, so that finalizing changes nothing for its programs.
+//! What a cluster keeps from its time below feature level 3, so that finalizing changes nothing for its
+//! programs.
 //!
-//! Level 3 added default quotas and gave effect to `maxWaitTimeSeconds`. A cluster that began at that level, or that
-//! release 0.3 raised to it, has none of these entries, and so keeps both.
+//! Level 3 added default quotas and gave effect to `maxWaitTimeSeconds`. A cluster that began at that level,
+//! or that release 0.3 raised to it, has none of these entries, and so keeps both.
 
 use bytes::Bytes;
 use laneway_core::catalog::CatalogMachine;
@@ -19,8 +20,8 @@ const LAST_INERT_QUEUE: u128 = 1;
 /// The queues that a note names.
 const NAMES_MAX: usize = 20;
 
-/// The entries to commit before the level rises from below 3. `had_level` is false for a new cluster and for data of 0.1,
-/// which had no projects.
+/// The entries to commit before the level rises from below 3. `had_level` is false for a new cluster and for
+/// data of 0.1, which had no projects.
 pub(super) fn entries(catalog: &CatalogMachine, had_level: bool) -> Vec<Write> {
     let with_max_wait = catalog.queues().filter(|row| row.settings.wait_seconds_max > 0);
     let last_inert = with_max_wait.map(|row| row.id.0).max();

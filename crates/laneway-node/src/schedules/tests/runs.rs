@@ -528,7 +528,7 @@ async fn page_reads_only_its_own_schedules_and_those_that_changed() {
     put("48", "fifo").await;
     schedules.delete(("", "21"), anybody).await.unwrap();
     // The change of a queue takes two writes.
-    assert_eq!(schedules.index.lock().unwrap().update(&schedules.registry), Ok(3));
+    assert_eq!(schedules.index.lock().update(&schedules.registry), Ok(3));
     assert_eq!(list(None, "20").await, ("22 23".into(), Some("23".into())));
     assert_eq!(list(Some("fifo"), "").await, ("48".into(), None));
     assert_eq!(list(Some("q"), "46").await, ("47 49".into(), None));

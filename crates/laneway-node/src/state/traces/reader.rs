@@ -7,7 +7,8 @@ use crate::api::{RequestError, TracePage};
 use crate::lanes::Lanes;
 use crate::lanes::reports::page;
 
-/// How many extra traces a later part asks for, in case new traces have shifted the page since the previous part.
+/// How many extra traces a later part asks for, in case new traces have shifted the page since the previous
+/// part.
 const SPARE_TRACES: usize = 64;
 
 /// A page of traces, newest first.
@@ -20,7 +21,8 @@ pub struct TraceReader {
     rest: Option<FindTraces>,
     /// The offset of the page's first trace.
     newest: Option<Offset>,
-    /// Traces that are recorded meanwhile shift the page. Those from this offset on were read already, or are too new.
+    /// Traces that are recorded meanwhile shift the page. Those from this offset on were read already, or are
+    /// too new.
     end: Offset,
     /// How many traces there were at the first read.
     total: Option<usize>,

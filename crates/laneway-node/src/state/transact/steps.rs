@@ -26,8 +26,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(3);
 
 impl State {
-    /// Prepares every part, the coordinator's first. A prepared participant can then rely on the coordinator: if that does
-    /// not know the transaction, it was aborted.
+    /// Prepares every part, the coordinator's first. A prepared participant can then rely on the coordinator:
+    /// if that does not know the transaction, it was aborted.
     pub(super) async fn prepare(
         &self,
         id: BundleId,
@@ -78,8 +78,8 @@ impl State {
         error_to_report(errors.into_iter()).map_or(Ok(replies), Err)
     }
 
-    /// Commits the coordinator's part, which decides the transaction. After an unknown outcome it retries to learn the
-    /// result.
+    /// Commits the coordinator's part, which decides the transaction. After an unknown outcome it retries to
+    /// learn the result.
     pub(super) async fn commit_coordinator(
         &self,
         id: BundleId,
@@ -129,7 +129,8 @@ impl State {
                         "the transaction is committed, and partition {partition} will apply its part as soon as it can; last error: {error}"
                     )));
                 }
-                // Parts commit in the order in which they were prepared, so this one may briefly wait for another.
+                // Parts commit in the order in which they were prepared, so this one may briefly wait for
+                // another.
                 Err(error) if error.class == ErrorClass::Unavailable => {
                     tokio::time::sleep(UNAVAILABLE_PAUSE).await
                 }
@@ -174,7 +175,8 @@ impl State {
     }
 }
 
-/// The first error, unless it is temporary and another part met a split. The transaction must then be routed again.
+/// The first error, unless it is temporary and another part met a split. The transaction must then be routed
+/// again.
 fn error_to_report(mut errors: impl Iterator<Item = AttemptError>) -> Option<AttemptError> {
     let first = errors.next()?;
     let is_temporary = match &first {
@@ -188,8 +190,8 @@ fn error_to_report(mut errors: impl Iterator<Item = AttemptError>) -> Option<Att
     Some(outdated.filter(|_| is_temporary).unwrap_or(first))
 }
 
-/// Rewords an error from before the decision. The transaction is not committed and never will be, because only this gateway
-/// could commit it.
+/// Rewords an error from before the decision. The transaction is not committed and never will be, because
+/// only this gateway could commit it.
 fn not_committed(error: RequestError) -> RequestError {
     match error.class {
         // The step's own outcome does not matter, because nobody will commit what it may have prepared.

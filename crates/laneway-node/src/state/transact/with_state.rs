@@ -71,8 +71,8 @@ impl State {
         })
     }
 
-    /// Has the request applied at most once, and resends it under the same key until its outcome is known. Clients resend after
-    /// any 503, which would repeat an increment.
+    /// Has the request applied at most once, and resends it under the same key until its outcome is known.
+    /// Clients resend after any 503, which would repeat an increment.
     async fn send_once(&self, route: Route, mut request: StateTransact) -> Result<Answer, RouteError> {
         let limits = &self.lanes.replicas.limits;
         request.state.request = Some(RequestKey::of_gateway(rand::random()).with_answer_kept());
@@ -116,7 +116,8 @@ impl State {
     }
 }
 
-/// Postponing a timer twice does no harm. A reply kept for each attempt would take several times the timer's memory.
+/// Postponing a timer twice does no harm. A reply kept for each attempt would take several times the timer's
+/// memory.
 fn only_postpones(state: &StatePart) -> bool {
     let mut actions = state.operations.iter().map(|operation| &operation.action);
     !state.operations.is_empty() && actions.all(|action| matches!(action, Action::Postpone { .. }))

@@ -14,7 +14,8 @@ async fn crash_and_restart(cluster: &mut Cluster, at: usize) {
     eventually(async || cluster.node(at).readiness().ready.then_some(())).await;
 }
 
-/// Runs 16 consumers until the queue has nothing to deliver, while each node crashes once. Returns all deliveries in order.
+/// Runs 16 consumers until the queue has nothing to deliver, while each node crashes once. Returns all
+/// deliveries in order.
 async fn consume_with_crashes(
     cluster: &mut Cluster,
     queue: &Client,

@@ -51,7 +51,8 @@ async fn limited_queue(cluster: &Cluster, limit: Limit) -> Client {
     q
 }
 
-/// Stops the node that dispatches the queue. Returns its index, a client of another node, and whether a slot was lost.
+/// Stops the node that dispatches the queue. Returns its index, a client of another node, and whether a slot
+/// was lost.
 async fn stop_dispatcher(
     cluster: &mut Cluster,
     q: &Client,

@@ -144,7 +144,8 @@ async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_message_
     node.shutdown().await;
 }
 
-/// Discards the oldest 20 dead letters, checks that they were the oldest, and returns the rows that this examined.
+/// Discards the oldest 20 dead letters, checks that they were the oldest, and returns the rows that this
+/// examined.
 async fn page_cost(node: &Node, queue: &str) -> u64 {
     let scope = Scope {
         caller: &Principal::anonymous(),

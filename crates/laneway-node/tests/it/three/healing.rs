@@ -36,8 +36,8 @@ async fn voters_where(node: &Node, wanted: impl Fn(&[Vec<u16>]) -> bool) -> Vec<
     .await
 }
 
-/// Of the child's three voters, only `running` runs, and `missed` was down during the split. The parent has moved from
-/// `missed` to `rebuilt`.
+/// Of the child's three voters, only `running` runs, and `missed` was down during the split. The parent has
+/// moved from `missed` to `rebuilt`.
 struct MissedSplit {
     cluster: Cluster,
     running: u16,
@@ -137,7 +137,8 @@ async fn listing_does_not_wait_for_the_voters_of_a_replica_that_moved_away() {
     cluster.stop().await;
 }
 
-/// Three stopped nodes, of which the given ones hold a backup of a cluster that grew from four partitions to eight.
+/// Three stopped nodes, of which the given ones hold a backup of a cluster that grew from four partitions to
+/// eight.
 async fn restored_on(nodes: &[u16]) -> Cluster {
     let cluster = Cluster::unstarted(3, |_| ()).await;
     let dir = tempfile::tempdir().unwrap();

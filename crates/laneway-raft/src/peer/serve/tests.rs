@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::future::BoxFuture;
 use laneway_storage::vfs::RealVfs;
 use laneway_storage::wal::{RecoveredPartition, Wal, WalOptions};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::watch;
 
@@ -89,7 +89,7 @@ impl PeerTransport for Pipes {
     }
 
     fn listen<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
-        let pipe = self.0.lock().unwrap().take().unwrap();
+        let pipe = self.0.lock().take().unwrap();
         Box::pin(async { Ok(Box::new(Pipe(tokio::sync::Mutex::new(pipe))) as Box<dyn PeerListener>) })
     }
 }

@@ -12,7 +12,8 @@ pub(super) fn set_send_timeout(stream: &TcpStream, timeout: Duration) -> io::Res
     Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, timeout_ms)?)
 }
 
-/// macOS has no `TCP_USER_TIMEOUT`. Keepalives still end an idle connection, and the system's retransmission limit a busy one.
+/// macOS has no `TCP_USER_TIMEOUT`. Keepalives still end an idle connection, and the system's retransmission
+/// limit a busy one.
 #[cfg(target_os = "macos")]
 pub(super) fn set_send_timeout(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())

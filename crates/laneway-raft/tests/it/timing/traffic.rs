@@ -64,7 +64,8 @@ async fn overlapping_entries_each_commit_in_one_round_trip() {
     leader.group.propose(term, 0, body(0));
     sleep(ms(15)).await;
     let proposed = Instant::now();
-    // The first commits 15 ms before this one. An append with only that news would make it wait for another response.
+    // The first commits 15 ms before this one. An append with only that news would make it wait for another
+    // response.
     leader.apply(term, 1..2).await;
     assert!(proposed.elapsed() < ms(50), "{:?}", proposed.elapsed());
 }

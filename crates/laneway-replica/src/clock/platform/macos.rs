@@ -1,7 +1,8 @@
 //! The monotonic clock on macOS.
 //!
-//! `Instant` stands still while a laptop sleeps. Timestamps catch up with the wall clock by only 5 % of the elapsed time, so after
-//! one night they would be wrong for a week. `CLOCK_MONOTONIC_RAW` keeps counting during sleep.
+//! `Instant` stands still while a laptop sleeps. Timestamps catch up with the wall clock by only 5 % of the
+//! elapsed time, so after one night they would be wrong for a week. `CLOCK_MONOTONIC_RAW` keeps counting
+//! during sleep.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Tests pipelining with entries that stay in flight until the test rejects them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +12,7 @@ use laneway_core::reply::Reply;
 use laneway_core::settings::{QueueRow, QueueSettings};
 use laneway_core::time::WallTime;
 use laneway_storage::dedup::DedupStore;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -34,7 +35,7 @@ impl PipelineFaults for RejectNext {
     }
 
     fn reject(&self, group: PartitionId, _: usize) -> Option<BoxFuture<'static, ()>> {
-        let when = self.0.lock().unwrap().take_if(|_| group == PartitionId(0))?;
+        let when = self.0.lock().take_if(|_| group == PartitionId(0))?;
         Some(when.map(drop).boxed())
     }
 }
@@ -83,9 +84,9 @@ impl Partition {
 
     async fn doom(&self, ask: Ask) -> Doomed {
         let (reject, when) = oneshot::channel();
-        *self.faults.0.lock().unwrap() = Some(when);
+        *self.faults.0.lock() = Some(when);
         let asked = self.ask(ask);
-        while self.faults.0.lock().unwrap().is_some() {
+        while self.faults.0.lock().is_some() {
             assert!(!asked.is_finished(), "it was not proposed");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

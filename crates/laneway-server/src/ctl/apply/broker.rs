@@ -39,7 +39,8 @@ pub(super) struct Resource {
     pub(super) messages: Option<u64>,
 }
 
-/// Reads what applying `definitions` depends on, so that a key needs no other permissions. Without them it reads everything.
+/// Reads what applying `definitions` depends on, so that a key needs no other permissions. Without them it
+/// reads everything.
 pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, prunes: bool) -> Result<Live> {
     let all = || {
         definitions

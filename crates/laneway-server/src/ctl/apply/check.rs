@@ -1,4 +1,5 @@
-//! Finds what the broker would reject, before anything is changed. Each message begins with the field that it is about.
+//! Finds what the broker would reject, before anything is changed. Each message begins with the field that it
+//! is about.
 
 use std::collections::BTreeMap;
 
@@ -172,7 +173,8 @@ pub(super) fn chain_length<'a>(key: &Key, fields_of: impl Fn(&Key) -> Option<&'a
     Some(chain.len() - 1)
 }
 
-/// Checks a resource that is created or changed, with the settings that it keeps and the resources that it names.
+/// Checks a resource that is created or changed, with the settings that it keeps and the resources that it
+/// names.
 pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome) -> Result<(), String> {
     let fields = &outcome[key];
     let get = |name: &str| field(fields, name);

@@ -202,7 +202,8 @@ impl Definitions {
         Ok(definitions)
     }
 
-    /// The resource, with the line of the field whose dotted name `message` begins with, or else its own line.
+    /// The resource, with the line of the field whose dotted name `message` begins with, or else its own
+    /// line.
     pub(super) fn place(&self, key: &Key, message: &str) -> String {
         match self.resources.get(key) {
             Some(definition) => format!("{}: {key}", self.locate(&definition.path, message)),

@@ -1,6 +1,7 @@
 //! Reads TOML, YAML or JSON into one JSON value, and finds the lines of its parts.
 //!
-//! The YAML parser also reads JSON, where it rejects the duplicate keys of which `serde_json` would keep the last.
+//! The YAML parser also reads JSON, where it rejects the duplicate keys of which `serde_json` would keep the
+//! last.
 
 use std::fmt;
 use std::fs::File;
@@ -17,7 +18,8 @@ use crate::config::decode;
 
 const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// YAML's values, counted with its aliases expanded. The parser also limits their text to 64 MiB and their depth to 64.
+/// YAML's values, counted with its aliases expanded. The parser also limits their text to 64 MiB and their
+/// depth to 64.
 const VALUES_MAX: usize = 1_000_000;
 
 pub(super) struct Document {
@@ -90,7 +92,8 @@ impl Document {
         line.map_or_else(|| self.name.clone(), |line| format!("{}, line {line}", self.name))
     }
 
-    /// An error has its line and a message. The parsers' excerpts are left out, because they could show a secret.
+    /// An error has its line and a message. The parsers' excerpts are left out, because they could show a
+    /// secret.
     fn parse<'de, S: DeserializeSeed<'de>>(&'de self, seed: S) -> Result<S::Value, (Option<usize>, String)> {
         if self.is_toml {
             let parsed = toml::Deserializer::parse(&self.text).and_then(|toml| seed.deserialize(toml));

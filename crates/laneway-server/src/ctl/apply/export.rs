@@ -1,7 +1,7 @@
 //! Writes a broker's resources as a file that `apply` reads.
 //!
-//! Strings are written as in JSON, which TOML and YAML accept. In their other styles, the escaping of terminal output would
-//! change a value.
+//! Strings are written as in JSON, which TOML and YAML accept. In their other styles, the escaping of
+//! terminal output would change a value.
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};

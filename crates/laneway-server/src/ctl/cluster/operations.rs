@@ -13,7 +13,8 @@ use crate::ctl::terminal::confirm;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  laneway ctl cluster cancel\n  laneway ctl cluster cancel add-node-4")]
 pub(in crate::ctl) struct CancelArgs {
-    /// An id from `cluster operations`, or a kind such as backup. Not needed if only one operation is running.
+    /// An id from `cluster operations`, or a kind such as backup. Not needed if only one operation is
+    /// running.
     #[arg(value_name = "OPERATION")]
     words: Vec<String>,
 }

@@ -20,8 +20,8 @@ const POLL: Duration = Duration::from_millis(300);
 /// A change is retried for this long, which covers an election.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
 
-/// A change that has been missing from the layout for this long was cancelled. Behind a load balancer, the next node may be slow
-/// to learn of it.
+/// A change that has been missing from the layout for this long was cancelled. Behind a load balancer, the
+/// next node may be slow to learn of it.
 const MISSING_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
@@ -113,7 +113,8 @@ pub(super) async fn run(client: &Client, command: &Command, json: bool) -> Resul
 }
 
 impl Mode {
-    /// Whether adding or removing a node goes through the layout. Only a cluster that has one assigns leaders.
+    /// Whether adding or removing a node goes through the layout. Only a cluster that has one assigns
+    /// leaders.
     pub(super) async fn uses_layout(&self, client: &Client) -> bool {
         let has_layout = |now: PlacementResponse| {
             now.partitions

@@ -13,7 +13,8 @@ use crate::ctl::{shown, terminal};
 
 #[derive(Debug, Args)]
 pub(in crate::ctl) struct RecoverArgs {
-    /// The nodes that are lost for good: every member that does not respond. Leave out one that already runs again empty.
+    /// The nodes that are lost for good: every member that does not respond. Leave out one that already runs
+    /// again empty.
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', value_parser = number())]
     lost: Vec<u16>,
     /// Report what may be lost, and change nothing.

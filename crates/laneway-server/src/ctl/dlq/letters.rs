@@ -96,7 +96,8 @@ impl Holder {
         }
     }
 
-    /// Visits the dead letters, newest first, until `visit` returns false. `read` counts them against the limit.
+    /// Visits the dead letters, newest first, until `visit` returns false. `read` counts them against the
+    /// limit.
     pub(super) async fn scan(
         &self,
         client: &Client,
@@ -182,8 +183,8 @@ pub(super) async fn find(client: &Client, queue: Option<&str>, id: &str) -> Resu
         .with_context(|| format!("no dead letter has the id {id:?}: see laneway ctl dlq list"))
 }
 
-/// The dead letters of the message whose send returned `id`. After any error the caller searches, which also works
-/// for other ids and on an older broker.
+/// The dead letters of the message whose send returned `id`. After any error the caller searches, which also
+/// works for other ids and on an older broker.
 async fn of_message(client: &Client, queue: Option<&str>, id: &str) -> Vec<Found> {
     let Ok(message) = client.find_message(id, queue, None).await else {
         return Vec::new();

@@ -37,7 +37,8 @@ pub(crate) struct ListArgs {
     /// Only this queue.
     #[arg(long)]
     queue: Option<String>,
-    /// Only this kind of queue. Without it, --json lists only lane queues, or the message queue that --queue names.
+    /// Only this kind of queue. Without it, --json lists only lane queues, or the message queue that --queue
+    /// names.
     #[arg(long, ignore_case = true)]
     kind: Option<Kind>,
     /// Only this consumer group.

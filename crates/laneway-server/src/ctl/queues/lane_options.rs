@@ -28,7 +28,8 @@ pub(super) struct LaneOptions {
     /// Keep messages that have spent their attempts as dead letters. Otherwise they are dropped.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     dead_letters: Option<bool>,
-    /// Messages that a consumer group has left waiting for longer are dead-lettered for that group; 0 turns this off.
+    /// Messages that a consumer group has left waiting for longer are dead-lettered for that group; 0 turns
+    /// this off.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     max_wait_time: Option<u32>,
     /// For pops across queues.
@@ -99,7 +100,8 @@ impl LaneOptions {
     }
 }
 
-/// One switch serves both kinds of retention, so it must not wake a stored age at which unsettled messages are deleted.
+/// One switch serves both kinds of retention, so it must not wake a stored age at which unsettled messages
+/// are deleted.
 pub(super) fn check_dormant_retention(
     patch: &QueueOptionsPatch<'_>,
     current: &QueueOptions<'_>,

@@ -207,8 +207,8 @@ fn rejects_policy(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(refusal) if refusal.status == 400 || refusal.code == "conflict")
 }
 
-/// For a cluster whose dry run does not predict expiry: whether the oldest message could outlive a destination's retention
-/// before `count` messages have moved.
+/// For a cluster whose dry run does not predict expiry: whether the oldest message could outlive a
+/// destination's retention before `count` messages have moved.
 async fn may_expire(
     client: &Client,
     queue: &MessageQueue,

@@ -123,7 +123,8 @@ impl Settings {
                 "the limits and --dead-letter-on-expiry are for message queues; a lane queue has laneway ctl group rate and --max-wait-time"
             ));
         }
-        // The controls go in a second request. If the broker rejected that, the options would already have changed.
+        // The controls go in a second request. If the broker rejected that, the options would already have
+        // changed.
         if self.retry_delay.max(self.max_retry_delay) > Some(RETRY_BACKOFF_MS_MAX)
             || self.lease_expiry_limit > Some(LEASE_EXPIRY_LIMIT_MAX)
         {

@@ -20,7 +20,8 @@ const SATURATED: f64 = 0.97;
 /// Beside a slower sync the hand-over costs next to nothing, and other tasks should not wait for it.
 const INLINE_SYNC_MAX: Duration = Duration::from_millis(1);
 
-/// A load has ended once the tasks have taken less than this share of a core for so long. The log's cache is empty by then.
+/// A load has ended once the tasks have taken less than this share of a core for so long. The log's cache is
+/// empty by then.
 const QUIET_MAX: f64 = 0.25;
 const QUIET_FOR: Duration = Duration::from_secs(15);
 

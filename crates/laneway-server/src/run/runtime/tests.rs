@@ -62,7 +62,7 @@ fn timers_fire_while_a_worker_is_stuck_in_a_write() {
             }
         });
         let beats = Mutex::new(beats);
-        node.write_inline(move || beats.lock().unwrap().recv_timeout(HANG / 2).unwrap());
+        node.write_inline(move || beats.lock().recv_timeout(HANG / 2).unwrap());
     }
 }
 

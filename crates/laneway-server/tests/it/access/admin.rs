@@ -1,4 +1,5 @@
-//! Admins at a distance: the `/admin` routes, other projects, and restoring a cluster that had authentication.
+//! Admins at a distance: the `/admin` routes, other projects, and restoring a cluster that had
+//! authentication.
 
 use std::path::Path;
 

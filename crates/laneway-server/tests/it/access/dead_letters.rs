@@ -1,4 +1,5 @@
-//! Bulk tasks, edits and replays to one group, by API and `ctl`, with their permissions, quotas and audit events.
+//! Bulk tasks, edits and replays to one group, by API and `ctl`, with their permissions, quotas and audit
+//! events.
 
 use serde_json::{Value, json};
 

@@ -96,7 +96,8 @@ const BY_QUERY: [&str; 21] = [
     r#"POST /v1/dead-letters/discard?kind=lane&queue=$Q {"ids":[]}"#,
 ];
 
-/// Gives a queue three dead letters and a leased message. Returns a function that fills their ids into a request.
+/// Gives a queue three dead letters and a leased message. Returns a function that fills their ids into a
+/// request.
 async fn prepare(admin: &Http, queue: &str) -> impl Fn(&str) -> String {
     let mut message = json!(null);
     for id in ["dead1", "dead2", "dead3", "live"] {

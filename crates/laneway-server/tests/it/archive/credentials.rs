@@ -3,11 +3,12 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
 use laneway_rig::Process;
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use super::site::format_time;
@@ -84,7 +85,7 @@ fn serve(mut client: &TcpStream, state: &Mutex<State>) -> Option<()> {
         .find_map(|line| line.strip_prefix("content-length: "));
     let length = length.map_or(Some(0), |length| length.parse().ok())?;
     reader.take(length).read_to_string(&mut request).ok()?;
-    let (status, body) = state.lock().unwrap().respond(&request);
+    let (status, body) = state.lock().respond(&request);
     let head = format!(
         "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}",
         body.len()
@@ -111,7 +112,7 @@ impl Mock {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     /// Replaces a file at once.
@@ -163,7 +164,8 @@ impl Mock {
     }
 }
 
-/// Runs a standby, which reads the store four times a second. `with_token` starts the token in a request for credentials.
+/// Runs a standby, which reads the store four times a second. `with_token` starts the token in a request for
+/// credentials.
 fn check_renewal(mock: &Mock, variables: &[(&str, String)], with_token: &str) {
     let mut command = mock.command("standby --listen 127.0.0.1:0", variables);
     let mut standby = Process::spawn(&mut command, &mock.dir.path().join("log")).unwrap();

@@ -23,7 +23,8 @@ pub(super) struct Load {
     writers: Vec<JoinHandle<Vec<SystemTime>>>,
 }
 
-/// For each writer, when each of its steps was acknowledged. The last writer publishes, and the others commit transactions.
+/// For each writer, when each of its steps was acknowledged. The last writer publishes, and the others commit
+/// transactions.
 pub(super) struct Acknowledged(Vec<Vec<SystemTime>>);
 
 impl Load {
@@ -152,7 +153,8 @@ fn step(writer: usize, number: usize) -> (&'static str, Value) {
 }
 
 impl Acknowledged {
-    /// The copy must hold every step that was acknowledged before `point`, and all or nothing of each later one.
+    /// The copy must hold every step that was acknowledged before `point`, and all or nothing of each later
+    /// one.
     pub(super) async fn check(&self, http: &Http, point: SystemTime) {
         let due = |writer: usize| self.0[writer].iter().filter(|at| **at < point).count();
         let mut sent = Vec::new();

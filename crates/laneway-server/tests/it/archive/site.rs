@@ -97,7 +97,8 @@ impl Site {
         self.run(&format!("ctl --url {} {line}", node.http.url), code, expected)
     }
 
-    /// Restores node 1 of a new site to `at`, and starts it. Also returns the time of the point that was taken.
+    /// Restores node 1 of a new site to `at`, and starts it. Also returns the time of the point that was
+    /// taken.
     pub(super) async fn restored(bucket: &Bucket, at: SystemTime) -> (Self, Node, SystemTime) {
         let site = Self::new(1, bucket, "");
         let line = format!("restore --archive --config 1.toml --at {}", format_time(at));
@@ -137,7 +138,8 @@ impl Node {
         self.process.signal(signal).unwrap();
     }
 
-    /// Waits until the archive holds all that was acknowledged before this call. Returns the newest point's time.
+    /// Waits until the archive holds all that was acknowledged before this call. Returns the newest point's
+    /// time.
     pub(super) async fn archived(&self) -> SystemTime {
         let now = SystemTime::now();
         self.reaches("/admin/v1/archive", "ok", "newestPointAt", now)

@@ -4,10 +4,10 @@ use std::fmt;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use laneway_rig::{wait_for, write_cluster};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -18,7 +18,8 @@ use crate::tyo::socket::Socket;
 pub(super) const MIB: usize = 1 << 20;
 pub(super) const TOTAL_BYTES: u64 = 32 << 20;
 
-/// The cap on the process's own memory. Beside the account, that has caches, stacks and what the allocator has not yet returned.
+/// The cap on the process's own memory. Beside the account, that has caches, stacks and what the allocator
+/// has not yet returned.
 const PEAK_BYTES_MAX: u64 = 512 << 20;
 
 const SETTINGS: &str = "listen = '127.0.0.1:0'\nmaster_key_file = 'master.key'\nlimits.leader_wait_ms = '30s'\n\
@@ -132,7 +133,7 @@ impl Node {
     }
 
     pub(super) fn broker(&self) -> MutexGuard<'_, Broker> {
-        self.broker.lock().unwrap()
+        self.broker.lock()
     }
 
     pub(super) fn address(&self) -> &str {
@@ -249,7 +250,8 @@ impl Node {
         assert_eq!(self.expect(&format!("DELETE {key}"), "").json()["applied"], true);
     }
 
-    /// The process lives, and has never been above its cap. The mapped pages of an unoptimized binary do not count.
+    /// The process lives, and has never been above its cap. The mapped pages of an unoptimized binary do not
+    /// count.
     #[track_caller]
     pub(super) fn check_peak(&self) {
         if !cfg!(target_os = "linux") {

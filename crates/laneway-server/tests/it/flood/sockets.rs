@@ -68,7 +68,8 @@ fn unfinished_heads_are_bounded_on_both_ports() {
     node.check_peak();
 }
 
-/// In proportion, these are 5,000 connections to a process of 512 MiB, whose account has three fifths of that.
+/// In proportion, these are 5,000 connections to a process of 512 MiB, whose account has three fifths of
+/// that.
 #[test]
 fn idle_connections_are_charged_less_than_busy_ones() {
     let node = start(&Table::read());

@@ -93,7 +93,8 @@ fn parse(line: &str) -> Declaration {
     }
 }
 
-/// Replaces each `«text*count»`, innermost first. `$` in the text becomes the repetition's number, and a last comma is dropped.
+/// Replaces each `«text*count»`, innermost first. `$` in the text becomes the repetition's number, and a last
+/// comma is dropped.
 pub(super) fn repeat(template: &str) -> String {
     let mut text = template.to_owned();
     while let Some((before, after)) = text.split_once('»') {

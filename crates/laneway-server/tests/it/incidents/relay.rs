@@ -2,8 +2,10 @@
 
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
+
+use parking_lot::Mutex;
 
 #[derive(Default)]
 struct State {
@@ -22,7 +24,7 @@ impl Relay {
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             for caller in listener.incoming().flatten() {
-                let mut state = shared.lock().unwrap();
+                let mut state = shared.lock();
                 if let Some(Ok(callee)) = state.target.as_ref().map(TcpStream::connect) {
                     copy(&caller, &callee);
                     copy(&callee, &caller);
@@ -35,12 +37,12 @@ impl Relay {
 
     /// Open connections stay where they are.
     pub(super) fn lead_to(&self, target: &str) {
-        self.0.lock().unwrap().target = Some(target.to_owned());
+        self.0.lock().target = Some(target.to_owned());
     }
 
     /// Closes open connections, and new ones at once.
     pub(super) fn cut(&self) {
-        let mut state = self.0.lock().unwrap();
+        let mut state = self.0.lock();
         for stream in std::mem::take(&mut *state).open {
             drop(stream.shutdown(Shutdown::Both));
         }

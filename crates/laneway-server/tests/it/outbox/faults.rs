@@ -97,7 +97,8 @@ fn messages_equal_the_committed_rows_through_kills_of_relay_broker_and_database(
     }
 }
 
-/// Returns a relay that has sent the table's rows and waits to delete them, until the returned session commits.
+/// Returns a relay that has sent the table's rows and waits to delete them, until the returned session
+/// commits.
 fn block_before_the_delete(shop: &Shop, flags: &str) -> (Process, Session) {
     let blocker = shop.session();
     blocker.run("BEGIN; SELECT id FROM laneway_outbox FOR UPDATE");

@@ -91,7 +91,8 @@ impl Postgres {
             .unwrap();
     }
 
-    /// Ends every process of the server at once, without a checkpoint. Unlike SIGKILL, that leaves no orphans.
+    /// Ends every process of the server at once, without a checkpoint. Unlike SIGKILL, that leaves no
+    /// orphans.
     pub(super) fn crash(&mut self) {
         if let Some(mut server) = self.server.take()
             && server.signal(Signal::QUIT).is_ok()
@@ -100,7 +101,8 @@ impl Postgres {
         }
     }
 
-    /// Starts a pooler in transaction mode that resets a server connection after each transaction. Returns its URL too.
+    /// Starts a pooler in transaction mode that resets a server connection after each transaction. Returns
+    /// its URL too.
     pub(super) fn pgbouncer(&self) -> (Process, String) {
         let port = free_port().unwrap();
         self.write("users.txt", &format!("\"postgres\" \"{PASSWORD}\"\n"));

@@ -144,7 +144,8 @@ pub(super) fn by_key<'a>(messages: impl IntoIterator<Item = (&'a str, String)>) 
     by_key
 }
 
-/// The SQL that inserts the numbers `first` to `last` with the key `k`, for the lane queue `lanes` and for `fifo`.
+/// The SQL that inserts the numbers `first` to `last` with the key `k`, for the lane queue `lanes` and for
+/// `fifo`.
 pub(super) fn insert(first: u32, last: u32) -> String {
     format!(
         "INSERT INTO laneway_outbox (kind, queue, key, body) SELECT kind, queue, 'k', n

@@ -132,7 +132,8 @@ async fn group_parks_after_sqs_timeouts_outlasts_a_kill_and_resumes_corrected() 
     assert_eq!(received[0]["messageId"], head["head"]["messageId"]);
 }
 
-/// Answers 500 while `fails` is set, and otherwise reports the last digit of each body. A body must end with its only `!`.
+/// Answers 500 while `fails` is set, and otherwise reports the last digit of each body. A body must end with
+/// its only `!`.
 async fn serve_webhook(listener: TcpListener, fails: Arc<AtomicBool>, accepted: mpsc::Sender<u8>) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let mut request = Vec::new();

@@ -14,7 +14,8 @@ use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
 use crate::deployed::run;
 use crate::http::Http;
 
-/// The stored subscriptions name this port on the release's own host, so a release's cases run one after another.
+/// The stored subscriptions name this port on the release's own host, so a release's cases run one after
+/// another.
 const RECEIVER_PORT: u16 = 23630;
 pub(super) const TYO_PORT: u16 = 23631;
 const PEER_PORT: u16 = 23632;
@@ -27,7 +28,8 @@ pub(super) struct Fixture<'a> {
     _broker: Broker,
 }
 
-/// Runs `check` on the data of release 0.`minor` before and after finalizing, and on its restored backup and archive.
+/// Runs `check` on the data of release 0.`minor` before and after finalizing, and on its restored backup and
+/// archive.
 pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
     let (release, host) = (format!("v0.{minor}"), format!("127.0.2.{minor}"));
     let receiver = TcpListener::bind((host.as_str(), RECEIVER_PORT)).unwrap();
@@ -93,7 +95,8 @@ pub(super) fn command(host: &str) -> Command {
         .env("LANEWAY_LISTEN", "127.0.0.1:0")
         .env("LANEWAY_TYO_LISTEN", format!("{host}:{TYO_PORT}"))
         .env("LANEWAY_NODES", format!("1={host}:{PEER_PORT}"))
-        // The node ignores the downtime and counts on from the fixture's time, so today's date does not matter.
+        // The node ignores the downtime and counts on from the fixture's time, so today's date does not
+        // matter.
         .env("LANEWAY_CLOCK_JUMP_MS_MAX", "60000");
     command
 }
@@ -177,7 +180,8 @@ impl<'a> Fixture<'a> {
         assert_eq!(self.admin.expect(200, &line).await["results"][0]["ok"], true);
     }
 
-    /// Resumes the queue's webhook and takes its delivery to `target`. Returns the headers, named in lower case, and the body.
+    /// Resumes the queue's webhook and takes its delivery to `target`. Returns the headers, named in lower
+    /// case, and the body.
     pub(super) async fn resume_webhook(
         &self,
         queue: &str,

@@ -138,7 +138,8 @@ impl Fixture<'_> {
     }
 }
 
-/// The realm still needs its key, and its durable subscription has kept a message. Uses Engine.IO long polling.
+/// The realm still needs its key, and its durable subscription has kept a message. Uses Engine.IO long
+/// polling.
 async fn check_realm(host: &str, realm: &str) {
     let client = reqwest::Client::builder()
         .no_proxy()

@@ -250,7 +250,8 @@ impl MessageModel {
         messages.filter(move |message| message.queue == queue && message.job.unique == key)
     }
 
-    /// The job controls of a message that is to move into `queue`, or `None` if its unique key is taken there.
+    /// The job controls of a message that is to move into `queue`, or `None` if its unique key is taken
+    /// there.
     pub(super) fn moved_job(&self, queue: QueueId, keys: &[MovedKey], from: Position) -> Option<Job> {
         let Some(moved) = keys.iter().find(|moved| moved.from == from) else {
             return Some(Job::default());

@@ -93,7 +93,8 @@ impl Lockstep {
         Ok(reply)
     }
 
-    /// Applies or prepares a transaction that has only these parts. Returns the rejection that both agree on, if any.
+    /// Applies or prepares a transaction that has only these parts. Returns the rejection that both agree on,
+    /// if any.
     pub fn apply_parts(
         &mut self,
         prepare: Option<BundleId>,

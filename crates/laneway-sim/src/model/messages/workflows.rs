@@ -1,4 +1,5 @@
-//! Workflows. There are no counters or rounds: after each command, the rules are applied to all jobs until none applies.
+//! Workflows. There are no counters or rounds: after each command, the rules are applied to all jobs until
+//! none applies.
 
 use std::collections::BTreeSet;
 

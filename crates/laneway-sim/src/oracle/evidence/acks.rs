@@ -49,8 +49,8 @@ pub(in super::super) struct AckFact<'a> {
 }
 
 impl AckFact<'_> {
-    /// Whether both asked for the same thing under the same lease. One request may ask for several lanes, each an ack of
-    /// its own, of which some are answered and others not.
+    /// Whether both asked for the same thing under the same lease. One request may ask for several lanes,
+    /// each an ack of its own, of which some are answered and others not.
     pub(in super::super) fn repeats(&self, other: &Self) -> bool {
         let same_request = self.request_id.is_some() && self.request_id == other.request_id;
         let same_items = self
@@ -61,8 +61,8 @@ impl AckFact<'_> {
         self.of == other.of && self.lease_id == other.lease_id && (same_request || same_items)
     }
 
-    /// Whether it may have had its effect after a seek that was begun at `seek`. That ended all leases, and an ack under a later
-    /// one was sent later.
+    /// Whether it may have had its effect after a seek that was begun at `seek`. That ended all leases, and
+    /// an ack under a later one was sent later.
     pub(in super::super) fn may_act_after(&self, seek: u64) -> bool {
         let late = self.lease_id.is_none() && (!self.known || self.returned >= seek);
         late || self.invoked >= seek

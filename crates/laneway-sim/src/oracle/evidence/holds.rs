@@ -21,7 +21,8 @@ pub(in super::super) struct Hold<'a> {
 }
 
 impl Hold<'_> {
-    /// Whether it was surely held all the while that the ack was on its way: somebody else may have ended it meanwhile.
+    /// Whether it was surely held all the while that the ack was on its way: somebody else may have ended it
+    /// meanwhile.
     pub(in super::super) fn covers(&self, ack: &AckFact<'_>) -> bool {
         ack.invoked >= self.from && ack.returned <= self.until
     }

@@ -60,7 +60,8 @@ fn stamp_ms(message_id: &str) -> Option<u64> {
     u64::try_from(id.0 >> 80).ok()
 }
 
-/// The messages of a lane, for questions. Offsets, stamps and the order in which they were stored rise together.
+/// The messages of a lane, for questions. Offsets, stamps and the order in which they were stored rise
+/// together.
 #[derive(Clone, Debug)]
 pub(super) struct Messages {
     first_push: u64,

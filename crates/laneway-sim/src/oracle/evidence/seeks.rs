@@ -14,7 +14,8 @@ pub(in super::super) struct SeekFact<'a> {
     group: &'a str,
     lane: Option<&'a str>,
     to: SeekTo,
-    /// How many lanes it says that it moved the group on; `None`: it was done in some partitions, or in none, or will be.
+    /// How many lanes it says that it moved the group on; `None`: it was done in some partitions, or in none,
+    /// or will be.
     pub(in super::super) told: Option<u32>,
     /// Between how many there were.
     pub(in super::super) lanes: (u32, u32),
@@ -131,7 +132,8 @@ impl Moves {
         self.between(from, until).next().is_some()
     }
 
-    /// What lies below this may have been passed over for good. The last seek counts: from there on the group meets all.
+    /// What lies below this may have been passed over for good. The last seek counts: from there on the group
+    /// meets all.
     pub(in super::super) fn passed_over(&self) -> u64 {
         let last = self.done.last().into_iter().chain(&self.maybe);
         last.map(|seek| seek.most).max().unwrap_or(0)

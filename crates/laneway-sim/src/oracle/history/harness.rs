@@ -53,7 +53,8 @@ pub enum FaultKind {
 pub struct Promises {
     /// Longest time that an election may take, in microseconds.
     pub election_us: u64,
-    /// While a quorum is connected, no lane goes without a success for longer if it is asked, in microseconds.
+    /// While a quorum is connected, no lane goes without a success for longer if it is asked, in
+    /// microseconds.
     pub silence_us: u64,
 }
 
@@ -68,7 +69,8 @@ pub struct LeaseEnd {
     pub group: String,
     /// The lease.
     pub lease_id: String,
-    /// When it is over at the latest by the harness's clock: its length after the answer to its pop or last extension.
+    /// When it is over at the latest by the harness's clock: its length after the answer to its pop or last
+    /// extension.
     pub deadline: u64,
     /// When the answer came that gave the lane to another; `None`: none did.
     pub freed: Option<u64>,
@@ -90,7 +92,8 @@ pub struct StuckLane {
     pub from: u64,
     /// ... to here.
     pub until: u64,
-    /// Longest time that a message of another lane may wait for its first delivery, to each group that reads it.
+    /// Longest time that a message of another lane may wait for its first delivery, to each group that reads
+    /// it.
     pub wait_us_max: u64,
 }
 

@@ -156,8 +156,8 @@ pub(super) fn differs(operation: &Operation, nearest: Option<&Applied>) -> Fit {
     })
 }
 
-/// Each lane of the answer was claimed from its first message on. What has no room in the answer is given back, so the
-/// claim may reach further.
+/// Each lane of the answer was claimed from its first message on. What has no room in the answer is given
+/// back, so the claim may reach further.
 fn pop(commands: &[&Applied], operation: &Operation, group: &str, popped: &Popped) -> Fit {
     let mut claimed = Vec::new();
     let mut nearest = None;
@@ -246,7 +246,8 @@ fn acked_item(told: reply::AckedItem, seen: &AckedItem) -> bool {
     }
 }
 
-/// Of a lease over several partitions each renewed some; of several such commands in one entry any may be its own.
+/// Of a lease over several partitions each renewed some; of several such commands in one entry any may be its
+/// own.
 fn extend(commands: &[&Applied], operation: &Operation, lease_id: &str, lease_ms: u64, renewed: u32) -> Fit {
     let mut counts: Vec<u32> = Vec::new();
     let mut nearest = None;

@@ -22,7 +22,8 @@ pub(super) struct Listing<'a> {
 /// What tells one row from another; whether it is the message's own payload is compared elsewhere.
 type Row = (String, String, u64, String, String, u32);
 
-/// The parts of all listings whose answers name where they were read, by partition, in the order of their indexes.
+/// The parts of all listings whose answers name where they were read, by partition, in the order of their
+/// indexes.
 pub(super) fn listings(history: &History) -> BTreeMap<u16, Vec<Listing<'_>>> {
     let mut listings: BTreeMap<u16, Vec<Listing<'_>>> = BTreeMap::new();
     for (op, operation) in history.operations.iter().enumerate() {

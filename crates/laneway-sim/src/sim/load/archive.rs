@@ -1,6 +1,7 @@
-//! The archive under faults. The store breaks while leaders change and partitions split, and then a standby is promoted:
-//! after a hand-over on even seeds, and without one on odd seeds. At the end, listed times are restored and compared with what
-//! the clients were told. Some seeds first fill and drain the nodes' memory, and are promoted while it is full again.
+//! The archive under faults. The store breaks while leaders change and partitions split, and then a standby
+//! is promoted: after a hand-over on even seeds, and without one on odd seeds. At the end, listed times are
+//! restored and compared with what the clients were told. Some seeds first fill and drain the nodes' memory,
+//! and are promoted while it is full again.
 
 mod ledger;
 mod pressure;
@@ -154,7 +155,8 @@ async fn end_cluster(bucket: &Bucket, ledger: &Ledger, client: &mut SimBroker) -
     bucket.cut_off();
     drop(join_all(shared.machines.iter().map(|machine| hold_down(machine))).await);
     sleep(Duration::from_secs(8)).await;
-    // A full cluster rejects the ledger's writes anyway, so they alone would not show that it forgot the fence.
+    // A full cluster rejects the ledger's writes anyway, so they alone would not show that it forgot the
+    // fence.
     if bucket.fills_memory {
         await_fence(client, "the fence after a restart").await?;
     }

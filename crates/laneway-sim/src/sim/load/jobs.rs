@@ -1,4 +1,5 @@
-//! The workload of job controls: scheduled messages, limits, unique keys and a schedule, all at once until the faults end.
+//! The workload of job controls: scheduled messages, limits, unique keys and a schedule, all at once until
+//! the faults end.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -231,7 +232,8 @@ async fn send_unique(connect: impl Fn() -> Client, queue: &str) -> Checked {
     }
 }
 
-/// A schedule runs every second. Its queue must get one message for each second from the first run to the last.
+/// A schedule runs every second. Its queue must get one message for each second from the first run to the
+/// last.
 async fn run_schedule(mut client: Client, queue: &str) -> Checked {
     client.create(queue, QueuePatch::default()).await?;
     client.set_schedule(Some(queue)).await?;
@@ -376,7 +378,8 @@ impl Client {
         .await
     }
 
-    /// Points the only schedule at a queue, or deletes it. So one that a loss of data has abandoned does not run on.
+    /// Points the only schedule at a queue, or deletes it. So one that a loss of data has abandoned does not
+    /// run on.
     async fn set_schedule(&mut self, queue: Option<&str>) -> Checked {
         let definition = queue.map(|queue| Definition {
             times: Times::EverySeconds(1),

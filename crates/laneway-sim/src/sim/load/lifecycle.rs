@@ -1,8 +1,9 @@
 //! Deletes and creates queues and groups while a pop waits, and checks where the group then starts.
 //!
-//! The group subscribes with mode `new`. It must get every message pushed after the change, and none from before it.
-//! The oracle assumes that queues are never deleted, so these requests stay out of the history. Each round has its own
-//! namespace and group, because a request with an unknown outcome may still take effect after its round.
+//! The group subscribes with mode `new`. It must get every message pushed after the change, and none from
+//! before it. The oracle assumes that queues are never deleted, so these requests stay out of the history.
+//! Each round has its own namespace and group, because a request with an unknown outcome may still take
+//! effect after its round.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -158,12 +159,14 @@ impl Round<'_> {
             if let Ok(result) = timeout(WAKE_MAX, &mut waiter).await {
                 break result;
             }
-            // If the group started too late, only a later message can show that the pop has registered it again.
+            // If the group started too late, only a later message can show that the pop has registered it
+            // again.
             prompt = false;
             let _ = self.push(&[WAKE_UP]).await;
         };
         let claim = claim.ok().filter(|claim| !claim.lanes.is_empty());
-        // A namespace subscription outlives the pop. Otherwise the next pop may be a first one, which skips the backlog.
+        // A namespace subscription outlives the pop. Otherwise the next pop may be a first one, which skips
+        // the backlog.
         let subscribed = self.source == Source::Namespace && self.change != Change::DeleteGroup;
         if claim.is_none() && !subscribed {
             return Err(Failure::Unknown("the waiting pop got nothing".to_owned()));

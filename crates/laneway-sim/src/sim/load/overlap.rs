@@ -1,6 +1,7 @@
 //! An operator who starts long operations at random, without waiting for each other or for the faults to end.
 //!
-//! Once the faults are over, every group with a running majority must serve, and every accepted operation must end.
+//! Once the faults are over, every group with a running majority must serve, and every accepted operation
+//! must end.
 
 mod disaster;
 mod ledger;

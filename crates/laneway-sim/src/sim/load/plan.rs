@@ -1,5 +1,5 @@
-//! Queues, lanes and groups of the load. At most one group of a queue fails messages, so that a message has at most one dead
-//! letter, or one for each time that a seek brought it back.
+//! Queues, lanes and groups of the load. At most one group of a queue fails messages, so that a message has
+//! at most one dead letter, or one for each time that a seek brought it back.
 
 use laneway_node::QUEUE_MODE_GROUP;
 

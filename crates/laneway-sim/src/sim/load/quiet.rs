@@ -1,4 +1,5 @@
-//! What must come about by itself once all clients are gone: a lease that its holder lets be ends, and nothing is left over.
+//! What must come about by itself once all clients are gone: a lease that its holder lets be ends, and
+//! nothing is left over.
 
 use std::time::Duration;
 
@@ -31,8 +32,9 @@ const ATTEMPTS_MAX: u32 = 50;
 /// A snapshot holds the log for two minutes after its receiver was last heard of.
 const PURGE_MAX: Duration = Duration::from_secs(150);
 
-/// Claims a message, does nothing with it, and has one pop wait for it, over a change of the leader. No request but these goes to
-/// the cluster: the time that the next leader goes on from must have come into the log by itself.
+/// Claims a message, does nothing with it, and has one pop wait for it, over a change of the leader. No
+/// request but these goes to the cluster: the time that the next leader goes on from must have come into the
+/// log by itself.
 pub(super) async fn lease_ends(client: &mut SimBroker, other: &mut SimBroker) -> Result<(), String> {
     let node = client.nodes()[0];
     client.push_one(node, QUEUE, LANE).await?;

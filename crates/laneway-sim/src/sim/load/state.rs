@@ -1,5 +1,5 @@
-//! The workload of the state store: a counter, large values, a lock, transfers, timers and a relay between message queues,
-//! all at once until the faults end.
+//! The workload of the state store: a counter, large values, a lock, transfers, timers and a relay between
+//! message queues, all at once until the faults end.
 
 mod pushes;
 mod relay;
@@ -87,7 +87,8 @@ impl Counter {
     }
 }
 
-/// What the only writer of a key knows about it. Each write has a size of its own, which also determines its bytes.
+/// What the only writer of a key knows about it. Each write has a size of its own, which also determines its
+/// bytes.
 #[derive(Default)]
 struct Register {
     version: u64,
@@ -121,7 +122,8 @@ impl Register {
     }
 }
 
-/// The keys share two slots and some are rarely written, so their values are pinned and outlive their WAL segments.
+/// The keys share two slots and some are rarely written, so their values are pinned and outlive their WAL
+/// segments.
 async fn write_registers(mut client: Client, scope: &str) -> Checked {
     let keys = (0..).map(|number: u32| Key::new(Kind::Kv, scope, &number.to_string()));
     let mut registers: Vec<_> = keys

@@ -26,7 +26,8 @@ const COLOURS: [&str; 3] = ["red", "green", "blue"];
 /// Of each topic, however short the run.
 const PUBLISHES_MIN: usize = 20;
 
-/// Counts in a row that must find every inbox and backlog empty. One is no snapshot, so it can miss a moving copy.
+/// Counts in a row that must find every inbox and backlog empty. One is no snapshot, so it can miss a moving
+/// copy.
 const EMPTY_COUNTS_MIN: u32 = 5;
 
 /// A subscription that each topic has.
@@ -133,8 +134,8 @@ pub(super) async fn run(connect: impl Fn() -> Client) {
     }
 }
 
-/// The oracle: a queue gets each acknowledged publish that matches its subscription, and nothing else. A FIFO topic's
-/// messages first arrive in order. Repeats are allowed, because a clock jump can end a dedup window.
+/// The oracle: a queue gets each acknowledged publish that matches its subscription, and nothing else. A FIFO
+/// topic's messages first arrive in order. Repeats are allowed, because a clock jump can end a dedup window.
 fn check(owed: &[String], received: &[String], is_fifo: bool) -> Checked {
     let mut seen = BTreeSet::new();
     let firsts: Vec<_> = received.iter().filter(|body| seen.insert(*body)).collect();

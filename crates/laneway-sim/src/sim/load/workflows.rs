@@ -1,5 +1,5 @@
-//! The workload of jobs with results and of workflows. Each workflow is a step of several jobs, one of which adds more, and
-//! then a join if they all succeed, or else an alert.
+//! The workload of jobs with results and of workflows. Each workflow is a step of several jobs, one of which
+//! adds more, and then a join if they all succeed, or else an alert.
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
@@ -49,7 +49,8 @@ pub(super) async fn run(connect: impl Fn() -> Client) {
 struct Run {
     queue: String,
     dead_letters: String,
-    /// A parked workflow is replayed. Only the others are cancelled, so no replay follows the end of a workflow.
+    /// A parked workflow is replayed. Only the others are cancelled, so no replay follows the end of a
+    /// workflow.
     parks: bool,
     attempts: RefCell<Vec<Attempt>>,
     is_done: Cell<bool>,

@@ -2,8 +2,8 @@
 
 use crate::workload::{Attempt, Broker};
 
-/// Single attempts at message-queue requests. Queues are named by id, and `key` is an idempotency key. A batch fails as a
-/// whole if any item has no definite result.
+/// Single attempts at message-queue requests. Queues are named by id, and `key` is an idempotency key. A
+/// batch fails as a whole if any item has no definite result.
 #[expect(
     async_fn_in_trait,
     reason = "the futures are Send over HTTP, but not in the simulation"

@@ -15,7 +15,8 @@ use crate::workload::{Attempt, Client};
 /// A scenario fails after this long without progress. It is well within the idempotency window.
 const STALL_MAX: Duration = Duration::from_secs(180);
 
-/// Counts are approximate, so a consumer that still misses messages sees the queue empty this often before it stops.
+/// Counts are approximate, so a consumer that still misses messages sees the queue empty this often before it
+/// stops.
 const EMPTY_COUNTS_MAX: u32 = 10;
 
 pub(super) struct Clients<B> {
@@ -92,7 +93,8 @@ impl<B: MessageBroker> Clients<B> {
         self.ids.extend(send(client, queue, numbers, self.groups).await?);
         let started = Instant::now();
         while started.elapsed() < STALL_MAX {
-            // The long timeout comes second: if it were part of a receive whose response is lost, nobody could end it.
+            // The long timeout comes second: if it were part of a receive whose response is lost, nobody
+            // could end it.
             if let Some(message) = receive(client, queue, 1).await?.pop()
                 && settle(client, queue, &[&message.receipt], Action::Hide(36_000)).await? == [true]
             {

@@ -8,7 +8,8 @@ use rustix::fs::{FallocateFlags, fallocate, statfs};
 use rustix::io::Errno;
 
 pub(crate) fn sync_data(file: &File) -> io::Result<()> {
-    // `fsync` leaves the data in the drive's cache. The standard library uses `F_FULLFSYNC`, here and in `sync_all`.
+    // `fsync` leaves the data in the drive's cache. The standard library uses `F_FULLFSYNC`, here and in
+    // `sync_all`.
     file.sync_data()
 }
 

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::SECTOR_BYTES;
 
@@ -95,8 +97,9 @@ impl State {
         });
     }
 
-    /// Takes what is in a directory along. The names of directories are durable at once. Those of the files in it stay what they were,
-    /// durable or not: they are entries of the directory, which the renaming does not touch.
+    /// Takes what is in a directory along. The names of directories are durable at once. Those of the files
+    /// in it stay what they were, durable or not: they are entries of the directory, which the renaming does
+    /// not touch.
     pub(super) fn rename_dir(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let moved = |path: &Path| path.strip_prefix(from).ok().map(|rest| to.join(rest));
         if self.names.contains_key(to) || self.dirs.contains(to) {
@@ -150,7 +153,7 @@ impl State {
 
 impl Inode {
     pub(super) fn lock(&self) -> MutexGuard<'_, Content> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,13 +1,13 @@
-//! The machine goes down at every single operation of a run; what was acknowledged is there afterwards, what was deleted
-//! is not.
+//! The machine goes down at every single operation of a run; what was acknowledged is there afterwards, what
+//! was deleted is not.
 
 use laneway_storage::payload::PayloadOptions;
 use laneway_storage::vfs::Crash;
 
 use super::world::{OPTIONS, Op, SPILLING, World};
 
-/// Pushes, deletions, pins, checkpoints, evacuations and compactions. Stops at the first error, which must come from the
-/// power going off.
+/// Pushes, deletions, pins, checkpoints, evacuations and compactions. Stops at the first error, which must
+/// come from the power going off.
 fn script(world: &mut World) -> Result<(), Box<dyn std::error::Error>> {
     for round in 0..3u8 {
         for step in 0..18u8 {

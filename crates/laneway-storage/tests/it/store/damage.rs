@@ -30,7 +30,8 @@ fn world() -> (World, PathBuf, Vec<u8>) {
     (world, path, bytes)
 }
 
-/// Opens the store anew over a disk, restores and reads all: the payloads are the twin's, or there is an error.
+/// Opens the store anew over a disk, restores and reads all: the payloads are the twin's, or there is an
+/// error.
 fn read_all(world: &World, vfs: &SimVfs) -> Result<(), String> {
     let open = || {
         PayloadStore::open(

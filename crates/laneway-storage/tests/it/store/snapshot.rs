@@ -120,7 +120,8 @@ fn handed_over(options: PayloadOptions, before: Vec<Action>, after: Vec<Action>,
     world.check();
 }
 
-/// A replica that received a snapshot during whose export the leader applied `during`, and then applied that too.
+/// A replica that received a snapshot during whose export the leader applied `during`, and then applied that
+/// too.
 fn caught_up(mut leader: World, options: PayloadOptions, during: Vec<Op>) -> World {
     let sent = leader.export_during(&during);
     let (there, offer) = (SimVfs::new(), sent.offer());

@@ -418,7 +418,8 @@ impl World {
     }
 
     fn write_rows(&self, writer: &mut CheckpointWriter, full: bool) -> Result<(), CheckpointError> {
-        // A delta without knowledge of what changed: everything is written again, and what is gone is removed.
+        // A delta without knowledge of what changed: everything is written again, and what is gone is
+        // removed.
         for old in 0..10u64 {
             for incarnation in 0..20u64 {
                 let id = LaneId(old << 24 | incarnation);

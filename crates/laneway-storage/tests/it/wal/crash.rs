@@ -7,7 +7,8 @@ use laneway_storage::wal::{WalEntry, WalOptions};
 
 use super::support::*;
 
-/// Runs a fixed mix of everything, over several segments. Notes what was asked and how much of it was acknowledged.
+/// Runs a fixed mix of everything, over several segments. Notes what was asked and how much of it was
+/// acknowledged.
 struct Script {
     changes: Vec<Change>,
     /// Changes up to here were acknowledged.
@@ -229,7 +230,8 @@ impl LastDrain {
         }
     }
 
-    /// Opens the disk as it was before, with the drain on it but for `[from, to)`; returns how many of its entries are found.
+    /// Opens the disk as it was before, with the drain on it but for `[from, to)`; returns how many of its
+    /// entries are found.
     fn check(&self, from: usize, to: usize) -> usize {
         let vfs = self.before.fork();
         vfs.corrupt(&self.path, self.start, &self.bytes[..from]);

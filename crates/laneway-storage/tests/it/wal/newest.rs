@@ -144,8 +144,8 @@ fn damage_to_the_file_is_survived_once_and_refused_twice() {
     }
 }
 
-/// A crash at each operation of a move to another segment leaves a log that opens, holds what was acknowledged, and
-/// misses its newest segment from then on.
+/// A crash at each operation of a move to another segment leaves a log that opens, holds what was
+/// acknowledged, and misses its newest segment from then on.
 #[test]
 fn crash_at_every_step_of_a_segment_switch_keeps_the_newest_segment_named() {
     for recycled in [false, true] {

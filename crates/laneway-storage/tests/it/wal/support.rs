@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
@@ -10,6 +10,7 @@ use laneway_storage::vfs::SimVfs;
 use laneway_storage::wal::{
     Done, LogPosition, Wal, WalEntry, WalError, WalOpenError, WalOptions, WalRecovery, WalWriter,
 };
+use parking_lot::Mutex;
 
 pub(crate) const DIR: &str = "/data/wal";
 
@@ -44,10 +45,7 @@ pub(crate) fn entry(index: u64, term: u64, bytes: usize) -> WalEntry {
 pub(crate) fn callback() -> (Done, Answer) {
     let answer = Answer::default();
     let filled = answer.clone();
-    (
-        Box::new(move |result| *filled.0.lock().unwrap() = Some(result)),
-        answer,
-    )
+    (Box::new(move |result| *filled.0.lock() = Some(result)), answer)
 }
 
 #[derive(Clone, Debug, Default)]
@@ -55,7 +53,7 @@ pub(crate) struct Answer(Arc<Mutex<Option<Result<(), WalError>>>>);
 
 impl Answer {
     pub(crate) fn get(&self) -> Option<Result<(), WalError>> {
-        self.0.lock().unwrap().clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn is_ok(&self) -> bool {

@@ -1,4 +1,5 @@
-//! etcd, the API server and the controllers, on loopback. There is no kubelet, so pods are created but never start.
+//! etcd, the API server and the controllers, on loopback. There is no kubelet, so pods are created but never
+//! start.
 
 use std::fs;
 use std::path::{Path, PathBuf};

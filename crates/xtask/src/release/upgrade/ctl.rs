@@ -1,6 +1,7 @@
 //! Runs the `laneway ctl` commands of the previous release's manual with each pair of client and broker.
 //!
-//! The old client with the old broker is the reference. A command must keep its exit code and the fields of its JSON.
+//! The old client with the old broker is the reference. A command must keep its exit code and the fields of
+//! its JSON.
 
 use std::fs;
 use std::path::Path;
@@ -140,8 +141,8 @@ fn difference(old: &Output, new: &Output) -> Option<String> {
     }
 }
 
-/// The path of a field of `old` that `new` lacks, or has with another type. Values depend on timing, and so do nulls and
-/// the lengths of lists.
+/// The path of a field of `old` that `new` lacks, or has with another type. Values depend on timing, and so
+/// do nulls and the lengths of lists.
 fn lost_field(old: &Value, new: &Value) -> Option<String> {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => old.iter().find_map(|(name, old)| {

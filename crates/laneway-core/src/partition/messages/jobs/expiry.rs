@@ -62,7 +62,8 @@ impl Engine<'_> {
         self.count_expired(queue, before - self.tables.counts(queue).total());
     }
 
-    /// Marks messages that are past retention for their move. A prefix counts as expired once they have all left it.
+    /// Marks messages that are past retention for their move. A prefix counts as expired once they have all
+    /// left it.
     fn dead_letter_old(&mut self, queue: QueueId, prefixes: &[ExpiredPrefix]) {
         let tables = &*self.tables;
         let cutoff: WallTime = tables.queues[&queue]

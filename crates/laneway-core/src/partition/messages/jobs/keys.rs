@@ -90,7 +90,8 @@ impl MessageTables {
         row.map_or(0, |row| row.busy_until.0.saturating_sub(now.0))
     }
 
-    /// Updates whether a limit holds back a lane that has a message to deliver, and returns whether it is ready.
+    /// Updates whether a limit holds back a lane that has a message to deliver, and returns whether it is
+    /// ready.
     pub(in crate::partition::messages) fn classify_key(&mut self, id: LaneId, has_message: bool) -> bool {
         let Some((index, key)) = self.limited_key(id) else {
             return has_message;

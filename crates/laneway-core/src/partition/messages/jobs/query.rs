@@ -137,7 +137,8 @@ impl MessageTables {
             .then(|| self.lanes[lane].name.priority_and_key().0)
     }
 
-    /// Whether the per-key rate, and the per-key limit of messages in flight, hold back the given lane or any.
+    /// Whether the per-key rate, and the per-key limit of messages in flight, hold back the given lane or
+    /// any.
     pub fn held_by_key(&self, queue: QueueId, lane: Option<LaneId>) -> [bool; 2] {
         let Some(keys) = self
             .index

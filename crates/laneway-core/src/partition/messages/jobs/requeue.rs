@@ -1,4 +1,5 @@
-//! Releasing, rescheduling and cancelling messages. A message changes lanes as a copy, which the leader makes.
+//! Releasing, rescheduling and cancelling messages. A message changes lanes as a copy, which the leader
+//! makes.
 
 use crate::history::HistoryKey;
 use crate::ids::QueueId;

@@ -63,7 +63,8 @@ impl Engine<'_> {
             {
                 let item = *item;
                 let sent = self.send_one(queue, lane, job, keeps.first().copied().flatten());
-                // The row has the time of the original, which must be recent enough for it to outlast the retries.
+                // The row has the time of the original, which must be recent enough for it to outlast the
+                // retries.
                 if sent.wall.plus_seconds(DEDUP_WINDOW_SECONDS) > self.now.wall {
                     self.remember(queue, &item, sent);
                 }

@@ -24,7 +24,8 @@ fn first_matches(all: impl Iterator<Item = (u128, bool)>, limit: usize) -> (Vec<
 }
 
 impl MessageTables {
-    /// The ids of up to `limit` matching records, ascending from `from`, and the first id that was not looked at.
+    /// The ids of up to `limit` matching records, ascending from `from`, and the first id that was not looked
+    /// at.
     #[doc(hidden)]
     pub fn finished_records(
         &self,

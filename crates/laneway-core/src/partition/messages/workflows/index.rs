@@ -1,4 +1,5 @@
-//! The indexes of job records and workflows. They also hold the steps' counters, so an ack changes no workflow row.
+//! The indexes of job records and workflows. They also hold the steps' counters, so an ack changes no
+//! workflow row.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! Reading job records and workflows. An expired one counts as missing, whether or not a round has removed it.
+//! Reading job records and workflows. An expired one counts as missing, whether or not a round has removed
+//! it.
 
 use std::ops::Bound;
 

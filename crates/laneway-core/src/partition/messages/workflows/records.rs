@@ -69,7 +69,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Makes a new message a job. A replacement has the id of the message that it replaces, so it starts that job again.
+    /// Makes a new message a job. A replacement has the id of the message that it replaces, so it starts that
+    /// job again.
     pub(in crate::partition::messages) fn keep_job(
         &mut self,
         position: Position,
@@ -125,7 +126,8 @@ impl Engine<'_> {
         self.end_job(id, end, last.cloned());
     }
 
-    /// Lets a job outlive its message, which the caller replaces with a copy before it calls [`Self::resume_job`].
+    /// Lets a job outlive its message, which the caller replaces with a copy before it calls
+    /// [`Self::resume_job`].
     pub(in crate::partition::messages) fn detach_job(
         &mut self,
         position: Position,

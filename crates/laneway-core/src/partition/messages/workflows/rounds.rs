@@ -1,4 +1,5 @@
-//! The work on many jobs at once, a bounded number per command. It follows from the rows, so any leader continues it.
+//! The work on many jobs at once, a bounded number per command. It follows from the rows, so any leader
+//! continues it.
 
 use std::collections::BTreeMap;
 

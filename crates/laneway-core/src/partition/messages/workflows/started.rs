@@ -104,7 +104,8 @@ fn deliveries(pages: &Pages, page: Position) -> &[Delivery] {
 }
 
 impl MessageTables {
-    /// Call it before editing a page, and pass the result to [`Self::recount_page`]. `None` if no counter can change.
+    /// Call it before editing a page, and pass the result to [`Self::recount_page`]. `None` if no counter can
+    /// change.
     pub(in crate::partition::messages) fn page_activity(&self, page: Position) -> Option<PageActivity> {
         let (index, lane) = (&self.index.records, page..=Position::end_of(page.lane));
         let has_jobs = !index.started.counts.is_empty() && index.by_position.range(lane).next().is_some();
@@ -128,7 +129,8 @@ impl MessageTables {
         }
     }
 
-    /// Adds a step's started jobs. It visits the step's lanes, and the due times whose jobs are yet to be released.
+    /// Adds a step's started jobs. It visits the step's lanes, and the due times whose jobs are yet to be
+    /// released.
     pub(super) fn count_started(&self, id: WorkflowId, step: u8, now: WallTime, counts: &mut StepCounts) {
         let started = &self.index.records.started;
         let first = ((id, step, LaneId(0)), Activity::Ready);

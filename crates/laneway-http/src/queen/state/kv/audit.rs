@@ -27,7 +27,8 @@ pub(super) async fn record_freed_locks(gateway: &Gateway, operations: &[StateOp]
     }
     let access = gateway.node.access().clone();
     let caller = gateway.caller().cloned().unwrap_or_else(Principal::anonymous);
-    // A task of its own, so that a disconnect does not cancel it. An event that cannot be committed is logged.
+    // A task of its own, so that a disconnect does not cancel it. An event that cannot be committed is
+    // logged.
     let task = tokio::spawn(async move {
         for (lock, detail) in freed {
             drop(

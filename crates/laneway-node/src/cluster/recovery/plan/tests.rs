@@ -38,7 +38,8 @@ fn leader(split_epoch: u16) -> Replica {
     }
 }
 
-/// Nodes 1 and 2 survive in a cluster that was created with one partition. The catalog serves unless it is listed.
+/// Nodes 1 and 2 survive in a cluster that was created with one partition. The catalog serves unless it is
+/// listed.
 fn survivors(count: u16, replicas: Vec<(u16, PartitionId, Replica)>) -> Survivors {
     let mut survivors = Survivors {
         initial: 1,

@@ -1,8 +1,8 @@
 //! A dispatcher's account of what a queue's partitions hold and may deliver.
 //!
-//! **Invariant.** A partition has at most `in_flight + granted + lost` messages in flight, because only this ledger's grants
-//! can add one. Tokens are spent when a grant's outcome is known, and count as taken until then.
-//! A partition that it has not fenced has at most its share in the catalog: see [`super::shares`].
+//! **Invariant.** A partition has at most `in_flight + granted + lost` messages in flight, because only this
+//! ledger's grants can add one. Tokens are spent when a grant's outcome is known, and count as taken until
+//! then. A partition that it has not fenced has at most its share in the catalog: see [`super::shares`].
 
 #[cfg(test)]
 mod tests;
@@ -112,7 +112,8 @@ pub(super) struct Ledger {
     /// The catalog has named it as the queue's dispatcher.
     pub(super) is_claimed: bool,
     has_predecessor: bool,
-    /// When the bucket is full again if the predecessor emptied it. It counts while a partition's debt is unknown.
+    /// When the bucket is full again if the predecessor emptied it. It counts while a partition's debt is
+    /// unknown.
     assumed_busy_until: Option<Instant>,
 }
 
@@ -276,7 +277,8 @@ impl Ledger {
         }
     }
 
-    /// The shares with which a partition can take `count` more messages. Its share at least doubles, which saves writes.
+    /// The shares with which a partition can take `count` more messages. Its share at least doubles, which
+    /// saves writes.
     fn raised_shares(&self, partition: PartitionId, count: u32, even: u64) -> Vec<u64> {
         let limit = u64::from(self.limit.in_flight_max.unwrap_or(u32::MAX));
         let shares = self.shares.iter().map(|(id, share)| {
@@ -292,8 +294,8 @@ impl Ledger {
         shares.collect()
     }
 
-    /// Chooses among the partitions of the top priority, and returns how many messages it may get without borrowing.
-    /// That is `None` if borrowing is the only way to fill the batch.
+    /// Chooses among the partitions of the top priority, and returns how many messages it may get without
+    /// borrowing. That is `None` if borrowing is the only way to fill the batch.
     fn choose(&self, wanted: Wanted) -> Option<(PartitionId, &Share, Option<u64>)> {
         let top = self
             .shares

@@ -1,7 +1,9 @@
-//! The catalog's record of a limited queue: its latest dispatcher, and how many messages each partition may have in flight.
+//! The catalog's record of a limited queue: its latest dispatcher, and how many messages each partition may
+//! have in flight.
 //!
-//! **Invariant.** No grant takes a partition above its recorded share, and a share is lowered only once its partition is fenced.
-//! So a dispatcher that cannot reach a partition counts its share as used, and grants the rest. Needs feature level 4.
+//! **Invariant.** No grant takes a partition above its recorded share, and a share is lowered only once its
+//! partition is fenced. So a dispatcher that cannot reach a partition counts its share as used, and grants
+//! the rest. Needs feature level 4.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -75,7 +77,8 @@ impl Messages {
         Ok(())
     }
 
-    /// Fails if another dispatcher has claimed the queue, which the partitions that this one reaches may not show.
+    /// Fails if another dispatcher has claimed the queue, which the partitions that this one reaches may not
+    /// show.
     pub(super) async fn confirm_claim(&self, dispatcher: &Dispatcher, queue: QueueId) -> Result<(), Error> {
         self.share_registry().sync(TABLE).await.map_err(unrecorded)?;
         self.own_shares(dispatcher, queue).map(drop)
@@ -89,7 +92,8 @@ impl Messages {
     ) -> Result<(), Error> {
         let (row, revision) = self.own_shares(dispatcher, queue)?;
         let row = Row { shares, ..row };
-        // The write may take effect even if it fails, so lower shares apply before it and higher ones after it.
+        // The write may take effect even if it fails, so lower shares apply before it and higher ones after
+        // it.
         dispatcher.with_ledger(|ledger| ledger.set_shares(&row.shares, u64::min));
         self.write_shares(queue, Some(&row), revision).await?;
         dispatcher.with_ledger(|ledger| ledger.set_shares(&row.shares, u64::max));

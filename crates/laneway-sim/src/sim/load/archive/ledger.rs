@@ -1,7 +1,8 @@
 //! Numbered messages that show whether a restore is the whole cluster at one moment.
 //!
-//! A writer sends each number after the one before was acknowledged, and to another lane. So any moment has its numbers up to
-//! some point, and none beyond. One writer instead sends each number once, to two lanes in a transaction.
+//! A writer sends each number after the one before was acknowledged, and to another lane. So any moment has
+//! its numbers up to some point, and none beyond. One writer instead sends each number once, to two lanes in
+//! a transaction.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -73,7 +74,8 @@ impl Ledger {
         }
     }
 
-    /// Fills and deletes another queue again and again, so that a base lacks payloads that its checkpoint refers to.
+    /// Fills and deletes another queue again and again, so that a base lacks payloads that its checkpoint
+    /// refers to.
     pub(super) async fn churn(&self, mut client: Client) {
         while !self.is_stopped.get() {
             let lanes: Vec<_> = (0..LANES).map(|lane| one_message(lane, None)).collect();
@@ -99,7 +101,8 @@ impl Ledger {
         Some(format!("{id:?}"))
     }
 
-    /// Restores `at` on a new machine. It must be one moment, with all that was acknowledged `before` that simulated time.
+    /// Restores `at` on a new machine. It must be one moment, with all that was acknowledged `before` that
+    /// simulated time.
     pub(super) async fn check(
         &self,
         shared: &Shared,

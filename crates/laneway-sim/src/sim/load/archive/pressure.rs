@@ -1,7 +1,8 @@
-//! Jobs that fill the nodes' memory. Workers fail some with long errors, and forward the others by transactions that ack and send.
+//! Jobs that fill the nodes' memory. Workers fail some with long errors, and forward the others by
+//! transactions that ack and send.
 //!
-//! After the faults, those workers must drain the full cluster, and each job must arrive once. The memory is then filled beyond
-//! its limit, for the fence.
+//! After the faults, those workers must drain the full cluster, and each job must arrive once. The memory is
+//! then filled beyond its limit, for the fence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,7 +77,8 @@ pub(super) async fn run(connect: impl Fn() -> Client) -> Checked {
     overfill(&mut worker.broker).await
 }
 
-/// Forwards many copies of jobs. They alone exceed the limit, so the cluster stays full when old records and replies expire.
+/// Forwards many copies of jobs. They alone exceed the limit, so the cluster stays full when old records and
+/// replies expire.
 async fn overfill(broker: &mut SimBroker) -> Checked {
     until("overfilling the memory", STEP_MAX, async || {
         let jobs = receive(broker, SOURCE).await.map_err(text)?;

@@ -1,4 +1,5 @@
-//! Consecutive numbers that are pushed throughout a run and read at its end, to show what a restore or recovery has lost.
+//! Consecutive numbers that are pushed throughout a run and read at its end, to show what a restore or
+//! recovery has lost.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

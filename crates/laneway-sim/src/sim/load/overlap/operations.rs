@@ -1,4 +1,5 @@
-//! The operations that lose no data. Each loop runs until it is dropped, which may be in the middle of an operation.
+//! The operations that lose no data. Each loop runs until it is dropped, which may be in the middle of an
+//! operation.
 
 use std::future::poll_fn;
 

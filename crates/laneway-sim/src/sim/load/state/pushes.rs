@@ -1,4 +1,5 @@
-//! Transfers and timers, which are judged by the messages that they leave in a queue. Each message has a payload of its own.
+//! Transfers and timers, which are judged by the messages that they leave in a queue. Each message has a
+//! payload of its own.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,7 +24,8 @@ const DELAY_MS_MAX: u64 = 3_000;
 /// How often each payload must be in the queue.
 pub(super) type Copies = BTreeMap<Bytes, RangeInclusive<usize>>;
 
-/// Two clients move amounts between accounts, and push a message with each move. The balances must be the sums of the messages.
+/// Two clients move amounts between accounts, and push a message with each move. The balances must be the
+/// sums of the messages.
 pub(super) async fn transfers(connect: impl Fn() -> Client, scope: &str) -> Checked {
     let queue = &format!("{scope}-transfers");
     let accounts: [_; ACCOUNTS] =
@@ -130,7 +132,8 @@ pub(super) async fn timers(mut client: Client, scope: &str) -> Checked {
     let read = async || read_queue(&mut client.broker, queue, &copies).await;
     let messages = until("firing the timers", SETTLE_MAX, read).await?;
     let shared = &client.broker.shared;
-    // A timer and its message may be in different partitions, whose clocks drift apart. After a jump they cannot be compared.
+    // A timer and its message may be in different partitions, whose clocks drift apart. After a jump they
+    // cannot be compared.
     let has_jumped = shared
         .history
         .borrow()

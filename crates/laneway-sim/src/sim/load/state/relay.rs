@@ -1,6 +1,8 @@
-//! Transactions with message queues. Jobs pass from one FIFO queue to another, and each step also counts them in the KV store.
+//! Transactions with message queues. Jobs pass from one FIFO queue to another, and each step also counts them
+//! in the KV store.
 //!
-//! Workers neither deduplicate nor learn their outcomes, so only atomicity keeps a job from being lost or forwarded twice.
+//! Workers neither deduplicate nor learn their outcomes, so only atomicity keeps a job from being lost or
+//! forwarded twice.
 
 use std::collections::BTreeMap;
 
