@@ -332,8 +332,8 @@ impl Group {
                         node_id: error.node_id,
                     })
                 }
-                Err(RaftError::Fatal(fatal)) => Err(InitializeError::Stopped {
-                    reason: fatal.to_string(),
+                Err(error) => Err(InitializeError::Stopped {
+                    reason: error.to_string(),
                 }),
             }
         })

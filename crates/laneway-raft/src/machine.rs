@@ -12,13 +12,13 @@ use crate::format;
 use crate::fsm::{CheckpointName, CommittedEntry, CommittedPayload, FsmMsg};
 use crate::log_store::Durable;
 use crate::snapshot::SnapshotStore;
-use crate::types::{Entry, EntryBody, LeaderId, LogId, Payload, StoredMembership, Types};
+use crate::types::{Entry, EntryBody, LeaderId, LogId, Membership, Payload, StoredMembership, Types};
 
 /// An [`FsmMsg::Apply`] takes no more entries once their bodies reach this size.
 const APPLY_BYTES_MAX: usize = 4 << 20;
 const APPLY_ENTRIES_MAX: usize = 1024;
 
-type Snapshot = openraft::Snapshot<LeaderId, u64, (), CheckpointName>;
+type Snapshot = openraft::Snapshot<LeaderId, Membership, CheckpointName>;
 
 /// The state machine's replies to [`FsmMsg::Checkpoint`] so far.
 #[derive(Clone, Debug, Default)]
@@ -151,7 +151,7 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn install_snapshot(
         &mut self,
-        _meta: &SnapshotMeta<LeaderId, u64, ()>,
+        _meta: &SnapshotMeta<LeaderId, Membership>,
         _snapshot: CheckpointName,
     ) -> Result<(), io::Error> {
         Err(io::Error::new(io::ErrorKind::Unsupported, NoInstall))

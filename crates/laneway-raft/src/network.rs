@@ -29,7 +29,7 @@ use crate::fsm::CheckpointName;
 use crate::peer::{self, PeerCallError, Peers, Verb, decode_append_response, decode_vote_response};
 use crate::snapshot::SnapshotStore;
 use crate::timers::Timers;
-use crate::types::{LeaderId, Types, Vote};
+use crate::types::{LeaderId, Membership, Types, Vote};
 
 type Request = AppendEntriesRequest<Types>;
 /// One request, then the stream `S`.
@@ -315,7 +315,7 @@ impl RaftNetworkV2<Types> for PeerLink {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: openraft::Snapshot<LeaderId, u64, (), CheckpointName>,
+        snapshot: openraft::Snapshot<LeaderId, Membership, CheckpointName>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {

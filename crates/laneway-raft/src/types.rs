@@ -17,8 +17,8 @@ pub(crate) type LogId = openraft::LogId<LeaderId>;
 /// Raft's `currentTerm` and `votedFor`. It is `committed` once a quorum has granted it, so it names a leader.
 pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Membership = openraft::Membership<u64, ()>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, u64, ()>;
-pub(crate) type Payload = openraft::EntryPayload<EntryBody, u64, ()>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type Payload = openraft::EntryPayload<EntryBody, Membership>;
 pub(crate) type Entry = openraft::Entry<LeaderId, Payload>;
 
 /// The body of a normal entry: opaque here, shared with the WAL, never copied.
@@ -49,6 +49,8 @@ impl openraft::RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, ()>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = openraft_rt_tokio::TokioRuntime;

@@ -15,11 +15,10 @@ mod manifest;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use parking_lot::{Mutex, MutexGuard};
 
 use crate::dedup::DedupFileName;
 use crate::failpoint;
@@ -258,7 +257,10 @@ impl CheckpointStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock()
+        self.shared
+            .state
+            .lock()
+            .expect("nobody panicked while changing the state")
     }
 
     fn path(&self, name: &str) -> PathBuf {

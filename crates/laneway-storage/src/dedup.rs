@@ -22,12 +22,11 @@ mod share;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use laneway_core::command::RequestKey;
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::time::WallTime;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::damage::{Damage, DamagedFile, ScrubCursor};
@@ -311,7 +310,11 @@ impl DedupStore {
     /// called with the list of a durable manifest. After an error, unwritten rows stay in memory for the next
     /// checkpoint.
     pub fn write(&self, frozen: FrozenDedup) -> Result<Vec<DedupFileName>, DedupError> {
-        let mut next_file = self.shared.next_file.lock();
+        let mut next_file = self
+            .shared
+            .next_file
+            .lock()
+            .expect("nobody panicked while writing");
         if !frozen.rows.is_empty() {
             let newest = self.write_rows(&frozen, &mut next_file)?;
             let mut state = self.write_state();
@@ -385,7 +388,11 @@ impl DedupStore {
     /// Deletes the files that are neither in `listed`, from the latest durable manifest, nor in use.
     pub fn remove_unlisted(&self, listed: &[DedupFileName]) -> Result<(), DedupError> {
         // With this lock no file is being written, so none is deleted before the store knows of it.
-        let _writing = self.shared.next_file.lock();
+        let _writing = self
+            .shared
+            .next_file
+            .lock()
+            .expect("nobody panicked while writing");
         let shared = &self.shared;
         let used: Vec<DedupFileName> = self.read_state().files.iter().map(|file| file.name).collect();
         let names = shared

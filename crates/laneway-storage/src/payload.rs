@@ -27,13 +27,12 @@ mod spill;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, Offset, PartitionId};
 use laneway_core::time::WallTime;
-use parking_lot::{Mutex, MutexGuard};
 
 use crate::backlog::{BACKLOG_ENDING, BacklogFile};
 use crate::damage::Damage;
@@ -310,11 +309,17 @@ impl PayloadStore {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.shared.index.lock()
+        self.shared
+            .index
+            .lock()
+            .expect("the index is consistent: nobody panicked while changing it")
     }
 
     fn maintenance(&self) -> MutexGuard<'_, Maintenance> {
-        self.shared.maintenance.lock()
+        self.shared
+            .maintenance
+            .lock()
+            .expect("nobody panicked during maintenance")
     }
 
     fn path_of(&self, file: u64) -> PathBuf {

@@ -169,7 +169,8 @@ struct Handle {
     /// The writer of a log without threads, which [`Wal::step`] drives.
     undriven: Mutex<Option<WalWriter>>,
     /// The writer of a log with threads. The writer thread owns it.
-    threaded: OnceLock<Weak<Mutex<WalWriter>>>,
+    /// Its poisoning tells the writer's thread that a write on another thread panicked.
+    threaded: OnceLock<Weak<std::sync::Mutex<WalWriter>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -199,7 +200,7 @@ impl Wal {
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.to_owned()).spawn(run)
         };
-        let writer = Arc::new(Mutex::new(writer));
+        let writer = Arc::new(std::sync::Mutex::new(writer));
         drop(wal.handle.threaded.set(Arc::downgrade(&writer)));
         let for_writer = Arc::clone(&shared);
         let write = move || WalWriter::run(&writer, &for_writer);
@@ -519,7 +520,7 @@ impl Handle {
     fn close(&self) {
         self.shared.close();
         // If the lock is taken, its holder is in `Wal::step` with a handle, and closes the log on drop.
-        if let Ok(mut writer) = self.undriven.try_lock()
+        if let Some(mut writer) = self.undriven.try_lock()
             && let Some(mut writer) = writer.take()
         {
             writer.step();

@@ -61,7 +61,7 @@ impl Group {
         let membership = metrics.membership_config.membership();
         Members {
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             joint: membership.get_joint_config().len() > 1,
         }
     }
@@ -205,8 +205,7 @@ fn change_error(error: Failed) -> ChangeError {
             ChangeMembershipError::LearnerNotFound(unknown) => ChangeError::UnknownMember {
                 raft_id: unknown.node_id,
             },
-            refusal @ (ChangeMembershipError::UnsupportedMembershipTransition(_)
-            | ChangeMembershipError::NodeMetadataChanged(_)) => ChangeError::Refused {
+            refusal => ChangeError::Refused {
                 reason: refusal.to_string(),
             },
         },

@@ -12,7 +12,7 @@ impl DedupStore {
     /// Links the files into `into` and writes the rows in memory there. Returns the list for a manifest.
     pub(crate) fn share(&self, into: &Path) -> Result<Vec<DedupFileName>, FileError> {
         let shared = &self.shared;
-        let next_file = shared.next_file.lock();
+        let next_file = shared.next_file.lock().expect("nobody panicked while writing");
         let mut names: Vec<_> = self.read_state().files.iter().map(|file| file.name).collect();
         for name in names.iter().map(ToString::to_string) {
             snapshot::link(&*shared.vfs, &shared.dir.join(&name), &into.join(&name))?;

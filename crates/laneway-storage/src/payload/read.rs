@@ -5,12 +5,11 @@
 //! after the read, the bytes are valid. Otherwise the reader retries.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::index::{Extent, FileId};
 use super::runs::Run;
@@ -463,7 +462,7 @@ pub(super) struct OpenFiles {
 impl OpenFiles {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<BacklogFile>>> {
         // A panic cannot leave the cache invalid.
-        self.files.lock()
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn get(&self, number: u64) -> Option<Arc<BacklogFile>> {

@@ -1,7 +1,7 @@
 //! Retries a failed read during maintenance, to repair lost rows and to tell a persistent failure from a
 //! transient one.
 
-use parking_lot::MutexGuard;
+use std::sync::{MutexGuard, PoisonError};
 
 use super::read::{Budget, Span};
 use super::{Maintenance, PayloadError, PayloadStore};
@@ -64,6 +64,9 @@ impl PayloadStore {
     }
 
     fn failed_read(&self) -> MutexGuard<'_, Option<FailedRead>> {
-        self.shared.failed_read.lock()
+        self.shared
+            .failed_read
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,10 +1,8 @@
 //! Lets a thread that has nothing else to do write the log, which saves waking the writer's thread and being
 //! woken by it.
 
-use std::sync::Weak;
+use std::sync::{Mutex, Weak};
 use std::time::Duration;
-
-use parking_lot::Mutex;
 
 use super::Wal;
 

@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use parking_lot::Mutex;
 
 use super::batch::{Batch, BatchEntry};
 use super::format::{
@@ -85,7 +84,7 @@ impl WalWriter {
     }
 
     /// The writer thread's loop, until the log closes or fails. [`super::Wal::write_inline`] also writes.
-    pub(crate) fn run(writer: &Mutex<Self>, shared: &Shared) {
+    pub(crate) fn run(writer: &std::sync::Mutex<Self>, shared: &Shared) {
         let step = || match writer.lock() {
             Ok(mut writer) => writer.step(),
             Err(poisoned) => {
