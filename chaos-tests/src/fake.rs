@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
 
 /// What the fake was asked.
 pub(crate) struct FakeRequest {
@@ -22,7 +20,6 @@ type Respond = dyn Fn(FakeRequest) -> (u16, String) + Send + Sync;
 pub(crate) struct FakeBroker {
     address: String,
     accepted: Arc<AtomicUsize>,
-    tasks: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl FakeBroker {
@@ -32,21 +29,15 @@ impl FakeBroker {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let accepted = Arc::new(AtomicUsize::new(0));
-        let tasks = Arc::new(Mutex::new(Vec::new()));
         let respond: Arc<Respond> = Arc::new(respond);
-        let (counted, kept) = (Arc::clone(&accepted), Arc::clone(&tasks));
+        let counted = Arc::clone(&accepted);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 counted.fetch_add(1, Ordering::Relaxed);
-                let task = tokio::spawn(serve(stream, Arc::clone(&respond)));
-                kept.lock().push(task);
+                tokio::spawn(serve(stream, Arc::clone(&respond)));
             }
         });
-        Self {
-            address,
-            accepted,
-            tasks,
-        }
+        Self { address, accepted }
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -55,12 +46,6 @@ impl FakeBroker {
 
     pub(crate) fn connections(&self) -> usize {
         self.accepted.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn drop_connections(&self) {
-        for task in self.tasks.lock().drain(..) {
-            task.abort();
-        }
     }
 }
 

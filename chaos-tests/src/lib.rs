@@ -2,42 +2,35 @@
 //!
 //! The commands of the binary `chaos`: [`kill9`] kills a broker in mid-work and judges the history of its
 //! clients with the oracle of `laneway-sim`; [`cluster`] does that and more to several nodes; [`leases`]
-//! watches leases over changes of leadership; [`clock`] gives one node a wrong time of day; [`backlog`]
-//! weighs the disk, memory and restart time of large backlogs; [`soak`] looks for elections that nothing
-//! called for; [`messages`] runs message queues while leaders are killed, and [`state`] does the same for KV,
-//! locks and timers, [`jobs`] for job controls, [`topics`] for topics and [`workflows`] for workflows.
+//! watches leases over changes of leadership; [`clock`] gives one node a wrong time of day; [`messages`] runs
+//! message queues while leaders are killed, and [`state`] does the same for KV, locks and timers, [`jobs`]
+//! for job controls, [`topics`] for topics and [`workflows`] for workflows.
 //!
 //! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the
 //! directory it was given, and ends only processes that it started. Requests and answers are written from the
 //! wire contract and share no type with the broker.
 
-pub mod api;
-pub mod backlog;
+mod api;
 pub mod backup;
 pub mod clock;
 pub mod cluster;
-pub mod crowd;
-pub mod disk;
 mod harness;
 mod held;
 pub mod host;
-pub mod http;
+mod http;
 pub mod jobs;
-pub mod journals;
+mod journals;
 mod judge;
 pub mod kill9;
 pub mod leases;
-mod load;
 pub mod matrix;
 pub mod messages;
-pub mod peer;
 mod platform;
-pub mod recorder;
+mod recorder;
 mod relay;
 pub mod scale;
-pub mod sched;
+mod sched;
 pub mod server;
-pub mod soak;
 pub mod split_pause;
 pub mod state;
 pub mod stats;

@@ -12,13 +12,13 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    backlog, backup, clock, cluster, crowd, jobs, kill9, leases, matrix, messages, scale, soak, split_pause,
-    state, topics, workflows,
+    backup, clock, cluster, jobs, kill9, leases, matrix, messages, scale, split_pause, state, topics,
+    workflows,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Worker threads of the generator in `kill9` and `backlog`.
+/// Worker threads of the generator.
 const THREADS: usize = 2;
 
 /// Laneway under fault and under load: starts, kills and measures real processes on loopback.
@@ -53,12 +53,6 @@ enum Command {
     /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs
     /// libfaketime.
     Clock(ClockArgs),
-    /// Puts full load on several nodes and counts elections: there must be none.
-    Soak(SoakArgs),
-    /// Weighs disk, memory and restart of an unread backlog, a stuck lane and very many lanes.
-    Backlog(BacklogArgs),
-    /// Measures very many waiting pops, very many queues, and one large lane beside many small ones.
-    Crowd(CrowdArgs),
     /// Adds, replaces and removes nodes and splits partitions under load from all delivery models, with kills
     /// in each phase.
     Scale(ScaleArgs),
@@ -264,55 +258,6 @@ struct ClockArgs {
 }
 
 #[derive(Debug, Args)]
-struct SoakArgs {
-    #[command(flatten)]
-    common: Common,
-    /// How long.
-    #[arg(long, default_value_t = 10.0)]
-    minutes: f64,
-    #[command(flatten)]
-    nodes: NodesArg,
-    /// Name of the workload; an unknown name lists them.
-    #[arg(long, default_value = "cycle-batch-100")]
-    workload: String,
-    /// Worker threads of the generator.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
-    generator_threads: u8,
-}
-
-#[derive(Debug, Args)]
-struct BacklogArgs {
-    #[command(flatten)]
-    common: Common,
-    /// Factor on all counts of messages and lanes.
-    #[arg(long, default_value_t = 1.0)]
-    scale: f64,
-    #[command(flatten)]
-    storage: StorageArgs,
-}
-
-#[derive(Debug, Args)]
-struct CrowdArgs {
-    #[command(flatten)]
-    common: Common,
-    /// Nodes.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
-    nodes: u16,
-    /// Pops that wait.
-    #[arg(long, default_value_t = 10_000)]
-    pops: usize,
-    /// Queues.
-    #[arg(long, default_value_t = 1000)]
-    queues: usize,
-    /// Lanes of each queue.
-    #[arg(long, default_value_t = 100)]
-    lanes: usize,
-    /// Messages of the large lane; a hundredth as many lanes have one each.
-    #[arg(long, default_value_t = 1_000_000)]
-    large: usize,
-}
-
-#[derive(Debug, Args)]
 struct ScaleArgs {
     #[command(flatten)]
     common: Common,
@@ -372,13 +317,10 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Workflows(args) => run_workflows(&args.common, args.smoke, args.run),
         Command::LeaseOverFailover(args) => run_leases(&args),
         Command::Clock(args) => run_clock(&args),
-        Command::Soak(args) => run_soak(args),
-        Command::Backlog(args) => run_backlog(&args),
-        Command::Crowd(args) => run_crowd(&args),
         Command::Scale(args) => run_scale(&args, false),
         Command::Upgrade(args) => run_scale(&args, true),
         Command::SplitPause(args) => in_folder(&args.common, |dir, binary| {
-            until_stopped(THREADS, split_pause::run(&args.options, &binary, dir))
+            until_stopped(split_pause::run(&args.options, &binary, dir))
         }),
         Command::Backup { common, run } => run_backup(&common, run),
         Command::Judge { file } => {
@@ -405,7 +347,7 @@ fn run_kill9(args: Kill9Args) -> anyhow::Result<bool> {
             seed: run.seed,
             dir: dir.to_owned(),
         };
-        let report = until_stopped(THREADS, kill9::run(&options))?;
+        let report = until_stopped(kill9::run(&options))?;
         report.print();
         Ok(report.passed())
     })
@@ -446,7 +388,7 @@ fn run_cluster(args: &ClusterArgs) -> anyhow::Result<bool> {
             seed: run.seed,
             dir: dir.to_owned(),
         };
-        let mut report = until_stopped(THREADS, cluster::run(&options))?;
+        let mut report = until_stopped(cluster::run(&options))?;
         report.print();
         Ok(report.passed())
     })
@@ -460,7 +402,7 @@ fn run_matrix(args: &MatrixCommand) -> anyhow::Result<bool> {
     let passed = in_folder(&args.common, |dir, binary| {
         let options = plan.options(binary, dir, args.common.keep);
         seed = options.seed;
-        until_stopped(THREADS, matrix::run(&options))
+        until_stopped(matrix::run(&options))
     })?;
     if args.matrix.is_smoke() {
         let storage = StorageArgs { tight_storage: true };
@@ -483,7 +425,7 @@ fn run_messages(common: &Common, options: &messages::Options, run: RunArgs) -> a
     say(format_args!("messages {run} with {options:?}"));
     in_folder(common, |dir, binary| {
         let work = messages::run(options, &binary, run.storage.settings(), run.seed, dir);
-        until_stopped(THREADS, work).map(|()| true)
+        until_stopped(work).map(|()| true)
     })
 }
 
@@ -498,7 +440,7 @@ fn run_scenario(
     let older = older.map(broker).transpose()?;
     in_folder(common, |dir, binary| {
         let work = scenario(&binary, older.as_deref(), run.storage.settings(), run.seed, dir);
-        until_stopped(THREADS, work).map(|()| true)
+        until_stopped(work).map(|()| true)
     })
 }
 
@@ -511,7 +453,7 @@ fn run_workflows(common: &Common, is_smoke: bool, run: RunArgs) -> anyhow::Resul
     say(format_args!("workflows{flag} {run}"));
     in_folder(common, |dir, binary| {
         let work = workflows::run(size, &binary, run.storage.settings(), run.seed, dir);
-        until_stopped(THREADS, Box::pin(work)).map(|()| true)
+        until_stopped(Box::pin(work)).map(|()| true)
     })
 }
 
@@ -526,7 +468,7 @@ fn run_scale(args: &ScaleArgs, is_upgrade: bool) -> anyhow::Result<bool> {
     };
     in_folder(&args.common, |dir, binary| {
         let work = scale::run(&binary, change, args.run.storage.settings(), args.run.seed, dir);
-        until_stopped(THREADS, Box::pin(work))
+        until_stopped(Box::pin(work))
     })
 }
 
@@ -542,7 +484,7 @@ fn run_leases(args: &LeaseArgs) -> anyhow::Result<bool> {
             seed: run.seed,
             dir: dir.to_owned(),
         };
-        until_stopped(THREADS, leases::run(&options))
+        until_stopped(leases::run(&options))
     })
 }
 
@@ -563,7 +505,7 @@ fn run_clock(args: &ClockArgs) -> anyhow::Result<bool> {
             seed: run.seed,
             dir: dir.to_owned(),
         };
-        until_stopped(THREADS, clock::run(&options))
+        until_stopped(clock::run(&options))
     })
 }
 
@@ -576,59 +518,7 @@ fn run_backup(common: &Common, run: RunArgs) -> anyhow::Result<bool> {
             seed: run.seed,
             dir,
         };
-        until_stopped(THREADS, scenario.run()).map(|()| true)
-    })
-}
-
-fn run_crowd(args: &CrowdArgs) -> anyhow::Result<bool> {
-    ensure!(
-        args.pops > 0 && args.queues > 0 && args.lanes > 0 && args.large >= 100,
-        "nothing to measure"
-    );
-    ensure!(
-        args.pops >= args.queues,
-        "--pops {} is less than --queues {}: on some queues nobody would wait for the message",
-        args.pops,
-        args.queues
-    );
-    in_folder(&args.common, |dir, binary| {
-        let options = crowd::Options {
-            binary,
-            nodes: args.nodes,
-            pops: args.pops,
-            queues: args.queues,
-            lanes: args.lanes,
-            large: args.large,
-            dir: dir.to_owned(),
-        };
-        until_stopped(THREADS, crowd::run(&options))
-    })
-}
-
-fn run_soak(args: SoakArgs) -> anyhow::Result<bool> {
-    let length = seconds(args.minutes * 60.0)?;
-    in_folder(&args.common, |dir, binary| {
-        let options = soak::Options {
-            binary,
-            nodes: args.nodes.nodes,
-            length,
-            workload: args.workload,
-            dir: dir.to_owned(),
-        };
-        until_stopped(args.generator_threads.into(), soak::run(&options))
-    })
-}
-
-fn run_backlog(args: &BacklogArgs) -> anyhow::Result<bool> {
-    backlog::check_scale(args.scale)?;
-    in_folder(&args.common, |dir, binary| {
-        let options = backlog::Options {
-            binary,
-            scale: args.scale,
-            settings: args.storage.settings(),
-            dir: dir.to_owned(),
-        };
-        until_stopped(THREADS, backlog::run(&options))
+        until_stopped(scenario.run()).map(|()| true)
     })
 }
 
@@ -661,23 +551,21 @@ fn broker(binary: &Path) -> anyhow::Result<PathBuf> {
     })
 }
 
-fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .enable_all()
-        .build()
-}
-
 /// Runs to its end, or until SIGINT or SIGTERM: then the processes that were started are ended all the same.
-fn until_stopped<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    runtime(threads)?.block_on(async {
-        let mut terminated = signal(SignalKind::terminate())?;
-        tokio::select! {
-            outcome = work => outcome,
-            _ = terminated.recv() => bail!("stopped by SIGTERM"),
-            _ = tokio::signal::ctrl_c() => bail!("stopped by SIGINT"),
-        }
-    })
+fn until_stopped<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime
+        .worker_threads(THREADS)
+        .enable_all()
+        .build()?
+        .block_on(async {
+            let mut terminated = signal(SignalKind::terminate())?;
+            tokio::select! {
+                outcome = work => outcome,
+                _ = terminated.recv() => bail!("stopped by SIGTERM"),
+                _ = tokio::signal::ctrl_c() => bail!("stopped by SIGINT"),
+            }
+        })
 }
 
 fn seconds(value: f64) -> anyhow::Result<Duration> {

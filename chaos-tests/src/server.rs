@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use laneway_rig::{Process, Usage, cluster_file, free_port};
+use laneway_rig::{Process, cluster_file, free_port};
 
 use crate::http::{Call, Connection};
 
@@ -62,16 +62,6 @@ pub enum Settings {
     /// `laneway serve` with storage bounds so small that a few seconds of load recycle WAL segments, write
     /// and compact backlog files, write dedup files and page payload locations out.
     TightStorage,
-}
-
-impl Settings {
-    /// Bytes of WAL segments that the broker keeps: `wal_segments_max` times `wal_segment_bytes`.
-    pub fn wal_pool_bytes(self) -> u64 {
-        match self {
-            Self::Default => 8 << 26,
-            Self::TightStorage => 3 << 20,
-        }
-    }
 }
 
 /// Storage bounds of [`Settings::TightStorage`].
@@ -237,10 +227,5 @@ impl Server {
     /// `host:port`.
     pub fn authority(&self) -> Arc<str> {
         Arc::clone(&self.authority)
-    }
-
-    /// What the process has used.
-    pub fn usage(&self) -> anyhow::Result<Usage> {
-        Usage::of([self.process.id()])
     }
 }

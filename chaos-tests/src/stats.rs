@@ -47,12 +47,6 @@ pub fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// A count as a float, for rates and ratios; exact below 2^53.
-#[expect(clippy::cast_precision_loss, reason = "counts of a run stay far below 2^53")]
-pub fn float(count: u64) -> f64 {
-    count as f64
-}
-
 /// Milliseconds of a duration, with fraction.
 pub fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3

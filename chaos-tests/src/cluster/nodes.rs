@@ -240,10 +240,6 @@ impl Nodes {
             .with_context(|| format!("node {node} does not run"))
     }
 
-    pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
-        self.slots.iter().filter_map(|slot| slot.server.as_ref())
-    }
-
     pub(crate) fn start(&mut self, node: u16) -> anyhow::Result<()> {
         let slot = self.slot(node)?;
         ensure!(slot.server.is_none(), "node {node} runs already");
