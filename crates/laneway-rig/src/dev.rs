@@ -64,9 +64,7 @@ impl DevCluster {
         for (number, node) in &self.nodes {
             self.parent
                 .wait_until(&format!("node {number} to be ready"), |_| {
-                    get_readyz(&node.url)
-                        .ok()
-                        .filter(|response| response.starts_with("HTTP/1.1 200"))
+                    is_ready(&node.url).then_some(())
                 })?;
         }
         Ok(())
@@ -100,6 +98,11 @@ fn parse_start(line: &str) -> Option<DevNode> {
         url: url.to_owned(),
         pid,
     })
+}
+
+/// Whether the node at `http://host:port` responds to `/readyz` with 200.
+pub fn is_ready(url: &str) -> bool {
+    get_readyz(url).is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
 }
 
 fn get_readyz(url: &str) -> io::Result<String> {

@@ -13,7 +13,7 @@ mod usage;
 mod wait;
 
 pub use config::{cluster_file, free_port, port_is_free, write_cluster};
-pub use dev::{DevCluster, DevNode};
+pub use dev::{DevCluster, DevNode, is_ready};
 pub use log::Log;
 pub use minio::Minio;
 pub use process::Process;

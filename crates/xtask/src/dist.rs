@@ -18,6 +18,7 @@ use clap::Args;
 use self::compiler::Compiler;
 use self::platform::{GLIBC_MINOR, Platform};
 use self::python::Tools;
+pub(crate) use self::python::ZIGBUILD;
 use crate::broker::scratch;
 use crate::licenses;
 use crate::repo::{self, command, say};

@@ -4,13 +4,13 @@ use std::env;
 
 use anyhow::{Context, Result};
 
+use crate::dist::ZIGBUILD;
 use crate::repo::{self, command, run, say};
 
 const TARGET: &str = "aarch64-apple-darwin";
 
 /// A Rust that has the target's standard library, and zig to compile the dependencies' C code.
 const CONDA_PACKAGES: [&str; 3] = ["rust=1.96", "rust-std-aarch64-apple-darwin=1.96", "zig=0.15"];
-const ZIGBUILD: &str = "cargo-zigbuild==0.24.1";
 
 pub(crate) fn check() -> Result<()> {
     let folder = repo::target_dir().join("xtask/platforms");

@@ -52,7 +52,7 @@ impl Cluster {
         let node_lines = format!("http.jwt_key_file = 'jwt.key'\n{node_lines}");
         let (brokers, token) = start_with_api_keys(dir.path(), nodes, [cluster_lines, &node_lines], start);
         for broker in &brokers {
-            Http::new(&broker.url, "").until(200, "", "GET /readyz").await;
+            Http::ready(&broker.url, "").await;
         }
         let admin = Http::new(&brokers[0].url, &token);
         Self { brokers, admin, dir }

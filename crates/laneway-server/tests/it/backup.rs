@@ -47,9 +47,7 @@ impl Site {
 }
 
 async fn ready(broker: &Broker) -> Http {
-    let http = Http::new(&broker.url, "");
-    http.until(200, "", "GET /readyz").await;
-    http
+    Http::ready(&broker.url, "").await
 }
 
 async fn push(http: &Http, text: &str) {

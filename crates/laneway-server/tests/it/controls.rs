@@ -20,8 +20,7 @@ async fn spawn(dir: &tempfile::TempDir) -> (Broker, Http) {
 }
 
 async fn connect(broker: Broker) -> (Broker, Http) {
-    let http = Http::new(&broker.url, "");
-    http.until(200, "", "GET /readyz").await;
+    let http = Http::ready(&broker.url, "").await;
     (broker, http)
 }
 

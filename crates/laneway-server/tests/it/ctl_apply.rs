@@ -237,9 +237,7 @@ async fn ready(dev: &mut Process) -> Http {
     let url = link.trim_start_matches("console: ").trim_end_matches("/console/");
     let address = url.trim_start_matches("http://");
     crate::broker::eventually(|| std::net::TcpStream::connect(address).ok());
-    let http = Http::new(url, "");
-    http.until(200, "", "GET /readyz").await;
-    http
+    Http::ready(url, "").await
 }
 
 #[tokio::test]
@@ -326,10 +324,7 @@ async fn secrets_are_read_only_when_needed_and_never_shown() {
 
 /// Calls an action of SQS or SNS in the Query protocol, and returns the XML.
 async fn aws(http: &Http, action: &str, params: &[(&str, &str)]) -> String {
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false);
-    let request = client.build().unwrap().post(&http.url);
+    let request = crate::http::client().post(&http.url);
     let response = request
         .form(&[&[("Action", action)], params].concat())
         .send()

@@ -22,9 +22,7 @@ fn configure(dir: &Path, total_bytes: u64) {
 }
 
 async fn connect(broker: &Broker) -> Http {
-    let http = Http::new(&broker.url, "");
-    http.until(200, "", "GET /readyz").await;
-    http
+    Http::ready(&broker.url, "").await
 }
 
 async fn start(dir: &Path) -> (Broker, Http) {
@@ -38,16 +36,8 @@ pub(crate) fn post(path: &str, body: &Value) -> String {
     format!("POST {path} {body}")
 }
 
-async fn page(http: &Http, path: &str) -> String {
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false);
-    let request = client.build().unwrap().get(format!("{}{path}", http.url));
-    request.send().await.unwrap().text().await.unwrap()
-}
-
 async fn metric(http: &Http, series: &str) -> u64 {
-    let page = page(http, "/metrics/prometheus").await;
+    let page = http.page("/metrics/prometheus").await;
     let sample = page
         .lines()
         .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
@@ -311,11 +301,7 @@ async fn full_node_says_what_fills_it_at_its_start_and_in_the_overview() {
         shown.contains("the memory of node 1 is full") && shown.contains("\nlanes "),
         "{shown}"
     );
-    assert!(
-        page(&http, "/console/views/overview")
-            .await
-            .contains("Memory full")
-    );
+    assert!(http.page("/console/views/overview").await.contains("Memory full"));
 }
 
 /// Only Linux applies `ulimit -d` to mapped memory.

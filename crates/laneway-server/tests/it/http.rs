@@ -1,10 +1,27 @@
-//! Raw JSON requests to a running node.
+//! Raw JSON requests and `ctl` commands to a running node.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::broker::WAIT_MAX;
+use crate::broker::{WAIT_MAX, laneway};
+
+/// A client for plain HTTP on loopback.
+pub(crate) fn client() -> reqwest::Client {
+    let client = reqwest::Client::builder().no_proxy().timeout(WAIT_MAX);
+    client.tls_built_in_root_certs(false).build().unwrap()
+}
+
+/// Runs `laneway ctl`, which must exit with `code` and print `expected`. Returns all that it printed.
+#[track_caller]
+pub(crate) fn ctl(http: &Http, line: &str, code: i32, expected: &str) -> String {
+    let output = http.ctl(line).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let is_expected = output.status.code() == Some(code) && text.contains(expected);
+    assert!(is_expected, "{line}: {text}");
+    text
+}
 
 #[derive(Clone)]
 pub(crate) struct Http {
@@ -16,16 +33,37 @@ pub(crate) struct Http {
 
 impl Http {
     pub(crate) fn new(url: &str, token: &str) -> Self {
-        let client = reqwest::Client::builder()
-            .no_proxy()
-            .tls_built_in_root_certs(false)
-            .timeout(WAIT_MAX);
         Self {
-            client: client.build().unwrap(),
+            client: client(),
             url: url.to_owned(),
             token: token.to_owned(),
             idempotency_key: None,
         }
+    }
+
+    /// Waits until the node is ready.
+    pub(crate) async fn ready(url: &str, token: &str) -> Self {
+        let http = Self::new(url, token);
+        http.until(200, "", "GET /readyz").await;
+        http
+    }
+
+    /// `laneway ctl` for this node and token.
+    pub(crate) fn ctl(&self, line: &str) -> Command {
+        let mut command = laneway();
+        command.args(["ctl", "--timeout", "60", "--url", &self.url]);
+        if !self.token.is_empty() {
+            command.args(["--token", &self.token]);
+        }
+        command.args(line.split(' '));
+        command
+    }
+
+    /// Gets a page that is not JSON.
+    pub(crate) async fn page(&self, path: &str) -> String {
+        let request = self.client.get(format!("{}{path}", self.url));
+        let response = request.bearer_auth(&self.token).send().await.unwrap();
+        response.text().await.unwrap()
     }
 
     /// Sends `METHOD /path`, or `METHOD /path body`.

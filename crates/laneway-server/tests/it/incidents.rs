@@ -5,14 +5,14 @@ mod relay;
 mod schedules;
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use laneway_rig::{Signal, free_port, write_cluster};
 use serde_json::json;
 use tempfile::TempDir;
 
 use self::relay::Relay;
-use crate::broker::{Broker, eventually, laneway};
+use crate::broker::{Broker, eventually};
 use crate::deployed::{assert_fails, run};
 use crate::http::Http;
 
@@ -53,20 +53,13 @@ fn free_address() -> String {
     format!("127.0.0.1:{}", free_port().unwrap())
 }
 
-fn command(broker: &Broker, line: &str) -> Command {
-    let mut command = laneway();
-    command
-        .args(["ctl", "--timeout", "60", "--url", &broker.url])
-        .args(line.split(' '));
-    command
-}
-
 fn ctl(broker: &Broker, line: &str) -> Result<String, String> {
-    run(&mut command(broker, line))
+    run(&mut http(broker).ctl(line))
 }
 
 fn spawn(broker: &Broker, line: &str) -> Child {
-    command(broker, line)
+    http(broker)
+        .ctl(line)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
@@ -142,7 +135,7 @@ async fn hung_node_is_replaced_and_stays_out_when_it_wakes() {
     one.kill();
     let one = site.start(1);
     eventually(|| {
-        let status = command(&old, "cluster status --json").output().unwrap().stdout;
+        let status = http(&old).ctl("cluster status --json").output().unwrap().stdout;
         let seen: serde_json::Value = serde_json::from_slice(&status).ok()?;
         (seen["nodes"][1]["connected"] == true).then_some(())
     });

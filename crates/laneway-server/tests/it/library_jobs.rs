@@ -25,7 +25,7 @@ struct Number {
 async fn start() -> (TempDir, Broker, Client, Cluster) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::in_process(&dir.path().join("data"));
-    Http::new(&broker.url, "").until(200, "", "GET /readyz").await;
+    Http::ready(&broker.url, "").await;
     let client = Client::new(&broker.url).unwrap();
     (dir, broker, client.clone(), Cluster::new([client]).unwrap())
 }

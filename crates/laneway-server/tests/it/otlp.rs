@@ -125,8 +125,7 @@ async fn start(dir: &tempfile::TempDir, endpoint: &str) -> (Broker, Http) {
         ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=k"),
     ];
     let broker = Broker::start_on(&dir.path().join("data"), &environment, &tables);
-    let http = Http::new(&broker.url, "");
-    http.until(200, "", "GET /readyz").await;
+    let http = Http::ready(&broker.url, "").await;
     http.expect(201, r#"POST /v1/queues {"name":"dead"}"#).await;
     http.expect(201, r#"POST /v1/queues {"name":"q","visibilityTimeout":600,"redrive":{"deadLetterQueue":"dead","maxReceiveCount":1}}"#).await;
     (broker, http)
@@ -135,11 +134,7 @@ async fn start(dir: &tempfile::TempDir, endpoint: &str) -> (Broker, Http) {
 /// Posts `/path body` with a `traceparent` and further headers.
 async fn post(http: &Http, line: &str, parent: &str, headers: &[(&str, &str)]) -> Value {
     let (path, body) = line.split_once(' ').unwrap();
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false)
-        .build()
-        .unwrap();
+    let client = crate::http::client();
     let mut request = client
         .post(format!("{}{path}", http.url))
         .header("traceparent", parent);

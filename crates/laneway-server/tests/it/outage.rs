@@ -21,15 +21,8 @@ const LANES: usize = 40;
 const SETTINGS: &str =
     "listen = '127.0.0.1:0'\nlimits.leader_wait_ms = '10m'\nlimits.disk_free_bytes_min = 0\n";
 
-pub(crate) fn request(url: &str, path: &str) -> RequestBuilder {
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false);
-    client
-        .timeout(WAIT_MAX)
-        .build()
-        .unwrap()
-        .get(format!("{url}{path}"))
+fn request(url: &str, path: &str) -> RequestBuilder {
+    crate::http::client().get(format!("{url}{path}"))
 }
 
 /// The body, once the header names exactly these partitions. On a loaded machine others can be missing for a
@@ -341,11 +334,7 @@ async fn check_whole_or_nothing(http: &Http, lost: &[&str]) {
     assert_eq!(with_header("maybe").send().await.unwrap().status(), 400);
 
     let client = Client::new(&http.url).unwrap();
-    let sqs = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false)
-        .build()
-        .unwrap();
+    let sqs = crate::http::client();
     let attributes = sqs
         .post(&http.url)
         .header("x-amz-target", "AmazonSQS.GetQueueAttributes")

@@ -15,11 +15,7 @@ use crate::broker::eventually;
 use crate::deployed::{block_on, run};
 
 fn get(url: &str) -> (u16, String) {
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false)
-        .build()
-        .unwrap();
+    let client = crate::http::client();
     block_on(async {
         let response = client.get(url).send().await.unwrap();
         (response.status().as_u16(), response.text().await.unwrap())

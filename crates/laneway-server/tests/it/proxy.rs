@@ -23,15 +23,12 @@ impl Proxy {
     /// It runs until the test's runtime ends.
     pub(crate) async fn start(node: &str, edit: fn(&mut Value)) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = reqwest::Client::builder()
-            .no_proxy()
-            .tls_built_in_root_certs(false);
         let proxy = Arc::new(Self {
             url: format!("http://{}", listener.local_addr().unwrap()),
             connections: AtomicUsize::new(0),
             requests: Mutex::default(),
             node: node.to_owned(),
-            client: client.build().unwrap(),
+            client: crate::http::client(),
             edit,
         });
         let shared = Arc::clone(&proxy);

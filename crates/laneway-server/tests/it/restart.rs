@@ -174,7 +174,7 @@ async fn clock_jump_is_shown_until_ctl_confirms_it() {
     let broker = Broker::start(&data);
     let client = Client::new(&broker.url).unwrap();
     // The client truncates the body of a 503, which would hide the warning.
-    Http::new(&broker.url, "").until(200, "", "GET /readyz").await;
+    Http::ready(&broker.url, "").await;
     let is_shown = async || format!("{:?}", client.ready().await).contains("confirm-clock");
     let other_node = client.confirm_clock(2).await.unwrap_err();
     assert!(other_node.to_string().contains("sent to: 1"), "{other_node}");

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::broker::{Broker, output};
 use crate::http::Http;
-use crate::outage::{items, request, until};
+use crate::outage::{items, until};
 use crate::tyo::{connect, message, subscription};
 
 async fn start(dir: &Path, settings: &str) -> (Broker, Http) {
@@ -19,14 +19,12 @@ async fn start(dir: &Path, settings: &str) -> (Broker, Http) {
 
 async fn restart(dir: &Path) -> (Broker, Http) {
     let broker = Broker::node(dir, 1);
-    let http = Http::new(&broker.url, "");
-    http.until(200, "", "GET /readyz").await;
+    let http = Http::ready(&broker.url, "").await;
     (broker, http)
 }
 
 async fn metric(http: &Http, series: &str) -> Option<u64> {
-    let response = request(&http.url, "/metrics/detailed").send().await.unwrap();
-    let page = response.text().await.unwrap();
+    let page = http.page("/metrics/detailed").await;
     let mut values = page
         .lines()
         .filter_map(|line| line.strip_prefix(series)?.rsplit(' ').next());

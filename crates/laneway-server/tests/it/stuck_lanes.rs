@@ -10,29 +10,15 @@ use std::ops::Range;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, output};
-use crate::http::Http;
+use crate::broker::Broker;
+use crate::http::{Http, ctl};
 
 const CONTROLS: &str = "/api/v1/resources/queues/q/controls";
 
 async fn start(dir: &TempDir, environment: &[(&str, &str)]) -> (Broker, Http) {
     let broker = Broker::start_with(&dir.path().join("data"), environment);
-    let http = Http::new(&broker.url, "");
-    http.until(200, "", "GET /readyz").await;
+    let http = Http::ready(&broker.url, "").await;
     (broker, http)
-}
-
-/// Runs `laneway ctl`, which must exit with `code` and print `expected`.
-#[track_caller]
-fn ctl(http: &Http, line: &str, code: i32, expected: &str) {
-    let mut args = vec!["ctl", "--timeout", "60", "--url", &http.url];
-    args.extend(line.split(' '));
-    let output = output(&args);
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(
-        output.status.code() == Some(code) && text.contains(expected),
-        "{line}: {text}"
-    );
 }
 
 fn pick(value: &Value, pointers: &str) -> Value {

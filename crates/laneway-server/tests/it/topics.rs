@@ -94,22 +94,7 @@ impl Cluster {
     }
 
     async fn metrics(&self, node: usize, page: &str) -> String {
-        let client = reqwest::Client::builder()
-            .no_proxy()
-            .tls_built_in_root_certs(false);
-        let admin = &self.admins[node];
-        let request = client
-            .build()
-            .unwrap()
-            .get(format!("{}/metrics/{page}", admin.url));
-        request
-            .bearer_auth(&admin.token)
-            .send()
-            .await
-            .unwrap()
-            .text()
-            .await
-            .unwrap()
+        self.admins[node].page(&format!("/metrics/{page}")).await
     }
 
     /// Waits until the samples of `series` on all nodes add up to `expected`.

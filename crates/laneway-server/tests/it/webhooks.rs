@@ -70,17 +70,9 @@ impl Cluster {
 
     /// The sum over all nodes of the samples that start with `name`.
     async fn metric(&self, page: &str, name: &str) -> u64 {
-        let client = reqwest::Client::builder()
-            .no_proxy()
-            .tls_built_in_root_certs(false)
-            .build()
-            .unwrap();
         let mut sum = 0;
         for admin in &self.admins {
-            let request = client
-                .get(format!("{}/metrics/{page}", admin.url))
-                .bearer_auth(&admin.token);
-            let text = request.send().await.unwrap().text().await.unwrap();
+            let text = admin.page(&format!("/metrics/{page}")).await;
             let samples = text.lines().filter(|line| line.starts_with(name));
             sum += samples
                 .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())

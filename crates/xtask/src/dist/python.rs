@@ -20,7 +20,7 @@ const TOOLS: [&str; 4] = [
     "hatchling==1.33.0",
     "wheel==0.48.0",
 ];
-const ZIGBUILD: &str = "cargo-zigbuild==0.24.1";
+pub(crate) const ZIGBUILD: &str = "cargo-zigbuild==0.24.1";
 
 const FALLBACK_SCRIPTS: &str = "[console_scripts]
 laneway = laneway_server:main

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use laneway_rig::{Process, WAIT_MAX, free_port, wait_for, write_cluster};
+use laneway_rig::{Process, WAIT_MAX, free_port, is_ready, wait_for, write_cluster};
 use serde_json::Value;
 
 use crate::repo;
@@ -95,10 +95,7 @@ impl Cluster {
 
     fn wait_until_ready(&mut self) -> Result<()> {
         for (process, url) in self.nodes.iter_mut().zip(&self.api.urls) {
-            process.wait_until(&format!("{url} to be ready"), |_| {
-                let (status, _) = curl(&[&format!("{url}/readyz")]).ok()?;
-                (status == 200).then_some(())
-            })?;
+            process.wait_until(&format!("{url} to be ready"), |_| is_ready(url).then_some(()))?;
         }
         Ok(())
     }

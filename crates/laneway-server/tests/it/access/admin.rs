@@ -11,24 +11,12 @@ use crate::deployed::{assert_fails, run};
 use crate::http::Http;
 
 fn ctl(caller: &Http, line: &str) -> Result<String, String> {
-    let connection = [
-        "ctl",
-        "--timeout",
-        "60",
-        "--url",
-        &caller.url,
-        "--token",
-        &caller.token,
-    ];
-    run(laneway().args(connection).args(line.split(' ')))
+    run(&mut caller.ctl(line))
 }
 
 /// The status of a request that a proxy has forwarded from another machine.
 async fn forwarded(caller: &Http, path: &str) -> u16 {
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false);
-    let request = client.build().unwrap().get(format!("{}{path}", caller.url));
+    let request = crate::http::client().get(format!("{}{path}", caller.url));
     let request = request
         .bearer_auth(&caller.token)
         .header("x-forwarded-for", "192.0.2.1");

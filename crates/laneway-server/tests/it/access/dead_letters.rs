@@ -282,8 +282,7 @@ async fn a_replay_can_go_to_the_failed_group_alone() {
 
     cluster.brokers.pop().unwrap().kill();
     let broker = super::serve(&cluster.dir, 1);
-    let admin = &Http::new(&broker.url, &cluster.admin.token);
-    admin.until(200, "", "GET /readyz").await;
+    let admin = &Http::ready(&broker.url, &cluster.admin.token).await;
     assert_eq!(consume(admin, "q", "billing").await, json!([10, 1, 2, 3]));
     assert_eq!(consume(admin, "q", "mail").await, json!([1]));
     assert_eq!(consume(admin, "q", "late").await, json!([0, 1, 2, 3, 1]));

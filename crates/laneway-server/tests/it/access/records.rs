@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::{Cluster, column, serve};
-use crate::broker::{Broker, WAIT_MAX, output};
+use crate::broker::{Broker, WAIT_MAX};
 use crate::http::Http;
 
 fn send_jobs(queue: &str, count: usize) -> String {
@@ -76,19 +76,7 @@ async fn used(caller: &Http, bytes: u64) {
 
 /// Checks the exit code, and returns all that was printed.
 fn ctl(caller: &Http, code: i32, command: &str) -> String {
-    let mut args = vec![
-        "ctl",
-        "--timeout",
-        "60",
-        "--url",
-        &caller.url,
-        "--token",
-        &caller.token,
-    ];
-    args.extend(command.split(' '));
-    let output = output(&args);
-    assert_eq!(output.status.code(), Some(code), "{command}: {output:?}");
-    String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8")
+    crate::http::ctl(caller, command, code, "")
 }
 
 #[tokio::test]

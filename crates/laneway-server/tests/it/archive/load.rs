@@ -110,10 +110,7 @@ async fn write(
     stop: Arc<AtomicBool>,
     steps: Arc<AtomicUsize>,
 ) -> Vec<SystemTime> {
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false);
-    let client = client.timeout(WAIT_MAX).build().unwrap();
+    let client = crate::http::client();
     let mut times = Vec::new();
     while !stop.load(SeqCst) {
         let started = Instant::now();

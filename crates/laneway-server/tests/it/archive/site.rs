@@ -189,11 +189,7 @@ impl Node {
     }
 
     pub(super) async fn page(&self, path: &str) -> String {
-        let client = reqwest::Client::builder()
-            .no_proxy()
-            .tls_built_in_root_certs(false);
-        let request = client.build().unwrap().get(format!("{}{path}", self.http.url));
-        request.send().await.unwrap().text().await.unwrap()
+        self.http.page(path).await
     }
 
     pub(super) async fn metric(&self, name: &str) -> f64 {

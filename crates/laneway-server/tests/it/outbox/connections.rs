@@ -58,7 +58,7 @@ fn wrong_settings_end_the_start_and_the_least_privileges_suffice() {
     let dir = tempfile::tempdir().unwrap();
     let (brokers, admin) = start_with_api_keys(dir.path(), 1, ["", ""], Broker::node);
     shop.broker_url.clone_from(&brokers[0].url);
-    block_on(Http::new(&shop.broker_url, &admin).until(200, "", "GET /readyz"));
+    block_on(Http::ready(&shop.broker_url, &admin));
     assert_exits(&shop, "--table shop.Events", "LANEWAY_TOKEN");
     let mut create = laneway();
     create

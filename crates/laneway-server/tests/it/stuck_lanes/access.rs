@@ -10,8 +10,7 @@ use crate::http::Http;
 async fn actions_need_their_permissions_and_are_audited() {
     let dir = tempfile::tempdir().unwrap();
     let (brokers, token) = start_with_api_keys(dir.path(), 1, ["", ""], Broker::node_in_process);
-    let admin = Http::new(&brokers[0].url, &token);
-    admin.until(200, "", "GET /readyz").await;
+    let admin = Http::ready(&brokers[0].url, &token).await;
     create_parking_queue(&admin).await;
     push(&admin, &["a"], 0..3).await;
     fail(&admin, "a", "g", "Bad total").await;
@@ -52,8 +51,7 @@ async fn parking_and_actions_wait_for_feature_level_3() {
         ["", "feature_level_max = 2"],
         Broker::node_in_process,
     );
-    let http = Http::new(&brokers[0].url, &token);
-    http.until(200, "", "GET /readyz").await;
+    let http = Http::ready(&brokers[0].url, &token).await;
     push(&http, &["a"], 0..1).await;
     http.until(201, "", r#"POST /v1/queues {"name":"dead","type":"fifo"}"#)
         .await;

@@ -68,8 +68,7 @@ async fn thousand_parked_lanes_resume_in_order_through_a_leader_kill_and_a_split
     let mut brokers: BTreeMap<_, _> = (1..=3)
         .map(|node| (node, Broker::node(dir.path(), node)))
         .collect();
-    let http = Http::new(&brokers[&1].url, "");
-    http.until(200, "", "GET /readyz").await;
+    let http = Http::ready(&brokers[&1].url, "").await;
     create_parking_queue(&http).await;
     let lanes: Vec<_> = (0..1_000)
         .map(|n| format!("{}-{n}", ["slow", "bad"][n % 2]))

@@ -86,11 +86,8 @@ async fn message_of_a_standard_queue_is_named_by_its_id() {
 }
 
 async fn receive_through_sqs(http: &Http) -> Value {
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false);
     let body = json!({"QueueUrl": "f", "VisibilityTimeout": 1, "WaitTimeSeconds": 20});
-    let request = (client.build().unwrap().post(&http.url))
+    let request = (crate::http::client().post(&http.url))
         .header("content-type", "application/x-amz-json-1.0")
         .header("x-amz-target", "AmazonSQS.ReceiveMessage")
         .body(body.to_string());
@@ -155,8 +152,7 @@ async fn failing_webhook_is_retried_now_then_parks_its_group_and_resumes_in_orde
     let dir = tempfile::tempdir().unwrap();
     let (brokers, token) =
         start_with_api_keys(dir.path(), 1, ["", "webhooks.allow = '127.0.0.1'"], Broker::node);
-    let http = Http::new(&brokers[0].url, &token);
-    http.until(200, "", "GET /readyz").await;
+    let http = Http::ready(&brokers[0].url, &token).await;
     let retry = json!({"delay": "1h", "backoff": "fixed", "maxDelay": "1h"});
     create_fifo(&http, 2, json!({"onExhausted": "park", "retry": retry})).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

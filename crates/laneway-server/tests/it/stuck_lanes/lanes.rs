@@ -156,8 +156,7 @@ async fn backup_keeps_the_option_parked_lanes_and_corrections() {
     assert!(restored.status.success(), "{restored:?}");
 
     let broker = Broker::serve(path("node.toml").as_ref(), path("data").as_ref(), &[]);
-    let http = Http::new(&broker.url, "");
-    http.until(200, "", "GET /readyz").await;
+    let http = Http::ready(&broker.url, "").await;
     http.until(200, "park", &format!("GET {CONTROLS}")).await;
     http.until(200, r#""parkedLanes":2"#, "GET /v1/lanes/parked")
         .await;

@@ -104,8 +104,7 @@ pub(super) fn command(host: &str) -> Command {
 impl<'a> Fixture<'a> {
     async fn start(dir: &'a Path, host: &str, receiver: &'a TcpListener) -> Self {
         let broker = Broker::serve_as(command(host), &dir.join("node.toml"), &dir.join("data"), &[]);
-        let admin = Http::new(&broker.url, saved(dir, "admin.token").trim());
-        admin.until(200, "", "GET /readyz").await;
+        let admin = Http::ready(&broker.url, saved(dir, "admin.token").trim()).await;
         Self {
             admin,
             host: host.to_owned(),

@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 
 use super::PREFIXES;
 use super::fixture::{Fixture, TYO_PORT, check_data_and_backup, column};
-use crate::broker::WAIT_MAX;
 
 impl Fixture<'_> {
     async fn check_lanes(&self, prefix: &str) {
@@ -141,10 +140,7 @@ impl Fixture<'_> {
 /// The realm still needs its key, and its durable subscription has kept a message. Uses Engine.IO long
 /// polling.
 async fn check_realm(host: &str, realm: &str) {
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_built_in_root_certs(false);
-    let client = client.timeout(WAIT_MAX).build().unwrap();
+    let client = crate::http::client();
     let poll = async |url: &str| {
         client
             .get(url)
