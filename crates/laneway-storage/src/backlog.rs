@@ -25,6 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 
+use crate::codec::checksum;
 use crate::sealed::cursor::{Cursor, Malformed};
 use crate::sealed::{self, BytesFile, FileError};
 use crate::version::Format;
@@ -68,11 +69,7 @@ const INDEX_SECTION_BYTES_MAX: u32 = 1 << 20;
 
 /// A CRC that also covers the file number and position, so that it detects misdirected writes.
 fn crc_at(number: u64, at: u64, body: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&number.to_le_bytes());
-    hasher.update(&at.to_le_bytes());
-    hasher.update(body);
-    hasher.finalize()
+    checksum([&number.to_le_bytes()[..], &at.to_le_bytes(), body])
 }
 
 /// An open backlog file.
@@ -131,10 +128,7 @@ impl BacklogFile {
         }
         let body = sealed::read_within(&*file, path, bytes, HEADER_FIXED_BYTES, u64::from(body_bytes) + 4)?;
         let (body, crc) = body.split_at(body.len() - 4);
-        let mut hasher = crc32fast::Hasher::new();
-        hasher.update(&fixed);
-        hasher.update(body);
-        if crc != hasher.finalize().to_le_bytes() {
+        if crc != checksum([&fixed[..], body]).to_le_bytes() {
             return Err(damaged(0, "the header's checksum does not match"));
         }
         let (partition, number, replaces) = decode_header(body).map_err(malformed)?;

@@ -460,7 +460,7 @@ impl DedupStore {
         DedupStats {
             rows_in_memory: rows,
             rows_in_files: state.files.iter().map(|file| file.rows).sum(),
-            files: u64::try_from(state.files.len()).expect("a length fits u64"),
+            files: state.files.len() as u64,
             file_bytes: state.files.iter().map(|file| file.bytes).sum(),
             memory_bytes: bytes + state.files.iter().map(|file| file.memory_bytes()).sum::<u64>(),
         }

@@ -10,92 +10,54 @@ pub const ENABLED: bool = cfg!(feature = "failpoints");
 /// The points of an atomic file replacement: after the write, the sync, the rename and the directory sync.
 pub type Steps = [&'static str; 4];
 
+macro_rules! steps {
+    ($file:literal) => {
+        [
+            concat!($file, "-written"),
+            concat!($file, "-synced"),
+            concat!($file, "-renamed"),
+            concat!($file, "-dir-synced"),
+        ]
+    };
+}
+
 /// A backlog file.
-pub const BACKLOG: Steps = [
-    "backlog-written",
-    "backlog-synced",
-    "backlog-renamed",
-    "backlog-dir-synced",
-];
+pub const BACKLOG: Steps = steps!("backlog");
 
 /// A checkpoint's base or delta.
-pub const CHECKPOINT: Steps = [
-    "checkpoint-written",
-    "checkpoint-synced",
-    "checkpoint-renamed",
-    "checkpoint-dir-synced",
-];
+pub const CHECKPOINT: Steps = steps!("checkpoint");
 
 /// The file with the last trusted time.
-pub const CLOCK: Steps = [
-    "clock-written",
-    "clock-synced",
-    "clock-renamed",
-    "clock-dir-synced",
-];
+pub const CLOCK: Steps = steps!("clock");
 
-/// The marker that the node's data must not be used any more.
-pub const CONDEMNED: Steps = [
-    "condemned-written",
-    "condemned-synced",
-    "condemned-renamed",
-    "condemned-dir-synced",
-];
+/// The marker file which says that the node's data must not be used any more.
+pub const CONDEMNED: Steps = steps!("condemned");
 
 /// The file `current`, which selects a replica's generation. Tombstones use these points too.
-pub const CURRENT: Steps = [
-    "current-written",
-    "current-synced",
-    "current-renamed",
-    "current-dir-synced",
-];
+pub const CURRENT: Steps = steps!("current");
 
 /// A dedup file.
-pub const DEDUP: Steps = [
-    "dedup-written",
-    "dedup-synced",
-    "dedup-renamed",
-    "dedup-dir-synced",
-];
+pub const DEDUP: Steps = steps!("dedup");
 
 /// The node's identity file.
-pub const IDENTITY: Steps = [
-    "identity-written",
-    "identity-synced",
-    "identity-renamed",
-    "identity-dir-synced",
-];
+pub const IDENTITY: Steps = steps!("identity");
 
 /// A checkpoint's manifest.
-pub const MANIFEST: Steps = [
-    "manifest-written",
-    "manifest-synced",
-    "manifest-renamed",
-    "manifest-dir-synced",
-];
+pub const MANIFEST: Steps = steps!("manifest");
 
 /// The list of a snapshot's files, on the sender or the receiver.
-pub const OFFER: Steps = [
-    "offer-written",
-    "offer-synced",
-    "offer-renamed",
-    "offer-dir-synced",
-];
+pub const OFFER: Steps = steps!("offer");
 
 /// The file with the number of voters.
-pub const VOTERS: Steps = [
-    "voters-written",
-    "voters-synced",
-    "voters-renamed",
-    "voters-dir-synced",
-];
+pub const VOTERS: Steps = steps!("voters");
 
 /// Every [`Steps`].
 const WHOLE_FILES: [Steps; 10] = [
     BACKLOG, CHECKPOINT, CLOCK, CONDEMNED, CURRENT, DEDUP, IDENTITY, MANIFEST, OFFER, VOTERS,
 ];
 
-/// All other points.
+/// All other points, each named after the step just completed. A *drain* is one batch of the WAL, and *aside*
+/// is moving corrupt data out of the way.
 const SINGLE: &[&str] = &[
     "aside-begun",
     "aside-folder-synced",

@@ -1,4 +1,5 @@
-//! Writes the directory of the new partition that a split creates.
+//! A split moves some of a partition's lanes to a new partition, its *child*. This file writes the child's
+//! directory: a checkpoint of its rows, and hard links to the parent's backlog and dedup files.
 //!
 //! It is built under a temporary name and published by one rename. It then opens like a received snapshot.
 

@@ -15,10 +15,10 @@ const KEYS_MAX: usize = 64;
 
 /// Remembers when each kind of message was last logged about each subject.
 #[derive(Debug, Default)]
-pub struct LogLimit(Mutex<HashMap<(String, &'static str), Written>>);
+pub struct LogLimit(Mutex<HashMap<(String, &'static str), LastLogged>>);
 
 #[derive(Clone, Copy, Debug)]
-struct Written {
+struct LastLogged {
     at: Instant,
     left_out: u64,
 }
@@ -38,7 +38,7 @@ impl LogLimit {
             }
         }
         let Some(last) = written.get_mut(&key) else {
-            let first = Written { at: now, left_out: 0 };
+            let first = LastLogged { at: now, left_out: 0 };
             written.insert(key, first);
             return Some(0);
         };

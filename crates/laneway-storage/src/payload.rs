@@ -3,7 +3,8 @@
 //! A payload is written once, in its log entry. Before a WAL segment is recycled, its live payloads are
 //! copied to a backlog file ([`PayloadStore::evacuate`]). Backlog files that are mostly dead are rewritten
 //! ([`PayloadStore::compact`]). The partition's state machine decides what is live: everything from a lane's
-//! head on, and pinned messages, such as dead letters.
+//! *head* on, and *pinned* messages, such as dead letters. In this store the head is always the retention
+//! head, the lowest retained offset, and not the first unsettled message.
 //!
 //! The index has one *run* of 32 bytes for each push in the WAL, and for each block in a backlog file. Beyond
 //! [`PayloadOptions::runs_in_memory_max`], the runs of the oldest backlog files *spill* to the row store.
@@ -53,8 +54,8 @@ use read::OpenFiles;
 /// Limits of a payload store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PayloadOptions {
-    /// How many runs of backlog files stay in memory before whole files spill to the row store. Default 500
-    /// 000 (about 20 MB). Runs in the WAL always stay in memory; the WAL's size limits them.
+    /// How many runs of backlog files stay in memory before whole files spill to the row store. Default
+    /// 500,000 (about 20 MB). Runs in the WAL always stay in memory; the WAL's size limits them.
     pub runs_in_memory_max: usize,
     /// Bytes of frames per block of a backlog file. A longer message gets its own block. Default 64 KiB.
     pub block_bytes_max: usize,

@@ -137,7 +137,7 @@ impl SealedWriter {
 
     /// Position of the next byte.
     pub(crate) fn position(&self) -> u64 {
-        self.flushed + u64::try_from(self.buffer.len()).expect("a length fits u64")
+        self.flushed + self.buffer.len() as u64
     }
 
     /// Appends bytes. Not durable before [`SealedWriter::publish`].
@@ -282,6 +282,6 @@ impl VfsFile for BytesFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(u64::try_from(self.0.len()).expect("a length fits u64"))
+        Ok(self.0.len() as u64)
     }
 }

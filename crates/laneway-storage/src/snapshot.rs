@@ -84,7 +84,7 @@ fn copy(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<(), FileError> {
                 return Ok(());
             }
             target.write_at(&buffer[..read], at)?;
-            at += u64::try_from(read).expect("a length fits u64");
+            at += read as u64;
         }
     };
     writing().map_err(|error| FileError::io(to, error))
@@ -103,7 +103,7 @@ fn hash_file(vfs: &dyn Vfs, path: &Path) -> Result<(u64, u64), FileError> {
                 return Ok((at, hash.digest()));
             }
             hash.update(&buffer[..read]);
-            at += u64::try_from(read).expect("a length fits u64");
+            at += read as u64;
         }
     };
     hashing().map_err(|error| FileError::io(path, error))

@@ -53,8 +53,8 @@ impl Format {
         bytes.starts_with(self.magic) && bytes.get(4).is_some_and(|found| *found > self.version)
     }
 
-    /// A newer header may have any layout, so its CRC cannot be verified. But if the CRC matches once a known
-    /// version is put back, the version byte is merely corrupt.
+    /// Describes the version of a file that is too new. Such a header may have any layout, so its CRC cannot
+    /// be verified. But if the CRC matches once a known version is put back, the version byte is corrupt.
     pub(crate) fn find_unknown(&self, bytes: &[u8]) -> Option<String> {
         let matches_as = |version: u8| {
             let (covered, crc) = bytes.get(..(self.header_bytes)(bytes)?)?.split_last_chunk()?;

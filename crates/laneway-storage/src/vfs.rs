@@ -1,9 +1,9 @@
-//! The seam between storage and the file system: [`RealVfs`] in the product, [`SimVfs`] in tests and
-//! simulation.
+//! The virtual file system (VFS), through which this crate does its file I/O. The product uses [`RealVfs`].
+//! Tests and the simulation use [`SimVfs`], which can lose power, fail a sync or fill up.
 //!
-//! Durability as Linux gives it: written bytes are durable after [`VfsFile::sync_data`], a created, renamed
-//! or removed name after [`Vfs::sync_dir`] of its directory. Nothing else is promised, and the simulated file
-//! system takes away whatever is not promised.
+//! Both follow the durability rules of Linux. Written bytes are durable after [`VfsFile::sync_data`]. A
+//! created, renamed or removed name is durable after [`Vfs::sync_dir`] of its directory. A simulated power
+//! loss can undo anything else, so tests notice a missing sync.
 
 mod platform;
 mod real;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub use real::RealVfs;
 pub use sim::{Crash, Lost, SECTOR_BYTES, SimVfs};
 
-/// Unit in which buffers of zeros are written.
+/// The buffer that [`VfsFile::write_zeros`] writes repeatedly.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// A file system. All calls block, unless [`Vfs::blocks`] says otherwise.
@@ -36,8 +36,8 @@ pub trait Vfs: Send + Sync + fmt::Debug + 'static {
     /// they differ).
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives a file a second name, which must not exist yet. Durable after [`Vfs::sync_dir`] of the new
-    /// name's directory. File systems without such names fail with [`io::ErrorKind::Unsupported`] or
+    /// Creates the hard link `to`, which must not exist. Durable after [`Vfs::sync_dir`] of its directory.
+    /// Without support for links, it fails with [`io::ErrorKind::Unsupported`] or
     /// [`io::ErrorKind::PermissionDenied`].
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
 
@@ -59,21 +59,20 @@ pub trait Vfs: Send + Sync + fmt::Debug + 'static {
     /// Makes the names in `dir` durable. An error is final, like that of [`VfsFile::sync_data`].
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes the exclusive lock that goes with `path` (created if missing), or fails with
-    /// [`io::ErrorKind::WouldBlock`] if another holder lives. Released when the guard is dropped or the
-    /// process ends.
+    /// Locks the file `path`, which is created if missing, until the guard is dropped or the process ends.
+    /// Fails with [`io::ErrorKind::WouldBlock`] if it is already locked.
     fn lock_exclusive(&self, path: &Path) -> io::Result<Box<dyn VfsLock>>;
 
     /// Bytes that an unprivileged process may still allocate on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Removes the access of group and others to `path`, and if `recursive` to everything below it. What this
-    /// file system creates is private already. One without permissions does nothing.
+    /// Removes the permissions of group and others from `path`, and if `recursive` from everything below it.
+    /// Files created through this trait are already private.
     fn make_private(&self, _path: &Path, _recursive: bool) -> io::Result<()> {
         Ok(())
     }
 
-    /// Whether calls may wait for a device. If not, they may be made on a thread that others wait for.
+    /// Whether calls may wait for a device. If not, an async task can make them directly.
     fn blocks(&self) -> bool {
         true
     }
@@ -107,7 +106,7 @@ pub trait VfsFile: Send + Sync + fmt::Debug {
     /// try again.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Cuts the file, or lengthens it with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
     /// Allocates the blocks of `[0, bytes)` and lengthens the file to at least that, so that later writes
@@ -127,7 +126,7 @@ pub trait VfsFile: Send + Sync + fmt::Debug {
     fn read_exact_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
         let mut done = 0;
         while done < buffer.len() {
-            let position = at.saturating_add(u64::try_from(done).expect("a length fits u64"));
+            let position = at.saturating_add(done as u64);
             match self.read_at(&mut buffer[done..], position)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 read => done += read,
@@ -138,7 +137,7 @@ pub trait VfsFile: Send + Sync + fmt::Debug {
 
     /// Writes zeros over `[from, to)`.
     fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
-        let step = u64::try_from(ZEROS.len()).expect("a length fits u64");
+        let step = ZEROS.len() as u64;
         let mut at = from;
         while at < to {
             let bytes = (to - at).min(step);
@@ -153,7 +152,7 @@ pub trait VfsFile: Send + Sync + fmt::Debug {
 /// Holds a lock until dropped.
 pub trait VfsLock: Send + Sync + fmt::Debug {}
 
-/// Whether an error says that the disk (or the user's share of it) has no room.
+/// Whether an error means that the disk is full or a quota is exceeded.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -441,8 +441,8 @@ impl Wal {
     /// Reads a byte range of a segment: from the cache without a copy, or else from disk, which blocks.
     ///
     /// A record's CRC covers its whole body. So a read from disk is verified only if the body is at most 64
-    /// KiB, or at most four times as long as the range. Call [`Wal::verify_segment`] before copying bytes to
-    /// another file. Errors: [`WalError::Corrupt`], [`WalError::NoSegment`], [`WalError::Io`].
+    /// KiB, or at most four times as long as the range. Errors: [`WalError::Corrupt`],
+    /// [`WalError::NoSegment`], [`WalError::Io`].
     pub fn read_at(&self, segment: u64, at: u64, bytes: u32) -> Result<Bytes, WalError> {
         self.handle.shared.read_at(segment, at, bytes)
     }
@@ -452,12 +452,16 @@ impl Wal {
         self.handle.shared.read_at_cached(segment, at, bytes)
     }
 
-    /// Verifies every record of an inactive segment. Blocks, and loads the whole segment into memory. Success
-    /// is remembered, because all partitions evacuate a segment at about the same time.
+    /// Verifies every record of an inactive segment. Blocks, and loads the whole segment into memory.
     ///
     /// Errors: [`WalError::Corrupt`] at the first invalid record, [`WalError::NoSegment`], [`WalError::Io`].
     pub fn verify_segment(&self, id: u64) -> Result<(), WalError> {
         self.handle.shared.verify_segment(id)
+    }
+
+    /// Verifies the bodies around `ranges` (segment, position, length) if [`Wal::read_at`] would not.
+    pub(crate) fn verify_ranges(&self, ranges: &[(u64, u32, u32)]) -> Result<(), WalError> {
+        self.handle.shared.verify_ranges(ranges)
     }
 
     /// The path of a segment's file, whether or not it exists.

@@ -3,6 +3,7 @@
 use laneway_core::ids::PartitionId;
 
 use super::{Context, Failure};
+use crate::record::reaches;
 use crate::{Data, Head};
 
 /// Ships the entries after `from` up to `to`, one batch at a time. `None` if some were purged.
@@ -12,6 +13,7 @@ pub(super) async fn upload(
     from: &[u64],
     to: &[u64],
 ) -> Result<Option<Data>, Failure> {
+    debug_assert!(reaches(to, from), "a point never goes back in a log");
     let archive = context.node.archive();
     let mut writer = context.chain.point_writer(head, archive.cluster_id());
     let partitions = (0..).map(PartitionId).take(to.len().saturating_sub(1));

@@ -56,6 +56,10 @@ impl Chain {
             };
         if is_ours {
             if self.is_linked(&record).await? {
+                debug_assert!(
+                    record.number == head.number() + 1 && record.before == head.links(),
+                    "a record continues the head that it was placed after"
+                );
                 head.push(record);
                 return Ok(Appended::Won);
             }

@@ -1,4 +1,5 @@
-//! Decodes a block of a backlog file, which holds consecutive messages of one lane.
+//! Decodes a block, the unit in which a backlog file is read and checksummed. It holds consecutive messages
+//! of one lane as frames, and one timestamp per push. `backlog.rs` shows the layout.
 
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};

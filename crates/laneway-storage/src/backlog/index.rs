@@ -8,7 +8,7 @@ use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
 
 use super::{BacklogFile, Block, INDEX_SECTION_BYTES_MAX, SECTION_HEADER_BYTES};
-use crate::sealed::cursor::{Cursor, Malformed, put_varint};
+use crate::sealed::cursor::{Cursor, Malformed, put_length, put_varint};
 use crate::sealed::{self, FileError};
 
 /// Entries per section.
@@ -43,7 +43,7 @@ impl BacklogEntry {
 
 /// Appends the body of a section.
 pub(crate) fn encode_section(out: &mut Vec<u8>, entries: &[BacklogEntry]) {
-    put_varint(out, u64::try_from(entries.len()).expect("a length fits u64"));
+    put_length(out, entries.len());
     let (mut lane, mut wall) = (0, 0u64);
     for entry in entries {
         put_varint(out, entry.lane.0 - lane);
@@ -92,6 +92,7 @@ fn decode_section(body: &[u8], mut at: u64) -> Result<(Vec<BacklogEntry>, u64), 
     }
 }
 
+/// Maps a signed difference to an unsigned number (0, -1, 1, -2 to 0, 1, 2, 3), so that its varint is short.
 fn zigzag(difference: u64) -> u64 {
     (difference << 1) ^ (difference.cast_signed() >> 63).cast_unsigned()
 }
@@ -144,7 +145,7 @@ impl<'a> IndexReader<'a> {
             .map_err(|_| damaged(self.at, "an index section is malformed"))?;
         self.at += bytes;
         self.block_at = block_end;
-        self.entries += u64::try_from(entries.len()).expect("a length fits u64");
+        self.entries += entries.len() as u64;
         Ok(Some(entries))
     }
 }

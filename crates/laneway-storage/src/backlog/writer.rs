@@ -1,4 +1,5 @@
-//! Writes a backlog file, grouping consecutive messages into blocks.
+//! Writes a backlog file for evacuation, compaction or a snapshot. It groups consecutive messages of a lane
+//! into blocks, and ends the file with an index of them. `backlog.rs` shows the layout.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use laneway_core::time::WallTime;
 use super::index::{SECTION_ENTRIES, encode_section};
 use super::{BACKLOG_ENDING, BacklogEntry, FOOTER_MAGIC, MAGIC, REPLACES_MAX, VERSION, crc_at};
 use crate::failpoint;
-use crate::sealed::cursor::put_varint;
+use crate::sealed::cursor::{put_length, put_varint};
 use crate::sealed::{FileError, SealedWriter, numbered_name};
 use crate::vfs::Vfs;
 
@@ -22,7 +23,7 @@ pub(crate) struct BacklogMessage<'a> {
     pub(crate) frame: &'a [u8],
 }
 
-/// Push messages in order of lane and offset. The file appears only in [`BacklogWriter::finish`].
+/// Messages must be pushed in order of lane and offset. The file appears only in [`BacklogWriter::finish`].
 #[derive(Debug)]
 pub(crate) struct BacklogWriter {
     number: u64,
@@ -67,10 +68,7 @@ impl BacklogWriter {
         let mut body = Vec::new();
         body.extend_from_slice(&partition.0.to_le_bytes());
         body.extend_from_slice(&number.to_le_bytes());
-        put_varint(
-            &mut body,
-            u64::try_from(replaces.len()).expect("a length fits u64"),
-        );
+        put_length(&mut body, replaces.len());
         replaces.iter().for_each(|number| put_varint(&mut body, *number));
         let mut header = MAGIC.to_vec();
         header.push(VERSION);
@@ -103,6 +101,10 @@ impl BacklogWriter {
             frame,
         } = message;
         let fits = self.block.as_ref().is_some_and(|block| {
+            assert!(
+                (block.lane, block.end) <= (lane, offset),
+                "messages are written in ascending order"
+            );
             // Timestamps are stored as unsigned deltas, so they must not decrease within a block.
             let in_order = block.pushes.last().is_none_or(|(_, previous)| *previous <= wall);
             let has_room = self.frames.len() + frame.len() <= self.block_bytes_max;
@@ -135,10 +137,7 @@ impl BacklogWriter {
         self.body.clear();
         put_varint(&mut self.body, block.lane.0);
         put_varint(&mut self.body, block.first.0);
-        put_varint(
-            &mut self.body,
-            u64::try_from(block.pushes.len()).expect("a length fits u64"),
-        );
+        put_length(&mut self.body, block.pushes.len());
         let mut before = 0;
         for (count, wall) in &block.pushes {
             put_varint(&mut self.body, u64::from(*count));
@@ -182,11 +181,7 @@ impl BacklogWriter {
         }
         let mut footer = Vec::new();
         footer.extend_from_slice(&index_at.to_le_bytes());
-        footer.extend_from_slice(
-            &u64::try_from(entries.len())
-                .expect("a length fits u64")
-                .to_le_bytes(),
-        );
+        footer.extend_from_slice(&(entries.len() as u64).to_le_bytes());
         footer.extend_from_slice(&self.messages.to_le_bytes());
         footer.extend_from_slice(&crc_at(self.number, 0, &footer).to_le_bytes());
         footer.extend_from_slice(FOOTER_MAGIC);

@@ -1,4 +1,6 @@
-//! The format, writer and reader of a checkpoint's base and delta files.
+//! The format, writer and reader of a checkpoint's files. A *base* holds all rows (keys and values) of a
+//! state machine, and a *delta* those that changed since the previous file. Both also hold *runs*, the
+//! locations of payloads in the WAL.
 //!
 //! ```text
 //! header   "LWcp" ‖ u8 version ‖ u8 kind (1 base, 2 delta) ‖ u16 partition ‖ u64 file number
@@ -17,9 +19,10 @@ use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 
 use super::{CheckpointError, EachRow, path_of};
+use crate::codec::checksum;
 use crate::failpoint;
 use crate::payload::{CutRun, CutSection};
-use crate::sealed::cursor::{Cursor, Malformed, put_varint};
+use crate::sealed::cursor::{Cursor, Malformed, put_length};
 use crate::sealed::{self, BytesFile, FileError, SealedWriter, numbered_name};
 use crate::version::Format;
 use crate::vfs::{Vfs, VfsFile};
@@ -83,12 +86,7 @@ impl SectionKind {
 }
 
 fn section_crc(number: u64, at: u64, kind: SectionKind, body: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&number.to_le_bytes());
-    hasher.update(&at.to_le_bytes());
-    hasher.update(&[kind.byte()]);
-    hasher.update(body);
-    hasher.finalize()
+    checksum([&number.to_le_bytes()[..], &at.to_le_bytes(), &[kind.byte()], body])
 }
 
 /// Writes a checkpoint file.
@@ -197,10 +195,6 @@ impl FileWriter {
     }
 }
 
-fn put_length(out: &mut Vec<u8>, length: usize) {
-    put_varint(out, u64::try_from(length).expect("a length fits u64"));
-}
-
 /// Reads a checkpoint file from front to back.
 #[derive(Debug)]
 pub(super) struct FileReader {
@@ -273,7 +267,7 @@ impl FileReader {
                 SectionKind::Payloads => sections.push(self.section_runs(&body)?),
                 SectionKind::End => return Ok(self.check_end(&body)?),
             }
-            self.at += SECTION_HEADER_BYTES + u64::try_from(body.len()).expect("a length fits u64");
+            self.at += SECTION_HEADER_BYTES + body.len() as u64;
         }
     }
 
@@ -304,6 +298,7 @@ impl FileReader {
         Ok(())
     }
 
+    /// Validates a section of runs, but returns only its position, so that the runs stay out of memory.
     fn section_runs(&mut self, body: &[u8]) -> Result<CutSection, FileError> {
         let mut cursor = Cursor::new(body);
         while cursor.left() > 0 {
@@ -314,7 +309,7 @@ impl FileReader {
             file: Arc::clone(&self.file),
             path: self.path.clone(),
             at: self.at + SECTION_HEADER_BYTES,
-            bytes: u64::try_from(body.len()).expect("a length fits u64"),
+            bytes: body.len() as u64,
             crc: crc32fast::hash(body),
         })
     }
@@ -322,7 +317,7 @@ impl FileReader {
     fn check_end(&self, body: &[u8]) -> Result<(), FileError> {
         let mut cursor = Cursor::new(body);
         let counts = (|| Ok::<_, Malformed>((cursor.u64()?, cursor.u64()?)))();
-        let end = self.at + SECTION_HEADER_BYTES + u64::try_from(body.len()).expect("a length fits u64");
+        let end = self.at + SECTION_HEADER_BYTES + body.len() as u64;
         if counts != Ok((self.rows, self.runs)) || cursor.left() > 0 || end != self.bytes {
             return Err(self.damaged("the end does not fit what comes before it"));
         }

@@ -1,4 +1,4 @@
-//! Finds checkpoint rows that a newer version wrote.
+//! Finds checkpoint rows that a newer version wrote, so that startup reports that instead of corruption.
 
 use std::path::Path;
 

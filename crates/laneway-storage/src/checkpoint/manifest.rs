@@ -16,7 +16,7 @@ use super::{CheckpointFileName, DELTAS_MAX};
 use crate::dedup::DedupFileName;
 use crate::failpoint;
 use crate::payload::WalPosition;
-use crate::sealed::cursor::{Cursor, Malformed, put_varint};
+use crate::sealed::cursor::{Cursor, Malformed, put_length};
 use crate::sealed::{FileError, SealedWriter, decode_checked};
 use crate::version::Format;
 use crate::vfs::Vfs;
@@ -65,10 +65,7 @@ impl Manifest {
         }
         put_numbers(&mut out, self.deltas.iter().map(|name| name.0));
         put_numbers(&mut out, self.dedup.iter().map(|name| name.0));
-        put_varint(
-            &mut out,
-            u64::try_from(self.membership.len()).expect("a length fits u64"),
-        );
+        put_length(&mut out, self.membership.len());
         out.extend_from_slice(&self.membership);
         out.extend_from_slice(&crc32fast::hash(&out).to_le_bytes());
         out
@@ -79,6 +76,7 @@ impl Manifest {
     }
 
     pub(super) fn publish(&self, vfs: &Arc<dyn Vfs>, dir: &Path) -> Result<(), FileError> {
+        assert!(self.deltas.len() <= DELTAS_MAX, "a manifest must be readable");
         let mut out = SealedWriter::create(vfs, dir, MANIFEST_NAME, failpoint::MANIFEST)?;
         out.write(&self.encode())?;
         out.publish()?;
@@ -87,7 +85,7 @@ impl Manifest {
 }
 
 fn put_numbers(out: &mut Vec<u8>, numbers: impl ExactSizeIterator<Item = u64>) {
-    put_varint(out, u64::try_from(numbers.len()).expect("a length fits u64"));
+    put_length(out, numbers.len());
     numbers.for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
 }
 

@@ -1,4 +1,5 @@
-//! Bodies of the catalog's log entries: the layout of [`super::entry`] with kind 1 and without a blob.
+//! Encodes and decodes the log entries of the catalog, the Raft group that holds definitions such as queues.
+//! The layout is that of [`super::entry`], with kind 1 and no payloads.
 
 use bytes::Bytes;
 use laneway_core::catalog::{CatalogCommand, CatalogEntry};
@@ -67,6 +68,7 @@ fn encode_command(out: &mut Vec<u8>, command: &CatalogCommand) {
     }
 }
 
+/// The tags must match `CatalogCommand::tag`. They are stored, so never reuse one.
 fn decode_command(tag: u8, bytes: &[u8]) -> Result<CatalogCommand, DecodeError> {
     Ok(match tag {
         1 => {

@@ -1,4 +1,4 @@
-//! The checksum of files and frames.
+//! The CRC-32 that the file formats use to detect corruption.
 
 /// CRC-32 (ISO-HDLC) of the parts, one after the other.
 pub fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {

@@ -163,13 +163,15 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
     })
 }
 
+/// Checks that a command's payload ranges lie within the blob, or within a prepared transaction's own
+/// payload, so that applying it cannot panic. It changes nothing, but the accessors need `&mut`.
 fn check_block(command: &mut Command, blob_bytes: usize) -> Result<(), DecodeError> {
     let fits = |block: Block, bytes: usize| {
         let end = u64::from(block.at) + u64::from(block.bytes);
         usize::try_from(end).is_ok_and(|end| end <= bytes)
     };
     let all_fit = |bundle: &Bundle, bytes| bundle.pushes.iter().all(|push| fits(push.block, bytes));
-    let is_sound = match command {
+    let is_in_bounds = match command {
         Command::Push(push) => fits(push.block, blob_bytes),
         Command::ReplayDeadLetter(replay) | Command::ReplayToGroup(replay) => fits(replay.block, blob_bytes),
         Command::Bundle(bundle) | Command::BundleV2(WithNacks { command: bundle, .. }) => {
@@ -206,7 +208,11 @@ fn check_block(command: &mut Command, blob_bytes: usize) -> Result<(), DecodeErr
         }
         _ => true,
     };
-    if is_sound { Ok(()) } else { Err(DecodeError::Block) }
+    if is_in_bounds {
+        Ok(())
+    } else {
+        Err(DecodeError::Block)
+    }
 }
 
 pub(super) fn push_command(out: &mut Vec<u8>, tag: u8, encode: impl FnOnce(&mut Vec<u8>)) {
@@ -238,6 +244,7 @@ pub(super) fn for_each_command(
     Ok(())
 }
 
+/// Builds an entry's body from its header fields, the commands that `encode` writes, and the blob.
 pub(super) fn assemble(
     kind: u8,
     origin: Origin,

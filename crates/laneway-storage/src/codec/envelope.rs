@@ -19,9 +19,9 @@ const PREFIX_BYTES: usize = 5;
 pub struct Envelope {
     /// With the send time, this gives the message id.
     pub id_seed: u128,
-    /// Set once the message has moved. Until then the send time is the frame's timestamp.
+    /// Set once the message has moved to another queue. Until then the send time is when it was stored.
     pub sent: Option<WallTime>,
-    /// Set once the message has moved, like `sent`.
+    /// When its retention period began. Set once the message has moved, like `sent`.
     pub retained_since: Option<WallTime>,
     /// Time to live, counted from the send.
     pub ttl_ms: Option<u64>,

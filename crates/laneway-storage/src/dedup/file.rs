@@ -1,4 +1,5 @@
-//! The format, writer and reader of a dedup file: immutable pages of rows, sorted by key.
+//! A dedup file: immutable pages of rows, sorted by key. A *row* records where and when a message was stored,
+//! to recognize a repeated push. A lookup checks the filter and index in memory, then reads one page.
 //!
 //! ```text
 //! header  "LWdd" ‖ u8 version ‖ u64 file number ‖ u32 CRC of all before
@@ -26,6 +27,7 @@ use super::DedupKey;
 use super::filter::Filter;
 use super::memory::{ROW_BYTES, Row, RowValue};
 use super::purge::QueueTag;
+use crate::codec::checksum;
 use crate::failpoint;
 use crate::sealed::cursor::{Cursor, Malformed};
 use crate::sealed::{self, BytesFile, FileError, SealedWriter, numbered_name};
@@ -87,18 +89,11 @@ impl fmt::Display for DedupFileName {
 }
 
 fn page_crc(number: u64, page: u64, rows: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&number.to_le_bytes());
-    hasher.update(&page.to_le_bytes());
-    hasher.update(rows);
-    hasher.finalize()
+    checksum([&number.to_le_bytes()[..], &page.to_le_bytes(), rows])
 }
 
 fn footer_crc(number: u64, fields: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&number.to_le_bytes());
-    hasher.update(fields);
-    hasher.finalize()
+    checksum([&number.to_le_bytes()[..], fields])
 }
 
 /// The upper half of a key, which is what the page index stores.
@@ -115,6 +110,7 @@ pub(super) struct DedupFileWriter {
     out: SealedWriter,
     page: Vec<u8>,
     page_rows: u16,
+    last_key: Option<DedupKey>,
     index: Vec<u8>,
     filter: Filter,
     summary: Summary,
@@ -158,6 +154,7 @@ impl DedupFileWriter {
             out,
             page,
             page_rows: 0,
+            last_key: None,
             index,
             filter,
             summary,
@@ -165,6 +162,12 @@ impl DedupFileWriter {
     }
 
     pub(super) fn push(&mut self, row: Row) -> Result<(), FileError> {
+        // Only in debug builds, because a merge takes its rows from disk.
+        debug_assert!(
+            self.last_key < Some(row.key),
+            "dedup keys are written in ascending order"
+        );
+        self.last_key = Some(row.key);
         if self.page_rows == 0 {
             self.index.extend_from_slice(&upper(row.key).to_le_bytes());
         }
@@ -219,7 +222,7 @@ impl DedupFileWriter {
         self.out.write(&self.index)?;
         self.out.write(&filter)?;
         let summary = self.summary;
-        let filter_bytes = u64::try_from(filter.len()).expect("a length fits u64");
+        let filter_bytes = filter.len() as u64;
         let mut footer = Vec::new();
         for number in [
             summary.rows,
@@ -361,7 +364,7 @@ impl DedupFile {
     }
 
     pub(super) fn page(&self, page: usize) -> Result<Vec<Row>, FileError> {
-        let number = u64::try_from(page).expect("a length fits u64");
+        let number = page as u64;
         let at = HEADER_BYTES + number * self.layout.page_bytes();
         let page_rows = self.layout.page_rows();
         let count = (self.rows - number * page_rows).min(page_rows);

@@ -68,8 +68,8 @@ impl Filter {
         let block = usize::try_from((upper * u128::try_from(blocks).expect("a length fits u128")) >> 64)
             .expect("below the number of blocks");
         let lower = key.0 & u128::from(u64::MAX);
-        let bits = (0..PROBES).map(move |mark| {
-            let nine = u32::try_from(lower >> (9 * mark) & 0x1ff).expect("masked to nine bits");
+        let bits = (0..PROBES).map(move |probe| {
+            let nine = u32::try_from(lower >> (9 * probe) & 0x1ff).expect("masked to nine bits");
             (
                 usize::try_from(nine >> 5).expect("four bits"),
                 1u32 << (nine & 31),

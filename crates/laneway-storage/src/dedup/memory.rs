@@ -1,4 +1,5 @@
-//! The packed form of a dedup row, and the hash tables that hold new rows until a checkpoint writes them.
+//! The packed form of a dedup *row*, which maps the hash of a message id to its offset and time, and the hash
+//! tables that hold new rows until a checkpoint writes them to a file.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -22,7 +23,7 @@ const OFFSET_BITS: u32 = 40;
 
 /// A message's offset (40 bits), timestamp (52 bits) and dedup window class (4 bits).
 ///
-/// The window is rounded up to 4^class seconds.
+/// The window, for which the row must be kept, is rounded up to 4^class seconds so that it fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RowValue([u32; 3]);
 
@@ -200,7 +201,7 @@ impl MemoryRows {
     pub(super) fn memory_bytes(&self) -> u64 {
         let capacity: usize = self.shards.iter().map(HashMap::capacity).sum();
         // A table is at most 7/8 full, and has one control byte per bucket.
-        u64::try_from(capacity).expect("a length fits u64") * (ROW_BYTES + 1) * 8 / 7
+        capacity as u64 * (ROW_BYTES + 1) * 8 / 7
     }
 }
 

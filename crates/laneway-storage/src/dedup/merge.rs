@@ -20,31 +20,31 @@ const SPAN_DIVISOR: u64 = 4;
 const ROWS_SMALL: u64 = 4096;
 
 impl DedupStore {
-    /// Merges the newest files into one, if [`victims`] selects any.
+    /// Merges the newest files into one, if [`candidates`] selects any.
     pub(super) fn merge(&self, next_file: &mut u64) -> Result<(), DedupError> {
-        let (victims, now, before) = {
+        let (candidates, now, before) = {
             let state = self.read_state();
             let damaged = |file: &DedupFile| self.shared.damage.contains(file.path());
             (
-                victims(&state.files, &damaged).to_vec(),
+                candidates(&state.files, &damaged).to_vec(),
                 state.wall,
                 state.expired_before,
             )
         };
-        if victims.is_empty() {
+        if candidates.is_empty() {
             return Ok(());
         }
-        let layout = Layout::new(victims.iter().any(|file| file.layout == Layout::Tagged));
-        let mut writer = self.new_file(next_file, layout, victims.iter().map(|file| file.rows).sum())?;
+        let layout = Layout::new(candidates.iter().any(|file| file.layout == Layout::Tagged));
+        let mut writer = self.new_file(next_file, layout, candidates.iter().map(|file| file.rows).sum())?;
         let expired = |row: &Row| row.value.kept_until() < now || row.value.wall() < before;
-        each_merged(&victims, &mut |row| {
+        each_merged(&candidates, &mut |row| {
             if expired(&row) { Ok(()) } else { writer.push(row) }
         })?;
         let merged = self.finish_file(writer)?;
         let mut state = self.write_state();
         state
             .files
-            .retain(|file| !victims.iter().any(|victim| Arc::ptr_eq(victim, file)));
+            .retain(|file| !candidates.iter().any(|candidate| Arc::ptr_eq(candidate, file)));
         state.files.extend(merged);
         Ok(())
     }
@@ -52,7 +52,8 @@ impl DedupStore {
 
 /// The newest files that should be merged: at least two, or none. It stops at a corrupt file, because a
 /// failing merge would keep checkpoints from finishing.
-fn victims<'a>(files: &'a [Arc<DedupFile>], damaged: &dyn Fn(&DedupFile) -> bool) -> &'a [Arc<DedupFile>] {
+fn candidates<'a>(files: &'a [Arc<DedupFile>], damaged: &dyn Fn(&DedupFile) -> bool) -> &'a [Arc<DedupFile>] {
+    // Estimate the longest dedup window, which is how long a row is kept.
     let window = files
         .iter()
         .map(|file| file.kept_until.0.saturating_sub(file.wall_max.0))

@@ -1,4 +1,5 @@
-//! Drops the dedup rows of deleted queues, so that they free their space before they expire.
+//! Drops the dedup rows of deleted queues before they expire, to free their space. Keys are hashes, so each
+//! row carries its queue's id as a *tag*, and each file counts its rows by tag.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -9,7 +10,7 @@ use laneway_core::ids::QueueId;
 use super::file::DedupFile;
 use super::{DedupBound, DedupError, DedupStore, FrozenDedup};
 
-/// Unless the store is full, a file is rewritten only if at least one row in this many is garbage.
+/// Unless the store is full, a file is rewritten only if at least one row in this many is a deleted queue's.
 const GARBAGE_DIVISOR: u64 = 8;
 
 /// A queue id as a row stores it.

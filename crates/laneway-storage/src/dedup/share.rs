@@ -1,5 +1,5 @@
-//! Gives all dedup rows to the child of a split. Keys are hashes that do not reveal their slot, so both
-//! partitions keep every row until it expires.
+//! Copies a partition's dedup store for the new partition that a split creates. Keys are hashes that do not
+//! reveal which of the two owns their lane, so both keep every row until it expires.
 
 use std::path::Path;
 

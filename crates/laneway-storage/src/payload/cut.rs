@@ -1,4 +1,5 @@
-//! The *payload cut*: the locations of payloads in the WAL, as saved in a checkpoint.
+//! The *payload cut*: the runs in the WAL, as saved in a checkpoint. A *run* locates consecutive messages of
+//! one lane. A restart needs the cut to find the payloads of purged entries, which it does not replay.
 //!
 //! It need not be a consistent snapshot, so it is streamed while the partition keeps running. After a
 //! restart, payloads that were evacuated meanwhile are found in backlog files, and replaying the log repeats
@@ -11,14 +12,11 @@ use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
 
 use super::PayloadStore;
-use super::index::{FileId, Index, ScanCursor};
+use super::index::{FileId, Index, SCAN_RUNS, ScanCursor};
 use super::runs::{RUN_MESSAGES_MAX, Run};
 use crate::sealed::cursor::{Cursor, Malformed, put_varint};
 use crate::sealed::{self, FileError};
 use crate::vfs::VfsFile;
-
-/// Runs scanned each time the index is locked.
-const SCAN_RUNS: usize = 4096;
 
 /// A position in the whole WAL; later entries of a partition have higher ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +46,7 @@ pub(super) enum CutSource {
     Files(Vec<CutSection>),
 }
 
-/// A run in the WAL, in the form that a checkpoint stores.
+/// A run in the WAL, in the form that a checkpoint stores. The fields are those of [`Run`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CutRun {
     pub(crate) lane: LaneId,
@@ -154,6 +152,7 @@ impl PayloadStore {
         }
     }
 
+    /// Passes the runs and pins at or after `from` to `each`, in chunks, and unlocks the index in between.
     fn each_in_log<E>(
         &self,
         from: WalPosition,

@@ -1,11 +1,15 @@
 //! Evacuation and compaction. Both copy live payloads to a new backlog file: evacuation out of a WAL segment
 //! that is to be recycled, and compaction out of backlog files that are small or mostly dead.
+//!
+//! Both make the new file durable, and only then point the index to it. A *run* locates consecutive messages
+//! of one lane, an *extent* adds its file, and a *spilled* file has its runs in the row store. See
+//! `docs/internals/payload-store.md`.
 
 use std::collections::HashSet;
 
 use laneway_core::ids::LaneId;
 
-use super::index::{Extent, FileId, Index, ScanCursor};
+use super::index::{Extent, FileId, Index, SCAN_RUNS, ScanCursor};
 use super::read::Source;
 use super::runs::{FileSlot, Location, Run};
 use super::{Maintenance, PayloadError, PayloadStore};
@@ -13,9 +17,6 @@ use crate::backlog::{BacklogEntry, BacklogMessage, BacklogWriter, REPLACES_MAX};
 use crate::codec::push_frame;
 use crate::failpoint;
 use crate::sealed;
-
-/// Runs scanned each time the index is locked.
-const SCAN_RUNS: usize = 4096;
 
 /// Runs relocated each time the index is locked.
 const RELOCATE_RUNS: usize = 256;
@@ -54,7 +55,7 @@ pub struct CompactReport {
     pub bytes_removed: u64,
 }
 
-/// A backlog file that was just written.
+/// A backlog file that was just written. `entries` describes its blocks.
 pub(super) struct NewFile {
     pub(super) number: u64,
     pub(super) entries: Vec<BacklogEntry>,
@@ -89,8 +90,7 @@ impl PayloadStore {
             });
         };
         let new_file = self
-            .verify(segment, slot)
-            .and_then(|()| self.move_out(&mut maintenance, &[slot], &[]))
+            .copy_and_relocate(&mut maintenance, &[slot], &[])
             .map_err(|error| self.note_damage(error));
         let clear = {
             let mut index = self.index();
@@ -111,13 +111,14 @@ impl PayloadStore {
         })
     }
 
-    /// Verifies a segment before its live payloads are copied, because the copy would give corrupt bytes a
-    /// valid checksum. This also covers the bodies that are too long to be verified on each read.
-    pub(super) fn verify(&self, segment: u64, slot: FileSlot) -> Result<(), PayloadError> {
-        if self.index().file(slot).refs == 0 {
-            return Ok(());
-        }
-        Ok(self.shared.wal.verify_segment(segment)?)
+    /// Verifies the WAL entries that hold `extents` just before they are copied, because the copy would give
+    /// corrupt bytes a valid checksum.
+    pub(super) fn verify(&self, extents: &[(LaneId, Extent)]) -> Result<(), PayloadError> {
+        let in_wal = extents.iter().filter_map(|(_, extent)| match extent.file {
+            FileId::Segment(segment) => Some((segment, extent.run.at, extent.run.bytes)),
+            FileId::Backlog(_) => None,
+        });
+        Ok(self.shared.wal.verify_ranges(&in_wal.collect::<Vec<_>>())?)
     }
 
     /// Deletes dead backlog files, rewrites those that are less than half live, and merges small ones.
@@ -138,16 +139,16 @@ impl PayloadStore {
             self.remove_dead(&maintenance, &mut report)?;
             // Skip corrupt files: their valid blocks stay readable, and others can still be compacted.
             let damaged = |number| self.shared.damage.contains(&self.path_of(number));
-            let victims = victims(&self.index(), file_bytes_max, !maintenance.rows.failed, &damaged);
-            let Some(victims) = victims else {
+            let inputs = choose_inputs(&self.index(), file_bytes_max, !maintenance.rows.failed, &damaged);
+            let Some(inputs) = inputs else {
                 break;
             };
-            let new_file = if victims.spilled {
-                let new_file = self.rewrite_spilled(&mut maintenance, victims.slots[0], victims.numbers[0]);
+            let new_file = if inputs.spilled {
+                let new_file = self.rewrite_spilled(&mut maintenance, inputs.slots[0], inputs.numbers[0]);
                 // A failure may leave rows of both the old and the new file, so rebuild the rows.
                 new_file.inspect_err(|error| self.rows_failed(&mut maintenance, error))
             } else {
-                self.move_out(&mut maintenance, &victims.slots, &victims.numbers)
+                self.copy_and_relocate(&mut maintenance, &inputs.slots, &inputs.numbers)
             };
             let new_file = new_file.map_err(|error| self.note_damage(error))?;
             if let Some(new_file) = new_file {
@@ -156,16 +157,18 @@ impl PayloadStore {
                 report.bytes_written += new_file.bytes;
             }
             let index = self.index();
-            let left = victims.slots.iter().any(|slot| index.file(*slot).refs > 0);
-            if left && victims.spilled {
-                let (partition, file) = (self.shared.partition, victims.numbers[0]);
+            // Nothing should refer to the old files now. If a spilled one is still referenced, rows were
+            // lost.
+            let left = inputs.slots.iter().any(|slot| index.file(*slot).refs > 0);
+            if left && inputs.spilled {
+                let (partition, file) = (self.shared.partition, inputs.numbers[0]);
                 tracing::error!(%partition, file, invariant = "rows", "a backlog file has fewer rows than were written");
                 maintenance.rows.failed = true;
             }
             assert!(
-                !left || victims.spilled,
+                !left || inputs.spilled,
                 "everything alive moved out of {:?}",
-                victims.numbers
+                inputs.numbers
             );
         }
         self.remove_dead(&maintenance, &mut report)?;
@@ -208,23 +211,15 @@ impl PayloadStore {
     }
 
     /// Copies the live messages of `sources` to one new file and updates the index. `None` if there are none.
-    fn move_out(
+    fn copy_and_relocate(
         &self,
         maintenance: &mut Maintenance,
         sources: &[FileSlot],
         replaces: &[u64],
     ) -> Result<Option<NewFile>, PayloadError> {
         let sources: HashSet<FileSlot> = sources.iter().copied().collect();
-        let within = |run: &Run| sources.contains(&run.file);
-        let mut extents = Vec::new();
-        let mut found = Vec::new();
-        let mut cursor = Some(ScanCursor::START);
-        while let Some(at) = cursor {
-            let index = self.index();
-            cursor = index.scan(at, SCAN_RUNS, within, &mut found);
-            extents.extend(found.drain(..).map(|found| (found.lane, index.extent(found.run))));
-        }
-        extents.extend(self.pinned_extents(within));
+        let is_source = |run: &Run| sources.contains(&run.file);
+        let extents = self.live_extents(is_source);
         let Some(new_file) = self.copy(maintenance, extents, replaces)? else {
             return Ok(None);
         };
@@ -238,32 +233,46 @@ impl PayloadStore {
                 let (Some(first), Some(last)) = (group.first(), group.last()) else {
                     continue;
                 };
-                index.relocate(first.lane, first.first, last.end(), within, &new);
+                index.relocate(first.lane, first.first, last.end(), is_source, &new);
             }
         }
-        self.relocate_pins(&new_file.entries, slot, within);
+        self.relocate_pins(&new_file.entries, slot, is_source);
         Ok(Some(new_file))
     }
 
-    /// The extents of the pinned messages below their lane's head that `within` selects.
-    pub(super) fn pinned_extents(&self, within: impl Fn(&Run) -> bool) -> Vec<(LaneId, Extent)> {
+    /// The extents of all runs and pins that `is_source` selects.
+    pub(super) fn live_extents(&self, is_source: impl Fn(&Run) -> bool + Copy) -> Vec<(LaneId, Extent)> {
+        let mut extents = Vec::new();
+        let mut found = Vec::new();
+        let mut cursor = Some(ScanCursor::START);
+        while let Some(at) = cursor {
+            let index = self.index();
+            cursor = index.scan(at, SCAN_RUNS, is_source, &mut found);
+            extents.extend(found.drain(..).map(|found| (found.lane, index.extent(found.run))));
+        }
+        extents.extend(self.pinned_extents(is_source));
+        extents
+    }
+
+    /// The extents of the pinned messages below their lane's head that `is_source` selects.
+    pub(super) fn pinned_extents(&self, is_source: impl Fn(&Run) -> bool) -> Vec<(LaneId, Extent)> {
         let index = self.index();
         index
-            .pins_in(within)
+            .pins_in(is_source)
             .iter()
             .map(|pin| (pin.lane, index.extent(pin.run)))
             .collect()
     }
 
-    /// Points the pins that `within` selects to the new file in `slot`, whose blocks are `entries`.
+    /// Points the pins that `is_source` selects to the new file in `slot`, whose blocks are `entries`.
     pub(super) fn relocate_pins(
         &self,
         entries: &[BacklogEntry],
         slot: FileSlot,
-        within: impl Fn(&Run) -> bool,
+        is_source: impl Fn(&Run) -> bool,
     ) {
         let mut index = self.index();
-        for pin in index.pins_in(within) {
+        for pin in index.pins_in(is_source) {
             let offset = pin.run.first();
             let at = entries.partition_point(|entry| (entry.lane, entry.end()) <= (pin.lane, offset));
             let entry = entries
@@ -288,6 +297,7 @@ impl PayloadStore {
             return Ok(None);
         }
         sort_disjoint(&mut extents);
+        self.verify(&extents)?;
         let shared = &self.shared;
         let number = maintenance.next_file;
         maintenance.next_file += 1;
@@ -392,19 +402,19 @@ impl<'a> Copier<'a> {
 }
 
 /// The backlog files that compaction rewrites as one file.
-struct Victims {
+struct CompactionInputs {
     slots: Vec<FileSlot>,
     numbers: Vec<u64>,
     spilled: bool,
 }
 
 /// Chooses one mostly dead spilled file, or else the other mostly dead files, or else the small files.
-fn victims(
+fn choose_inputs(
     index: &Index,
     file_bytes_max: u64,
     with_spilled: bool,
     damaged: &dyn Fn(u64) -> bool,
-) -> Option<Victims> {
+) -> Option<CompactionInputs> {
     let mut mostly_dead = Vec::new();
     let mut small = Vec::new();
     for (slot, file) in index.files() {
@@ -420,10 +430,10 @@ fn victims(
             small.push((number, slot, file.live, false));
         }
     }
-    mostly_dead.sort_unstable_by_key(|victim| victim.0);
-    small.sort_unstable_by_key(|victim| victim.0);
-    if let Some(&(number, slot, _, _)) = mostly_dead.iter().find(|victim| victim.3) {
-        return Some(Victims {
+    mostly_dead.sort_unstable_by_key(|file| file.0);
+    small.sort_unstable_by_key(|file| file.0);
+    if let Some(&(number, slot, _, _)) = mostly_dead.iter().find(|file| file.3) {
+        return Some(CompactionInputs {
             slots: vec![slot],
             numbers: vec![number],
             spilled: true,
@@ -432,7 +442,7 @@ fn victims(
     if mostly_dead.is_empty() && small.len() >= SMALL_FILES_MAX {
         mostly_dead = small;
     }
-    let mut victims = Victims {
+    let mut inputs = CompactionInputs {
         slots: Vec::new(),
         numbers: Vec::new(),
         spilled: false,
@@ -440,15 +450,15 @@ fn victims(
     let mut live = 0;
     for (number, slot, bytes, _) in mostly_dead.into_iter().take(REPLACES_MAX) {
         live += bytes;
-        if live > file_bytes_max && !victims.slots.is_empty() {
+        if live > file_bytes_max && !inputs.slots.is_empty() {
             break;
         }
-        victims.slots.push(slot);
-        victims.numbers.push(number);
+        inputs.slots.push(slot);
+        inputs.numbers.push(number);
     }
-    if victims.slots.is_empty() {
+    if inputs.slots.is_empty() {
         None
     } else {
-        Some(victims)
+        Some(inputs)
     }
 }

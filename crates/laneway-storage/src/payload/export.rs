@@ -1,20 +1,19 @@
-//! Puts a partition's live payloads into another directory, for a snapshot or for the child of a split.
+//! Puts a partition's live payloads into another directory. A snapshot needs them all in backlog files,
+//! because its receiver has another WAL. The child of a split shares this node's WAL, so it needs only
+//! locations.
 
 use std::path::Path;
 
 use laneway_core::ids::LaneId;
 
 use super::evacuate::{Copier, sort_disjoint};
-use super::index::{Extent, FileId, ScanCursor};
+use super::index::{Extent, FileId};
 use super::runs::{FileSlot, Run};
 use super::{Maintenance, PayloadError, PayloadStore};
 use crate::backlog::{BACKLOG_ENDING, BacklogWriter};
 use crate::checkpoint::{CheckpointError, CheckpointWriter};
 use crate::sealed::{FileError, numbered_name};
 use crate::snapshot;
-
-/// Runs scanned each time the index is locked.
-const SCAN_RUNS: usize = 4096;
 
 /// What an export did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,9 +40,8 @@ impl PayloadStore {
         }
         let mut report = ExportReport::default();
         let segments = self.hold_segments();
-        let copied = self
-            .extents_in_log(&segments)
-            .and_then(|extents| self.export_extents(&mut maintenance, extents, into, &mut report));
+        let extents = self.live_extents(|run: &Run| segments.contains(&run.file));
+        let copied = self.export_extents(&mut maintenance, extents, into, &mut report);
         self.release_holds(&segments);
         copied.map_err(|error| self.note_damage(error))?;
         report.linked = self.link_files(into)?;
@@ -65,11 +63,7 @@ impl PayloadStore {
     }
 
     fn link_files(&self, into: &Path) -> Result<u64, FileError> {
-        let files: Vec<u64> = {
-            let index = self.index();
-            let live = index.files().filter(|(_, file)| file.refs > 0 || file.spilled);
-            live.filter_map(|(_, file)| file.id.backlog_number()).collect()
-        };
+        let files = self.index().backlog_files_in_use();
         for &number in &files {
             let name = numbered_name(number, BACKLOG_ENDING);
             snapshot::link(&*self.shared.vfs, &self.path_of(number), &into.join(name))?;
@@ -78,54 +72,35 @@ impl PayloadStore {
     }
 
     /// Holds and returns the segments with live payloads, so that their slots are not reused meanwhile.
-    fn hold_segments(&self) -> Vec<(u64, FileSlot)> {
+    fn hold_segments(&self) -> Vec<FileSlot> {
         let mut index = self.index();
-        let segments: Vec<(u64, FileSlot)> = index
+        let segments = index
             .files()
-            .filter_map(|(slot, file)| match file.id {
-                FileId::Segment(segment) => Some((segment, slot)),
-                FileId::Backlog(_) => None,
-            })
-            .collect();
-        for (_, slot) in &segments {
+            .filter(|(_, file)| matches!(file.id, FileId::Segment(_)));
+        let slots: Vec<FileSlot> = segments.map(|(slot, _)| slot).collect();
+        for slot in &slots {
             index.hold(*slot);
         }
-        segments
+        slots
     }
 
-    fn release_holds(&self, segments: &[(u64, FileSlot)]) {
+    fn release_holds(&self, segments: &[FileSlot]) {
         let mut index = self.index();
-        for (_, slot) in segments {
+        for slot in segments {
             index.release_hold(*slot);
         }
     }
 
-    /// The live extents in `segments`. Verifies the segments first, because a copy would hide corruption.
-    fn extents_in_log(&self, segments: &[(u64, FileSlot)]) -> Result<Vec<(LaneId, Extent)>, PayloadError> {
-        for (segment, slot) in segments {
-            self.verify(*segment, *slot)?;
-        }
-        let within = |run: &Run| segments.iter().any(|(_, slot)| *slot == run.file);
-        let mut extents = Vec::new();
-        let mut found = Vec::new();
-        let mut cursor = Some(ScanCursor::START);
-        while let Some(at) = cursor {
-            let index = self.index();
-            cursor = index.scan(at, SCAN_RUNS, within, &mut found);
-            extents.extend(found.drain(..).map(|found| (found.lane, index.extent(found.run))));
-        }
-        extents.extend(self.pinned_extents(within));
-        sort_disjoint(&mut extents);
-        Ok(extents)
-    }
-
+    /// Copies `extents` from the WAL to new backlog files of limited size in `into`.
     fn export_extents(
         &self,
         maintenance: &mut Maintenance,
-        extents: Vec<(LaneId, Extent)>,
+        mut extents: Vec<(LaneId, Extent)>,
         into: &Path,
         report: &mut ExportReport,
     ) -> Result<(), PayloadError> {
+        sort_disjoint(&mut extents);
+        self.verify(&extents)?;
         let shared = &self.shared;
         let mut extents = extents.into_iter().peekable();
         while extents.peek().is_some() {

@@ -1,4 +1,6 @@
-//! The payload store's in-memory index: each lane's runs, the pinned messages, and the data files.
+//! The payload store's in-memory index, which maps a lane and offset to stored bytes. A *run* locates
+//! consecutive messages of one lane. A lane's runs start at its retention *head*, the lowest retained offset,
+//! and a *pin* keeps one message below that. A *row* is a run that was spilled to the row store.
 //!
 //! A data file is a WAL segment or a backlog file. Every run, row and pin is *charged* to its file, so the
 //! index knows how much of each file is live and when it can be removed.
@@ -15,6 +17,9 @@ use laneway_core::time::WallTime;
 
 use super::runs::{FileSlot, LaneRuns, Location, RUN_MESSAGES_MAX, Run};
 use super::{WalBlock, WalPosition};
+
+/// How many runs a scan visits each time it locks the index.
+pub(crate) const SCAN_RUNS: usize = 4096;
 
 /// Identifies a data file by its kind and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -104,6 +109,7 @@ pub(crate) struct Index {
     lanes: BTreeMap<LaneId, LaneRuns>,
     /// Every pinned message. The value is `None` while a run or row still covers the message.
     pins: BTreeMap<(LaneId, Offset), Option<Pin>>,
+    /// The data files, indexed by slot so that a run needs only 4 bytes for its file. `free` has the gaps.
     files: Vec<Option<DataFile>>,
     free: Vec<FileSlot>,
     slots: HashMap<FileId, FileSlot>,
@@ -121,14 +127,14 @@ pub(crate) struct Index {
 impl Index {
     pub(crate) fn file(&self, slot: FileSlot) -> &DataFile {
         self.files
-            .get(usize::try_from(slot.0).expect("usize has at least 32 bits"))
+            .get(slot.0 as usize)
             .and_then(Option::as_ref)
             .expect("a run's place exists")
     }
 
     pub(crate) fn file_mut(&mut self, slot: FileSlot) -> &mut DataFile {
         self.files
-            .get_mut(usize::try_from(slot.0).expect("usize has at least 32 bits"))
+            .get_mut(slot.0 as usize)
             .and_then(Option::as_mut)
             .expect("a run's place exists")
     }
@@ -158,7 +164,7 @@ impl Index {
                 slot
             }
         };
-        self.files[usize::try_from(slot.0).expect("usize has at least 32 bits")] = Some(file);
+        self.files[slot.0 as usize] = Some(file);
         self.slots.insert(id, slot);
         slot
     }
@@ -172,10 +178,22 @@ impl Index {
         let file = self.file(slot);
         assert_eq!(file.refs, 0, "{:?} is still needed", file.id);
         let id = file.id;
+        // Segments are forgotten too often for this scan.
+        debug_assert!(
+            matches!(id, FileId::Segment(_)) || self.runs_and_pins().all(|(file, _)| file != slot),
+            "no run or pin refers to a deleted file"
+        );
         self.slots.remove(&id);
-        self.files[usize::try_from(slot.0).expect("usize has at least 32 bits")] = None;
+        self.files[slot.0 as usize] = None;
         self.free.push(slot);
         self.change_count += 1;
+    }
+
+    /// The file and the charged bytes of every run and pin in memory.
+    fn runs_and_pins(&self) -> impl Iterator<Item = (FileSlot, u32)> {
+        let runs = self.lanes.values().flat_map(|runs| runs.from(Offset(0)));
+        let pins = self.pins.values().flatten().map(|pin| (pin.run.file, pin.bytes));
+        runs.map(|run| (run.file, run.bytes)).chain(pins)
     }
 
     pub(crate) fn hold(&mut self, slot: FileSlot) {
@@ -195,6 +213,7 @@ impl Index {
         }
     }
 
+    /// Counts one reference to a file, and its live bytes.
     pub(crate) fn charge(&mut self, slot: FileSlot, bytes: u32) {
         let file = self.file_mut(slot);
         file.refs += 1;
@@ -204,6 +223,11 @@ impl Index {
 
     pub(crate) fn uncharge(&mut self, slot: FileSlot, bytes: u32) {
         let file = self.file_mut(slot);
+        // Only in debug builds, because `bytes` may come from a row on disk.
+        debug_assert!(
+            file.refs > 0 && file.live >= u64::from(bytes),
+            "only what was charged is uncharged"
+        );
         file.refs -= 1;
         file.live -= u64::from(bytes);
         self.live_bytes -= u64::from(bytes);
@@ -212,6 +236,7 @@ impl Index {
 }
 
 impl Index {
+    /// Adds the run of a push that was just applied.
     pub(crate) fn stored(
         &mut self,
         lane: LaneId,
@@ -252,7 +277,7 @@ impl Index {
     }
 
     /// Adds a run during recovery. Skips the messages below `head` unless pinned, and those already indexed.
-    pub(crate) fn adopt(&mut self, lane: LaneId, run: Run, head: Offset) {
+    pub(crate) fn add_recovered(&mut self, lane: LaneId, run: Run, head: Offset) {
         self.locate_pins(lane, &run, head);
         if let Some(run) = run.clipped(head, run.end()) {
             self.add_uncovered(lane, run);
@@ -279,6 +304,7 @@ impl Index {
         }
     }
 
+    /// Drops the runs below `head`. Pins are located first, so that their files stay referenced.
     pub(crate) fn head_moved(&mut self, lane: LaneId, head: Offset) {
         if let Some(spilled) = self.spilled.get_mut(&lane).filter(|spilled| spilled.head < head) {
             spilled.head = head;
@@ -286,14 +312,14 @@ impl Index {
         }
         while let Some(runs) = self.lanes.get_mut(&lane) {
             let popped = runs.pop_below(head);
-            self.runs -= popped.gone.len();
+            self.runs -= popped.removed.len();
             if popped.empty {
                 self.lanes.remove(&lane);
             }
-            for run in popped.gone.iter().chain(&popped.clipped) {
+            for run in popped.removed.iter().chain(&popped.clipped) {
                 self.locate_pins(lane, run, head);
             }
-            for run in &popped.gone {
+            for run in &popped.removed {
                 self.uncharge(run.file, run.bytes);
             }
             if !popped.more {
@@ -360,6 +386,7 @@ impl Index {
             .map(|(&(_, offset), pin)| (offset, pin.as_ref()))
     }
 
+    /// `None` if the message is not pinned, and `Some(None)` if a run or row still covers it.
     pub(crate) fn pin(&self, lane: LaneId, offset: Offset) -> Option<Option<&Pin>> {
         self.pins.get(&(lane, offset)).map(Option::as_ref)
     }
@@ -378,7 +405,7 @@ mod tests {
                 at: 0,
                 bytes: 10,
             };
-            index.adopt(
+            index.add_recovered(
                 lane,
                 Run::new(Offset(first), 0, count, WallTime(1), location),
                 Offset(1),

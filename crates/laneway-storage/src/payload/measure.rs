@@ -1,5 +1,6 @@
-//! Answers questions about the size and age of stored messages. Most answers come from the runs alone, so
-//! they need no disk read, and are only as precise as a run.
+//! Answers questions about the size and age of stored messages, for retention, seeks and statistics. Most
+//! answers come from the index alone, so they need no disk read, and are only as precise as a *run*: one push
+//! in the WAL, or one block of a backlog file. *Spilled* runs are rows in the row store.
 
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
@@ -95,6 +96,7 @@ impl PayloadStore {
             if let FileId::Segment(_) = extent.file {
                 return Ok(first.min(tail));
             }
+            // A block holds pushes of different times, so read it. If that fails because it moved, try again.
             match self.read_source(&extent) {
                 Ok(Source::Block(_, block)) => {
                     return Ok(block
@@ -184,10 +186,9 @@ impl PayloadStore {
 }
 
 fn stats(index: &Index) -> PayloadStats {
-    let count = |count: usize| u64::try_from(count).expect("a length fits u64");
     let mut stats = PayloadStats {
-        lanes_in_memory: count(index.lanes()),
-        runs_in_memory: count(index.runs),
+        lanes_in_memory: index.lanes() as u64,
+        runs_in_memory: index.runs as u64,
         runs_in_rows: index.spilled.values().map(|spilled| spilled.runs).sum(),
         ..PayloadStats::default()
     };

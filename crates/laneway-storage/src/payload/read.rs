@@ -1,8 +1,9 @@
 //! Reads messages while evacuation or compaction may be moving them.
 //!
-//! Reads are optimistic: look up the extents, read without the lock, then check that they have not moved. A
-//! WAL segment is recycled only after every location in it has moved or died. So if a location is unchanged
-//! after the read, the bytes are valid. Otherwise the reader retries.
+//! Reads are optimistic: look up the *extents* (the file ranges that hold the messages), read without the
+//! lock, then check that they have not moved. A WAL segment is recycled only after every location in it has
+//! moved or died. So if a location is unchanged after the read, the bytes are valid. Otherwise the reader
+//! retries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -231,6 +232,7 @@ impl PayloadStore {
         let result = self.read_extents(span.lane, &lookup.extents, &mut collector);
         let index = self.index();
         if index.change_count != lookup.change_count {
+            // Backlog files never change, so only bytes from a segment can be stale.
             let in_log = |extent: &&Extent| matches!(extent.file, FileId::Segment(_));
             let mut in_log = lookup.extents.iter().filter(in_log);
             if result.is_err() || !in_log.all(|extent| index.is_unmoved(span.lane, extent)) {

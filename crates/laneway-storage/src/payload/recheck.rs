@@ -1,5 +1,5 @@
-//! Retries a failed read during maintenance, to repair lost rows and to tell a persistent failure from a
-//! transient one.
+//! Retries a failed payload read during maintenance. If the row store had lost locations, they are rebuilt
+//! first. If the read still fails, the store reports itself unreadable, so that another replica can lead.
 
 use parking_lot::MutexGuard;
 
@@ -13,21 +13,21 @@ pub(super) struct FailedRead {
     span: Span,
     budget: Budget,
     /// Whether the retry during maintenance failed too.
-    is_lasting: bool,
+    retry_failed: bool,
 }
 
 impl PayloadStore {
     /// Whether a read keeps failing, for any reason. [`PayloadStore::compact`] repeats it until it succeeds.
     #[doc(hidden)]
     pub fn is_unreadable(&self) -> bool {
-        self.failed_read().is_some_and(|failed| failed.is_lasting)
+        self.failed_read().is_some_and(|failed| failed.retry_failed)
     }
 
     pub(super) fn read_failed(&self, span: Span, budget: Budget) {
         self.failed_read().get_or_insert(FailedRead {
             span,
             budget,
-            is_lasting: false,
+            retry_failed: false,
         });
     }
 
@@ -37,7 +37,7 @@ impl PayloadStore {
         let mut result = read();
         // Rebuild the rows only once, because that reads the index of every spilled file.
         if let Err(error @ (PayloadError::Rows(_) | PayloadError::RowsMissing { .. })) = &result
-            && !failed.is_lasting
+            && !failed.retry_failed
         {
             self.rows_failed(maintenance, error);
             self.maintain_rows(maintenance);
@@ -45,8 +45,8 @@ impl PayloadStore {
         }
         let partition = self.shared.partition;
         match &result {
-            Ok(()) if failed.is_lasting => tracing::info!(%partition, "payloads can be read again"),
-            Err(error) if !failed.is_lasting => {
+            Ok(()) if failed.retry_failed => tracing::info!(%partition, "payloads can be read again"),
+            Err(error) if !failed.retry_failed => {
                 tracing::error!(%partition, %error, "payloads cannot be read, so this node gives up its leadership");
             }
             Ok(()) | Err(_) => {}
@@ -58,7 +58,7 @@ impl PayloadStore {
             self.shared.damage.record(file, error);
         }
         *self.failed_read() = result.is_err().then_some(FailedRead {
-            is_lasting: true,
+            retry_failed: true,
             ..failed
         });
     }

@@ -1,4 +1,6 @@
-//! Rebuilds the payload index at startup, from the backlog files and the latest checkpoint.
+//! Rebuilds the payload index at startup. A *run* locates consecutive messages of one lane. Runs come first
+//! from the backlog files' own indexes, and then from the checkpoint's *cut*, which lists those in the WAL. A
+//! crash can leave a message in both, and then the backlog file wins.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -11,7 +13,7 @@ use super::index::FileId;
 use super::runs::{FileSlot, Location, Run};
 use super::{PayloadCut, PayloadError, PayloadStore};
 
-/// The heads of all lanes.
+/// Each lane's retention head, its lowest retained offset. Below it, only pinned messages are live.
 type Heads = HashMap<LaneId, Offset>;
 
 impl PayloadStore {
@@ -128,7 +130,7 @@ impl PayloadStore {
             let mut index = self.index();
             for entry in &entries {
                 if let Some(&head) = heads.get(&entry.lane) {
-                    index.adopt(entry.lane, run_of(entry, slot), head);
+                    index.add_recovered(entry.lane, run_of(entry, slot), head);
                 }
             }
         }
@@ -148,7 +150,7 @@ impl PayloadStore {
         let mut index = self.index();
         index.locate_pins(cut.lane, &run, head);
         for part in parts {
-            index.adopt(cut.lane, part, head);
+            index.add_recovered(cut.lane, part, head);
         }
         // This forgets the segment if nothing in it is live.
         index.release_hold(file);

@@ -1,4 +1,5 @@
-//! A *run* locates consecutive messages of one lane. This file has the run and a lane's sorted list of runs.
+//! A *run* locates consecutive messages of one lane. This file has the run and a lane's sorted list of runs,
+//! of which the payload index is made. The *head* is the lane's lowest retained offset.
 //!
 //! Both are compact, because they take most of a node's memory under a large backlog. A single run is stored
 //! inline. Longer lists are split into chunks of at most [`CHUNK_RUNS`] runs, so that no change copies a
@@ -33,6 +34,7 @@ pub(crate) struct FileSlot(pub(crate) u32);
 /// but covers only `count` messages from offset `first`, which come after `skip` others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
+    /// The first offset and the skip count, packed to keep a run at 32 bytes.
     start: u64,
     /// Timestamp of the newest message.
     pub(crate) wall_last: WallTime,
@@ -132,7 +134,7 @@ const _: () = assert!(size_of::<Run>() == 32 && size_of::<LaneRuns>() <= 40);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Popped {
     /// The removed runs, which were entirely below the head.
-    pub(crate) gone: Vec<Run>,
+    pub(crate) removed: Vec<Run>,
     /// The first remaining run as it was before clipping, if it was clipped.
     pub(crate) clipped: Option<Run>,
     /// No run is left, so the caller must drop the list.
@@ -181,13 +183,18 @@ impl LaneRuns {
 
     /// Appends a run that comes after all others.
     pub(crate) fn push(&mut self, run: Run) {
-        debug_assert!(self.last().end() <= run.first());
-        self.many(|list| list.push(run));
+        assert!(self.last().end() <= run.first(), "runs do not overlap");
+        self.edit_list(|list| list.push(run));
     }
 
     /// Inserts a run in order. It must not overlap another.
     pub(crate) fn insert(&mut self, run: Run) {
-        self.many(|list| list.insert(run));
+        let next = self.from(run.first()).next();
+        assert!(
+            next.is_none_or(|next| run.end() <= next.first()),
+            "runs do not overlap"
+        );
+        self.edit_list(|list| list.insert(run));
     }
 
     /// The run that holds `offset`.
@@ -229,7 +236,7 @@ impl LaneRuns {
     pub(crate) fn pop_below(&mut self, head: Offset) -> Popped {
         let mut popped = Popped::default();
         while self.first().end() <= head {
-            popped.gone.push(*self.first());
+            popped.removed.push(*self.first());
             match self {
                 Self::One(_) => popped.empty = true,
                 Self::Many(list) => {
@@ -237,7 +244,7 @@ impl LaneRuns {
                     popped.empty = list.len == 0;
                 }
             }
-            popped.more = popped.gone.len() >= POP_RUNS && !popped.empty;
+            popped.more = popped.removed.len() >= POP_RUNS && !popped.empty;
             if popped.empty || popped.more {
                 break;
             }
@@ -285,14 +292,14 @@ impl LaneRuns {
             put.last().is_some_and(|run| run.end() == range.end),
             "the new runs cover the range {range:?}"
         );
-        replaced.put.clone_from(&put);
+        replaced.added.clone_from(&put);
         for run in &affected {
             match run.clipped(range.end, run.end()) {
                 Some(rest) => put.push(rest),
-                None => replaced.gone.push(*run),
+                None => replaced.removed.push(*run),
             }
         }
-        self.many(|list| list.splice(&affected, &put));
+        self.edit_list(|list| list.splice(&affected, &put));
         replaced
     }
 
@@ -304,12 +311,12 @@ impl LaneRuns {
         if let Self::One(_) = self {
             return (Some(run), true);
         }
-        self.many(|list| list.splice(&[run], &[]));
+        self.edit_list(|list| list.splice(&[run], &[]));
         (Some(run), false)
     }
 
     /// Applies `change` to the runs as a list, and stores a single remaining run inline again.
-    fn many(&mut self, change: impl FnOnce(&mut RunList)) {
+    fn edit_list(&mut self, change: impl FnOnce(&mut RunList)) {
         if let Self::One(run) = self {
             // Allocate exactly, because many lanes have only two or three runs.
             let mut list = Box::new(RunList {
@@ -336,8 +343,8 @@ impl LaneRuns {
 /// The runs that [`LaneRuns::replace`] removed and added.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Replaced {
-    pub(crate) gone: Vec<Run>,
-    pub(crate) put: Vec<Run>,
+    pub(crate) removed: Vec<Run>,
+    pub(crate) added: Vec<Run>,
 }
 
 /// A list of runs in chunks. No chunk is empty.
@@ -438,6 +445,10 @@ impl RunList {
         let at = kept.partition_point(|run| run.first() < front.first());
         kept.splice(at..at, new.iter().copied());
         kept.sort_unstable_by_key(Run::first);
+        debug_assert!(
+            kept.is_sorted_by(|run, next| run.end() <= next.first()),
+            "runs do not overlap"
+        );
         self.len += kept.len();
         self.bytes += kept.iter().map(|run| u64::from(run.bytes)).sum::<u64>();
         for (index, chunk) in kept.chunks(CHUNK_RUNS).enumerate() {

@@ -13,14 +13,7 @@ use crate::wal::WalError;
 impl PayloadStore {
     /// Starts a scrub of the backlog files that are in use now. Files written later are not included.
     pub fn begin_scrub(&self) -> ScrubCursor {
-        let mut files: Vec<u64> = self
-            .index()
-            .files()
-            .filter_map(|(_, file)| match file.id {
-                FileId::Backlog(number) if file.refs > 0 || file.spilled => Some(number),
-                _ => None,
-            })
-            .collect();
+        let mut files = self.index().backlog_files_in_use();
         files.sort_unstable();
         ScrubCursor::new(files)
     }
@@ -101,8 +94,7 @@ impl PayloadStore {
 
     fn in_use(&self, number: u64) -> bool {
         let index = self.index();
-        let mut files = index.files();
-        files.any(|(_, file)| file.id == FileId::Backlog(number))
+        index.slot(FileId::Backlog(number)).is_some()
     }
 
     /// The backlog files and WAL segments that are corrupt and still needed. Other files stay readable.

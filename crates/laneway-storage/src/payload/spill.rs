@@ -1,12 +1,14 @@
-//! Spilling limits the payload index's memory: the runs of old backlog files are kept as rows in the row
-//! store. This file has the row format and the lookups; `spill/` writes and maintains the rows.
+//! Spilling limits the payload index's memory. A *run* locates consecutive messages of one lane, and the runs
+//! of old backlog files are kept as *rows* in the row store (sled). This file has the row format and the
+//! lookups; `spill/` writes and maintains the rows.
 //!
 //! ```text
 //! key    partition ‖ lane ‖ first offset                                     (big-endian)
 //! value  file number ‖ position ‖ bytes ‖ messages ‖ newest wall timestamp   (little-endian)
 //! ```
 //!
-//! Maintenance removes the rows below a lane's head. Until then, lookups skip them.
+//! Maintenance removes the rows below a lane's retention *head*, its lowest retained offset. Until then,
+//! lookups skip them.
 
 mod add;
 mod maintain;
@@ -35,7 +37,7 @@ pub(super) struct RowsState {
     /// The rows must be rebuilt. Until then, the live bytes of spilled files are unknown.
     pub(super) failed: bool,
     /// The row store's generation when it last returned an error itself.
-    broken_in: Option<u64>,
+    error_generation: Option<u64>,
     /// A file whose spill was interrupted, so that its runs are partly in memory and partly in rows.
     unfinished: Option<u64>,
 }
@@ -342,7 +344,7 @@ impl PayloadStore {
         Ok(self.fill_from_rows(lane, from..end, limit, &spilled, extents)?.0)
     }
 
-    /// The first row whose newest message is not older than `at`.
+    /// The first row whose newest message is not older than `at`. It bisects, as times rise with offsets.
     pub(super) fn first_row_since(
         &self,
         lane: LaneId,

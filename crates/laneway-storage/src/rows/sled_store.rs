@@ -1,4 +1,5 @@
-//! The production row store, and the only code that uses sled.
+//! The production [`RowStore`], for the payload locations that do not fit in memory. Only this file
+//! uses sled.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ pub struct SledRowStore {
     state: Mutex<State>,
 }
 
-/// Each generation has its own directory, because sled's threads may still hold a failed database open.
+/// Each `clear` starts a *generation* in a new directory, because sled may still hold a failed database open.
 #[derive(Debug)]
 struct State {
     generation: u64,

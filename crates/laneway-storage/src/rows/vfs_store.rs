@@ -64,7 +64,7 @@ impl State {
             self.file = None;
             return Err(error.into());
         }
-        self.written += u64::try_from(bytes.len()).expect("a length fits u64");
+        self.written += bytes.len() as u64;
         for (key, value) in changes {
             match value {
                 Some(value) => self.rows.insert(key.clone(), value.clone()),

@@ -15,6 +15,11 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(u8::try_from(value).expect("below 128"));
 }
 
+/// Appends a length as a varint.
+pub(crate) fn put_length(out: &mut Vec<u8>, length: usize) {
+    put_varint(out, length as u64);
+}
+
 /// Reads a buffer from front to back.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor<'a> {

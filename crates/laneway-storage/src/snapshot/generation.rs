@@ -4,6 +4,8 @@
 //! ```text
 //! "LWcu" ‖ u8 version ‖ u64 id ‖ u8 restart ‖ u64 index ‖ u64 term ‖ u64 leader ‖ u32 CRC of all before
 //! ```
+//!
+//! `id` names the snapshot. `restart` is 1 until the WAL has dropped its entries up to that position.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -103,6 +105,7 @@ impl Generation {
         let io = |error| FileError::io(&self.base, error);
         for name in vfs.list(&self.base).map_err(io)? {
             let path = self.base.join(&name);
+            // Files directly in the base directory belong to generation 0.
             if self.id != 0 && is_replica_file(&name) {
                 sealed::remove(&**vfs, &path)?;
                 failpoint::hit("snapshot-old-removed");

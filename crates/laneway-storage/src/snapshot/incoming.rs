@@ -1,4 +1,5 @@
-//! Receives a snapshot: stores its files chunk by chunk, resumes after an interruption, and verifies them.
+//! Receives a snapshot from a peer or a backup. Its *offer* lists the files with their lengths and hashes.
+//! They are stored chunk by chunk in a directory of their own, so a download can resume, and then verified.
 
 use std::io;
 use std::path::{Path, PathBuf};

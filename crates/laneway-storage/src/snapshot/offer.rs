@@ -12,7 +12,7 @@ use laneway_core::ids::PartitionId;
 
 use super::is_replica_file;
 use crate::checkpoint::MANIFEST_NAME;
-use crate::sealed::cursor::{Cursor, Malformed, put_varint};
+use crate::sealed::cursor::{Cursor, Malformed, put_length};
 use crate::sealed::{FileError, decode_checked};
 use crate::wal::LogPosition;
 
@@ -85,10 +85,6 @@ impl SnapshotOffer {
     pub(super) fn decode_from(bytes: &[u8], path: &Path) -> Result<Self, FileError> {
         decode_checked(bytes, path, decode_body)
     }
-}
-
-fn put_length(out: &mut Vec<u8>, length: usize) {
-    put_varint(out, u64::try_from(length).expect("a length fits u64"));
 }
 
 fn decode_body(body: &[u8]) -> Result<SnapshotOffer, Malformed> {

@@ -1,4 +1,5 @@
-//! The sender's copy of a snapshot: creates and seals its directory, finds it after a restart, and reads it.
+//! The sender's copy of a snapshot. The caller fills a new directory and *seals* it, which writes the
+//! *offer*: the list of its files and their hashes. Only a sealed directory is sent, or kept after a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -134,13 +135,12 @@ impl OutgoingSnapshot {
         };
         let path = self.dir.join(&row.name);
         let mut buffer = vec![0; bytes.min(STEP_BYTES)];
-        let reading = || {
+        let mut reading = || {
             let open = self.vfs.open_read(&path)?;
             let left = usize::try_from(row.bytes.saturating_sub(at)).unwrap_or(usize::MAX);
             buffer.truncate(left);
             open.read_exact_at(&mut buffer, at)
         };
-        let mut reading = reading;
         reading().map_err(|error| FileError::io(&path, error))?;
         Ok(Some(buffer.into()))
     }

@@ -1,4 +1,4 @@
-//! The file system calls that differ between Linux and macOS.
+//! Selects the Linux or macOS version of the calls with which `RealVfs` syncs and manages disk space.
 
 #[cfg(target_os = "linux")]
 mod linux;

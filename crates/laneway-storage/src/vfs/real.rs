@@ -1,4 +1,5 @@
-//! The operating system's files.
+//! The production [`Vfs`], which calls the operating system. What it creates is private to the
+//! owner.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -9,7 +10,7 @@ use std::sync::Arc;
 
 use super::{Vfs, VfsFile, VfsLock, platform};
 
-/// Buffers that one `pwritev` takes (`IOV_MAX` of Linux and macOS).
+/// The most buffers that one `pwritev` accepts (`IOV_MAX` on Linux and macOS).
 const WRITE_BUFFERS_MAX: usize = 1024;
 
 /// Data files hold users' messages, so only the owner has access.
@@ -78,6 +79,7 @@ impl Vfs for RealVfs {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        // Note which directories are new, because each is durable only once its parent is synced.
         let mut missing: Vec<PathBuf> = Vec::new();
         let mut at = Some(dir);
         while let Some(path) = at.filter(|path| !path.as_os_str().is_empty()) {
@@ -189,11 +191,11 @@ impl VfsFile for RealFile {
             .collect();
         let mut rest = &mut slices[..];
         while !rest.is_empty() {
-            let few = rest.len().min(WRITE_BUFFERS_MAX);
-            match rustix::io::pwritev(&self.0, &rest[..few], at) {
+            let count = rest.len().min(WRITE_BUFFERS_MAX);
+            match rustix::io::pwritev(&self.0, &rest[..count], at) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
-                    at += u64::try_from(written).expect("a length fits u64");
+                    at += written as u64;
                     IoSlice::advance_slices(&mut rest, written);
                 }
                 Err(rustix::io::Errno::INTR) => {}
@@ -207,8 +209,8 @@ impl VfsFile for RealFile {
         platform::sync_data(&self.0)
     }
 
-    // One page at a time. A larger write is cached as one large folio, and every later write to a part of it
-    // then counts as a write of all of it in the process's I/O statistics.
+    // Write one page at a time. Linux caches a larger write as one multi-page unit (a folio), and would then
+    // count each small write to it as a write of the whole unit in its I/O statistics.
     fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         const PAGE: [u8; 4096] = [0; 4096];
         let mut at = from;
@@ -228,7 +230,7 @@ impl VfsFile for RealFile {
         if platform::allocate(&self.0, bytes)? {
             return Ok(());
         }
-        // Some file systems allocate only what is written.
+        // This file system cannot preallocate, so write zeros to claim the space.
         self.write_zeros(self.len()?, bytes)
     }
 

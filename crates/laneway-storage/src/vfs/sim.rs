@@ -1,4 +1,8 @@
-//! An in-memory file system for tests and simulation. A simulated power loss can drop unsynced data.
+//! An in-memory [`Vfs`] for crash tests and the simulation. `sim/disk.rs` tracks what is not synced yet.
+//!
+//! A test schedules a power loss with [`SimVfs::power_off_at`], runs until calls fail, and then calls
+//! [`SimVfs::crash`] to discard unsynced data and restart. The call during which the power fails returns an
+//! error, but may still have taken effect, as on a real disk.
 
 mod disk;
 
@@ -8,35 +12,35 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use self::disk::{Coin, Content, Inode, State, power_is_off};
+use self::disk::{Content, Inode, Rng, State, fail_if};
 use super::{Vfs, VfsFile, VfsLock};
 
-/// What a disk writes whole: after a power loss each unsynced sector is old or new.
+/// The unit of atomic writes: after a power loss, each unsynced sector has its old or its new content.
 pub const SECTOR_BYTES: usize = 512;
 
 /// How a simulated machine goes down; see [`SimVfs::crash`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// The process dies, the machine lives on: whatever was written is still there, synced or not.
+    /// Only the process dies, so everything that was written survives, synced or not.
     Process,
     /// Power is lost, and with it everything that was not synced.
     Synced,
-    /// Power is lost; of what was not synced an arbitrary part is kept: any sectors of each file, and the
-    /// first few changes of names.
+    /// Power is lost, but a random part of the unsynced data survives: any sectors of each file, and the
+    /// oldest few creations, renames and removals.
     Torn {
-        /// Decides which.
+        /// Selects what survives.
         seed: u64,
     },
 }
 
-/// What a simulated machine lost as it went down.
+/// What a simulated crash discarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
     /// Sectors that were written and not synced.
     pub sectors: u64,
     /// Files of which some unsynced sectors were lost and some were kept.
     pub torn_files: u64,
-    /// Changes of names that were not synced.
+    /// Unsynced changes to directory entries that were undone.
     pub names: u64,
 }
 
@@ -70,7 +74,7 @@ impl SimVfs {
         self.lock().off = true;
     }
 
-    /// Whether it was powered off, and is still to crash.
+    /// Whether the power is off. [`SimVfs::crash`] turns it on again.
     pub fn is_off(&self) -> bool {
         self.lock().off
     }
@@ -85,7 +89,7 @@ impl SimVfs {
 
     /// Reseeds the nonces. The seed is hashed, so that consecutive seeds do not give overlapping sequences.
     pub fn seed_nonces(&self, seed: u64) {
-        self.lock().nonces = Coin(seed).next();
+        self.lock().nonces = Rng(seed).next();
     }
 
     /// All files with their lengths, by name.
@@ -95,14 +99,14 @@ impl SimVfs {
         state.names.iter().map(length).collect()
     }
 
-    /// The byte at that place of a file, if there is one.
+    /// The byte at position `at` of a file, if there is one.
     pub fn peek(&self, path: &Path, at: usize) -> Option<u8> {
         let state = self.lock();
         let content = state.names.get(path)?.lock();
         content.bytes.get(at).copied()
     }
 
-    /// Loses everything, as a disk that was replaced.
+    /// Deletes everything, as if the disk were replaced.
     pub fn wipe(&self) {
         let mut state = self.lock();
         state.names.clear();
@@ -115,8 +119,8 @@ impl SimVfs {
         self.lock().syncs
     }
 
-    /// Makes that [`VfsFile::sync_data`] call (from 0) fail once, as Linux does it: the pages count as clean
-    /// afterwards and can still be read, yet never reach the disk unless written anew.
+    /// Makes the [`VfsFile::sync_data`] call with this number (from 0) fail. As on Linux, its pages stay
+    /// readable, but no later sync saves them unless they are written again.
     pub fn fail_sync_at(&self, sync: u64) {
         self.lock().sync_fails_at = Some(sync);
     }
@@ -131,33 +135,32 @@ impl SimVfs {
         self.lock().used_bytes()
     }
 
-    /// Takes the machine (or only the process) down and up again. Handles and locks from before are dead; a
-    /// set [`SimVfs::power_off_at`] is forgotten. Tells what was lost.
+    /// Crashes and restarts the machine or process, and returns what was lost. It invalidates open files and
+    /// locks, and cancels [`SimVfs::power_off_at`].
     pub fn crash(&self, crash: Crash) -> Lost {
         let mut state = self.lock();
-        state.epoch += 1;
+        state.crashes += 1;
         state.off = false;
         state.power_off_at = None;
         state.locks.clear();
-        let mut coin = match crash {
+        let mut rng = match crash {
             Crash::Process => return Lost::default(),
             Crash::Synced => None,
-            Crash::Torn { seed } => Some(Coin(seed)),
+            Crash::Torn { seed } => Some(Rng(seed)),
         };
         let mut lost = Lost {
-            names: state.lose_names(coin.as_mut()),
+            names: state.undo_unsynced_names(rng.as_mut()),
             ..Lost::default()
         };
         for inode in state.names.values() {
-            let (sectors, torn) = inode.lock().lose(coin.as_mut());
+            let (sectors, torn) = inode.lock().undo_unsynced_writes(rng.as_mut());
             lost.sectors += sectors;
             lost.torn_files += u64::from(torn);
         }
         lost
     }
 
-    /// Changes bytes on the disk behind everybody's back: bit rot, or a test's own torn write. Grows the file
-    /// if need be.
+    /// Overwrites bytes directly on the disk, to simulate bit rot or a torn write. The file may grow.
     pub fn corrupt(&self, path: &Path, at: usize, bytes: &[u8]) {
         let state = self.lock();
         let mut content = state
@@ -210,7 +213,7 @@ impl SimVfs {
         Arc::new(SimFile {
             vfs: self.clone(),
             inode,
-            epoch: state.epoch,
+            crashes: state.crashes,
             writable,
         })
     }
@@ -219,7 +222,7 @@ impl SimVfs {
 impl Vfs for SimVfs {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
         let mut state = self.lock();
-        let off = state.operation()?;
+        let power_fails = state.begin_operation()?;
         if state.names.contains_key(path) || state.dirs.contains(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -227,12 +230,9 @@ impl Vfs for SimVfs {
             return Err(io::ErrorKind::NotFound.into());
         }
         let inode = Arc::new(Inode::default());
-        state.put_name(path, Some(inode.clone()));
-        if off {
-            Err(power_is_off())
-        } else {
-            Ok(self.handle(&state, inode, true))
-        }
+        state.set_name(path, Some(inode.clone()));
+        fail_if(power_fails)?;
+        Ok(self.handle(&state, inode, true))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
@@ -249,20 +249,20 @@ impl Vfs for SimVfs {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        let off = state.operation()?;
+        let power_fails = state.begin_operation()?;
         if state.dirs.contains(from) {
             state.rename_dir(from, to)?;
         } else {
             let inode = state.names.get(from).cloned().ok_or(io::ErrorKind::NotFound)?;
-            state.put_name(from, None);
-            state.put_name(to, Some(inode));
+            state.set_name(from, None);
+            state.set_name(to, Some(inode));
         }
-        if off { Err(power_is_off()) } else { Ok(()) }
+        fail_if(power_fails)
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        let off = state.operation()?;
+        let power_fails = state.begin_operation()?;
         let inode = state.names.get(from).cloned().ok_or(io::ErrorKind::NotFound)?;
         if state.names.contains_key(to) || state.dirs.contains(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -270,23 +270,23 @@ impl Vfs for SimVfs {
         if to.parent().is_some_and(|dir| !state.dirs.contains(dir)) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.put_name(to, Some(inode));
-        if off { Err(power_is_off()) } else { Ok(()) }
+        state.set_name(to, Some(inode));
+        fail_if(power_fails)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        let off = state.operation()?;
+        let power_fails = state.begin_operation()?;
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.put_name(path, None);
-        if off { Err(power_is_off()) } else { Ok(()) }
+        state.set_name(path, None);
+        fail_if(power_fails)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        let off = state.operation()?;
+        let power_fails = state.begin_operation()?;
         let inside: Vec<PathBuf> = state
             .names
             .keys()
@@ -294,15 +294,15 @@ impl Vfs for SimVfs {
             .cloned()
             .collect();
         for name in inside {
-            state.put_name(&name, None);
+            state.set_name(&name, None);
         }
         state.dirs.retain(|dir| !dir.starts_with(path));
-        if off { Err(power_is_off()) } else { Ok(()) }
+        fail_if(power_fails)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let state = self.lock();
-        state.alive()?;
+        state.check_power()?;
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -320,22 +320,20 @@ impl Vfs for SimVfs {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = self.lock();
-        state.alive()?;
+        state.check_power()?;
         Ok(state.names.contains_key(path) || state.dirs.contains(path))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        let off = state.operation()?;
+        let power_fails = state.begin_operation()?;
         state.dirs.extend(dir.ancestors().map(Path::to_owned));
-        if off { Err(power_is_off()) } else { Ok(()) }
+        fail_if(power_fails)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.lock();
-        if state.operation()? {
-            return Err(power_is_off());
-        }
+        fail_if(state.begin_operation()?)?;
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -355,20 +353,20 @@ impl Vfs for SimVfs {
 
     fn lock_exclusive(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
         let mut state = self.lock();
-        state.alive()?;
+        state.check_power()?;
         if !state.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(Box::new(SimLock {
             vfs: self.clone(),
             path: path.to_owned(),
-            epoch: state.epoch,
+            crashes: state.crashes,
         }))
     }
 
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
         let state = self.lock();
-        state.alive()?;
+        state.check_power()?;
         Ok(state
             .disk_bytes
             .map_or(u64::MAX, |disk| disk.saturating_sub(state.used_bytes())))
@@ -381,7 +379,7 @@ impl Vfs for SimVfs {
     fn nonce(&self) -> u64 {
         let mut state = self.lock();
         state.nonces += 1;
-        Coin(state.nonces).next()
+        Rng(state.nonces).next()
     }
 }
 
@@ -389,7 +387,7 @@ impl Vfs for SimVfs {
 struct SimLock {
     vfs: SimVfs,
     path: PathBuf,
-    epoch: u64,
+    crashes: u64,
 }
 
 impl VfsLock for SimLock {}
@@ -397,44 +395,43 @@ impl VfsLock for SimLock {}
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.vfs.lock();
-        if state.epoch == self.epoch {
+        if state.crashes == self.crashes {
             state.locks.remove(&self.path);
         }
     }
 }
 
+/// An open file. `crashes` is the count when it was opened, and the next crash makes all its calls fail.
 #[derive(Debug)]
 struct SimFile {
     vfs: SimVfs,
     inode: Arc<Inode>,
-    epoch: u64,
+    crashes: u64,
     writable: bool,
 }
 
 impl SimFile {
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn check_power(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.vfs.lock();
-        if state.epoch != self.epoch {
-            return Err(power_is_off());
-        }
-        state.alive()?;
+        fail_if(state.crashes != self.crashes)?;
+        state.check_power()?;
         Ok(state)
     }
 
     /// Counts an operation. Returns the locked state, and whether the power fails during this operation.
-    fn operation(&self) -> io::Result<(MutexGuard<'_, State>, bool)> {
-        let mut state = self.alive()?;
+    fn begin_operation(&self) -> io::Result<(MutexGuard<'_, State>, bool)> {
+        let mut state = self.check_power()?;
         if !self.writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        let off = state.operation()?;
-        Ok((state, off))
+        let power_fails = state.begin_operation()?;
+        Ok((state, power_fails))
     }
 }
 
 impl VfsFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
-        let _state = self.alive()?;
+        let _state = self.check_power()?;
         let content = self.inode.lock();
         let start = usize::try_from(at).map_or(content.bytes.len(), |at| at.min(content.bytes.len()));
         let read = buffer.len().min(content.bytes.len() - start);
@@ -447,31 +444,29 @@ impl VfsFile for SimFile {
     }
 
     fn write_vectored_at(&self, buffers: &[&[u8]], at: u64) -> io::Result<()> {
-        let (state, off) = self.operation()?;
+        let (state, power_fails) = self.begin_operation()?;
         let total: usize = buffers.iter().map(|buffer| buffer.len()).sum();
         let mut at = usize::try_from(at).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let end = at.checked_add(total).ok_or(io::ErrorKind::FileTooLarge)?;
         let len = self.inode.lock().bytes.len();
-        state.room_for(end.saturating_sub(len))?;
+        state.check_space(end.saturating_sub(len))?;
         let mut content = self.inode.lock();
         for buffer in buffers {
             content.write(buffer, at);
             at += buffer.len();
         }
-        if off { Err(power_is_off()) } else { Ok(()) }
+        fail_if(power_fails)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let (mut state, off) = self.operation()?;
-        if off {
-            return Err(power_is_off());
-        }
+        let (mut state, power_fails) = self.begin_operation()?;
+        fail_if(power_fails)?;
         let number = state.syncs;
         state.syncs += 1;
         let mut content = self.inode.lock();
         let dirty = std::mem::take(&mut content.dirty);
         if state.sync_fails_at == Some(number) {
-            content.lost.extend(dirty);
+            content.sync_failed.extend(dirty);
             return Err(io::Error::other("simulated sync error"));
         }
         content.durable_len = content.bytes.len();
@@ -479,12 +474,12 @@ impl VfsFile for SimFile {
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        let (state, off) = self.operation()?;
+        let (state, power_fails) = self.begin_operation()?;
         let bytes = usize::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let len = self.inode.lock().bytes.len();
-        state.room_for(bytes.saturating_sub(len))?;
+        state.check_space(bytes.saturating_sub(len))?;
         self.inode.lock().resize(bytes);
-        if off { Err(power_is_off()) } else { Ok(()) }
+        fail_if(power_fails)
     }
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
@@ -496,7 +491,7 @@ impl VfsFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        let _state = self.alive()?;
+        let _state = self.check_power()?;
         Ok(u64::try_from(self.inode.lock().bytes.len()).expect("a length fits u64"))
     }
 }

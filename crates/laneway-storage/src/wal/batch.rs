@@ -1,4 +1,5 @@
-//! A batch: the records that the writer collects for one vectored write and one sync.
+//! A batch: the records that the WAL's writer collects for one vectored write and one sync. Headers and short
+//! bodies are copied together, so that the write has few buffers.
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
@@ -35,6 +36,7 @@ enum Part {
 pub(crate) struct BatchEntry {
     pub(crate) partition: PartitionId,
     pub(crate) index: u64,
+    /// Tells it from another entry queued at the same index; see `Queue::take_tickets`.
     pub(crate) ticket: u32,
     pub(crate) at: u32,
     pub(crate) bytes: u32,

@@ -1,4 +1,4 @@
-//! A buffer that holds a whole segment while it is replayed or verified.
+//! A buffer that holds a whole WAL segment, typically 64 MiB, while it is replayed or verified.
 
 use std::io;
 use std::ops::Deref;

@@ -237,7 +237,7 @@ impl RecordHeader {
 
     /// Length of header and body.
     pub(crate) fn record_bytes(&self) -> usize {
-        RECORD_HEADER_BYTES + usize::try_from(self.body_bytes).expect("usize has at least 32 bits")
+        RECORD_HEADER_BYTES + self.body_bytes as usize
     }
 }
 

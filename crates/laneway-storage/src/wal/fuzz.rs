@@ -1,4 +1,4 @@
-//! Exposes the parsing that recovery does to the fuzzer.
+//! The fuzzer's entry point to the code that parses and replays WAL segments at startup.
 
 use super::reader::scan_segment;
 use super::replay::Replay;

@@ -1,4 +1,5 @@
-//! Read-only checks of a WAL that is not open yet: finds data of a newer version, and the latest timestamp.
+//! Read-only checks of a WAL before it is opened, because opening repairs files. One finds data that a newer
+//! version wrote (see `version.rs`), and the other finds the latest timestamp in the log.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,8 +1,7 @@
-//! The in-memory index of the log: the location of each unpurged entry, a cache of the newest bodies, and the
-//! table of segments.
-//!
-//! The index runs ahead of the disk: it changes when an operation is queued. But a segment counts as needed
-//! until the purge or truncation of its entries is durable, because recovery would still look for them.
+//! The in-memory index of the WAL, which readers use: the location of each unpurged entry, a cache of the
+//! newest bodies, and the table of segments. The index runs ahead of the disk: it changes when an operation
+//! is queued. But a segment counts as needed until the purge or truncation of its entries is durable, because
+//! recovery would still look for them.
 
 mod partition;
 
@@ -16,11 +15,11 @@ use super::batch::BatchEntry;
 use super::{EntryLocation, LogPosition, SegmentInfo, WalEntry, WalError};
 use crate::vfs::VfsFile;
 
-use partition::{Cached, add_unneeded, cost, count, pop_last, uncache};
+use partition::{Cached, add_unneeded, memory_bytes, pop_last, uncache};
 pub(crate) use partition::{PartitionLog, Row, entry_of};
 
-/// The `segment` of an entry that is not on disk yet. Its `at` then holds its ticket, which distinguishes it
-/// from another entry queued at the same index (see `Queue::take_tickets`).
+/// The `segment` of an entry that is not on disk yet. Its `at` then holds its *ticket*, a serial number that
+/// tells it from an entry that replaced it at the same index (see `Queue::take_tickets`).
 pub(crate) const PENDING: u32 = u32::MAX;
 
 /// An open segment file. Readers hold an `Arc` to it, and it is not recycled while they do.
@@ -45,8 +44,6 @@ pub(crate) struct SegmentState {
     pub(crate) needed: u64,
     /// Position and length of every entry's body, in order. Purged entries stay: their payloads may be live.
     bodies: Vec<(u32, u32)>,
-    /// Whether all its records were verified after it became inactive.
-    pub(crate) verified: bool,
 }
 
 impl SegmentState {
@@ -64,8 +61,8 @@ impl SegmentState {
 pub(crate) struct LogState {
     partitions: BTreeMap<PartitionId, PartitionLog>,
     segments: BTreeMap<u32, SegmentState>,
-    /// Cached bodies by (segment, position), for payload reads.
-    hot: BTreeMap<(u32, u32), Bytes>,
+    /// The cached bodies again, by (segment, position), because the payload store reads by location.
+    by_location: BTreeMap<(u32, u32), Bytes>,
     active: u32,
     cache_bytes_max: u64,
 }
@@ -75,8 +72,8 @@ pub(crate) type Unneeded = Vec<(u32, u64)>;
 
 /// An entry that a read found: either cached, or still to be read from disk once the lock is released.
 pub(crate) enum ReadPart {
-    Hot(WalEntry),
-    Cold(u64, Row, Arc<Segment>),
+    Cached(WalEntry),
+    OnDisk(u64, Row, Arc<Segment>),
 }
 
 impl LogState {
@@ -110,7 +107,6 @@ impl LogState {
                 bytes_used,
                 needed: 0,
                 bodies,
-                verified: false,
             },
         );
         self.active = id;
@@ -161,7 +157,7 @@ impl LogState {
                 segment: PENDING,
                 at: ticket,
             });
-            log.cached_bytes += cost(&entry.body);
+            log.cached_bytes += memory_bytes(&entry.body);
             ticket = ticket.wrapping_add(1);
         }
         Ok(())
@@ -169,20 +165,18 @@ impl LogState {
 
     /// Drops the entries after `index`.
     pub(crate) fn truncate_after(&mut self, id: PartitionId, index: Option<u64>) -> Unneeded {
-        let Self { partitions, hot, .. } = self;
-        let log = partitions.entry(id).or_default();
+        let log = self.partitions.entry(id).or_default();
         let next = index.map_or(0, |index| index.saturating_add(1)).max(log.first);
         let mut unneeded = Unneeded::new();
         while log.next() > next {
-            pop_last(log, hot, &mut unneeded);
+            pop_last(log, &mut self.by_location, &mut unneeded);
         }
         unneeded
     }
 
     /// Drops the entries up to `upto`. Their bodies may stay in the cache.
     pub(crate) fn purge(&mut self, id: PartitionId, upto: LogPosition) -> Unneeded {
-        let Self { partitions, hot, .. } = self;
-        let log = partitions.entry(id).or_default();
+        let log = self.partitions.entry(id).or_default();
         let mut unneeded = Unneeded::new();
         if log.purged.is_some_and(|(index, _, _)| index >= upto.0) {
             return unneeded;
@@ -197,7 +191,7 @@ impl LogState {
             // The purge position is past the last entry, so the log continues after it.
             log.first = upto.0.saturating_add(1);
             while let Some(cached) = log.cached.pop_front() {
-                uncache(&cached, &mut log.cached_bytes, hot);
+                uncache(&cached, &mut log.cached_bytes, &mut self.by_location);
             }
             log.cached_first = log.first;
         }
@@ -209,7 +203,7 @@ impl LogState {
         let unneeded = self.truncate_after(id, None);
         if let Some(mut log) = self.partitions.remove(&id) {
             for cached in &log.cached {
-                uncache(cached, &mut log.cached_bytes, &mut self.hot);
+                uncache(cached, &mut log.cached_bytes, &mut self.by_location);
             }
         }
         unneeded
@@ -217,13 +211,12 @@ impl LogState {
 
     /// Removes the unwritten entries at the end of a partition's log, after their append was rejected.
     pub(crate) fn drop_pending(&mut self, id: PartitionId) {
-        let Self { partitions, hot, .. } = self;
-        let Some(log) = partitions.get_mut(&id) else {
+        let Some(log) = self.partitions.get_mut(&id) else {
             return;
         };
         let mut unneeded = Unneeded::new();
         while log.rows.back().is_some_and(|row| row.segment == PENDING) {
-            pop_last(log, hot, &mut unneeded);
+            pop_last(log, &mut self.by_location, &mut unneeded);
         }
     }
 
@@ -237,12 +230,12 @@ impl LogState {
             at,
             bytes,
         } = entry;
-        if let Some(state) = self.segments.get_mut(&segment) {
-            state.needed += 1;
-            state.bodies.push((at, bytes));
-        }
-        let Self { partitions, hot, .. } = self;
-        let Some(log) = partitions.get_mut(&id) else {
+        assert_eq!(segment, self.active, "only the active segment is written");
+        let state = self.state_mut(segment);
+        debug_assert!(state.bodies.last() < Some(&(at, 0)), "bodies are in file order");
+        state.needed += 1;
+        state.bodies.push((at, bytes));
+        let Some(log) = self.partitions.get_mut(&id) else {
             return false;
         };
         let slot = index
@@ -253,7 +246,7 @@ impl LogState {
         {
             (cached.segment, cached.at) = (segment, at);
             if !cached.body.is_empty() {
-                hot.insert((segment, at), cached.body.clone());
+                self.by_location.insert((segment, at), cached.body.clone());
             }
         }
         match log.row_mut(index) {
@@ -265,26 +258,20 @@ impl LogState {
         }
     }
 
-    /// Remembers that a segment passed verification, unless it can still change.
-    pub(crate) fn mark_verified(&mut self, segment: u32) {
-        if segment != self.active
-            && let Some(state) = self.segments.get_mut(&segment)
-        {
-            state.verified = true;
-        }
+    pub(crate) fn set_bytes_used(&mut self, segment: u32, bytes_used: u64) {
+        self.state_mut(segment).bytes_used = bytes_used;
     }
 
-    pub(crate) fn set_bytes_used(&mut self, segment: u32, bytes_used: u64) {
-        if let Some(state) = self.segments.get_mut(&segment) {
-            state.bytes_used = bytes_used;
-        }
+    fn state_mut(&mut self, segment: u32) -> &mut SegmentState {
+        let state = self.segments.get_mut(&segment);
+        state.expect("a segment is not released while it is active or needed")
     }
 
     /// Records that `entries` entries of a segment are now durably purged or truncated.
     pub(crate) fn subtract_needed(&mut self, segment: u32, entries: u64) {
-        if let Some(state) = self.segments.get_mut(&segment) {
-            state.needed = state.needed.saturating_sub(entries);
-        }
+        let state = self.state_mut(segment);
+        assert!(state.needed >= entries, "an entry is dropped only once");
+        state.needed -= entries;
     }
 
     /// Evicts a partition's oldest bodies until its cache is within the limit. Unwritten entries stay.
@@ -294,23 +281,17 @@ impl LogState {
 
     /// Like [`Self::evict`], and also evicts the written entries before `index`.
     pub(crate) fn evict_before(&mut self, id: PartitionId, index: u64) {
-        let Self {
-            partitions,
-            hot,
-            cache_bytes_max,
-            ..
-        } = self;
-        let Some(log) = partitions.get_mut(&id) else {
+        let Some(log) = self.partitions.get_mut(&id) else {
             return;
         };
-        while (log.cached_bytes > *cache_bytes_max || log.cached_first < index)
+        while (log.cached_bytes > self.cache_bytes_max || log.cached_first < index)
             && log.cached.front().is_some_and(|front| front.segment != PENDING)
         {
             let Some(cached) = log.cached.pop_front() else {
                 break;
             };
             log.cached_first += 1;
-            uncache(&cached, &mut log.cached_bytes, hot);
+            uncache(&cached, &mut log.cached_bytes, &mut self.by_location);
         }
     }
 
@@ -341,13 +322,13 @@ impl LogState {
                 break;
             }
             let part = match log.cached_body(index) {
-                Some(body) => ReadPart::Hot(entry_of(index, &row, body.clone())),
+                Some(body) => ReadPart::Cached(entry_of(index, &row, body.clone())),
                 None => {
                     let state = self.segments.get(&row.segment);
                     let state = state.ok_or_else(|| WalError::NoSegment {
                         segment: u64::from(row.segment),
                     })?;
-                    ReadPart::Cold(index, row, state.segment.clone())
+                    ReadPart::OnDisk(index, row, state.segment.clone())
                 }
             };
             parts.push(part);
@@ -365,9 +346,9 @@ impl LogState {
     }
 
     /// A byte range of a segment, if it is within a cached body.
-    pub(crate) fn hot(&self, segment: u32, at: u32, bytes: u32) -> Option<Bytes> {
-        let (&(hot_segment, body_at), body) = self.hot.range(..=(segment, at)).next_back()?;
-        if hot_segment != segment {
+    pub(crate) fn cached_range(&self, segment: u32, at: u32, bytes: u32) -> Option<Bytes> {
+        let (&(body_segment, body_at), body) = self.by_location.range(..=(segment, at)).next_back()?;
+        if body_segment != segment {
             return None;
         }
         let start = usize::try_from(at - body_at).ok()?;
@@ -398,12 +379,17 @@ impl LogState {
         if id == self.active || state.needed > 0 {
             return Ok(None);
         }
+        let is_in_segment = |log: &PartitionLog| log.rows.iter().any(|row| row.segment == id);
+        debug_assert!(
+            !self.partitions.values().any(is_in_segment),
+            "a released segment holds no entry"
+        );
         Ok(self.segments.remove(&id).map(|state| state.segment))
     }
 
     /// The number of entries, the cached bytes and the bytes of all segment files.
     pub(crate) fn totals(&self) -> (u64, u64, u64) {
-        let rows = self.partitions.values().map(|log| count(log.rows.len())).sum();
+        let rows = self.partitions.values().map(|log| log.rows.len() as u64).sum();
         let cached = self.partitions.values().map(|log| log.cached_bytes).sum();
         let file_bytes = self.segments.values().map(|state| state.segment.file_bytes).sum();
         (rows, cached, file_bytes)

@@ -139,7 +139,7 @@ impl Newest {
             Err(error) => return Err(io_error(error)),
         };
         let bytes = file.len().map_err(io_error)?;
-        let whole = u64::try_from(FILE_BYTES).expect("a small constant");
+        let whole = FILE_BYTES as u64;
         let mut buffer = vec![0; FILE_BYTES];
         if bytes == whole {
             file.read_exact_at(&mut buffer, 0).map_err(io_error)?;
@@ -187,7 +187,7 @@ impl Newest {
             if is_full(&source) {
                 WalOpenError::Full {
                     dir: dir.to_owned(),
-                    bytes: u64::try_from(FILE_BYTES).expect("a small constant"),
+                    bytes: FILE_BYTES as u64,
                 }
             } else {
                 WalOpenError::Io {
@@ -205,7 +205,7 @@ impl Newest {
 
     /// Durably records a segment, which must be durable itself. After an error the log must stop.
     pub(crate) fn write(&self, segment: SegmentRef) -> io::Result<()> {
-        let at = u64::try_from(segment.slot_at()).expect("a small constant");
+        let at = segment.slot_at() as u64;
         self.file.write_at(&segment.encode(), at)?;
         failpoint::hit("newest-written");
         self.file.sync_data()?;

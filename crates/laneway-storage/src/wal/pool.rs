@@ -1,5 +1,5 @@
-//! The pool of spare segment files. They are preallocated in the background or recycled, so that the writer
-//! rarely has to create a file.
+//! The WAL's pool of *spares*: files that are ready to become segments. They are preallocated in the
+//! background or recycled from released segments, so that the writer rarely has to wait for a new file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ pub(crate) const FREE_SUFFIX: &str = ".free";
 /// Suffix of a file that is still being created. The next start removes such files.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 
-/// This much of a new file is zero-filled. `WalWriter::fill_ahead` fills the rest where that helps.
+/// This much of a new file is zero-filled, which makes the first syncs cheaper; see `WalWriter::fill_ahead`.
 const PREFILLED_BYTES: u64 = 64 * 1024;
 
 /// Size of a log's first files, so that a node with little data takes little space.
@@ -29,7 +29,7 @@ const IDLE_TRIMS: u32 = 10;
 
 /// A spare file.
 #[derive(Debug)]
-pub(crate) struct FreeFile {
+pub(crate) struct Spare {
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<dyn VfsFile>,
     pub(crate) bytes: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Pool {
 
 #[derive(Debug, Default)]
 struct PoolState {
-    free: Vec<FreeFile>,
+    free: Vec<Spare>,
     next_name: u64,
     /// The writer took the last spare, so the pool's thread should create another.
     needs_spare: bool,
@@ -63,7 +63,7 @@ impl Pool {
         vfs: Arc<dyn Vfs>,
         dir: PathBuf,
         segment_bytes: u64,
-        free: Vec<FreeFile>,
+        free: Vec<Spare>,
         next_name: u64,
     ) -> Self {
         let state = Mutex::new(PoolState {
@@ -81,7 +81,7 @@ impl Pool {
     }
 
     /// Takes a spare of at least `bytes_min` bytes, if any. Wakes the pool's thread if none is left.
-    pub(crate) fn take(&self, bytes_min: u64) -> Option<FreeFile> {
+    pub(crate) fn take(&self, bytes_min: u64) -> Option<Spare> {
         let mut state = self.lock();
         state.trims_since_take = 0;
         let found = state.free.iter().rposition(|free| free.bytes >= bytes_min);
@@ -94,7 +94,7 @@ impl Pool {
     }
 
     /// Adds a file. Its name in the pool must already be durable.
-    pub(crate) fn put(&self, file: FreeFile) {
+    pub(crate) fn put(&self, file: Spare) {
         self.lock().free.push(file);
     }
 
@@ -106,7 +106,7 @@ impl Pool {
         self.lock().free.iter().map(|free| free.bytes).sum()
     }
 
-    /// See [`super::Wal::trim_spares`].
+    /// Called once a second. Deletes one surplus spare if none was taken lately.
     pub(crate) fn trim(&self) {
         let mut state = self.lock();
         state.trims_since_take = state.trims_since_take.saturating_add(1);
@@ -128,13 +128,14 @@ impl Pool {
     }
 
     /// Creates a spare durably. `bytes_min` must not exceed the segment size.
-    pub(crate) fn create(&self, bytes_min: u64) -> io::Result<FreeFile> {
+    pub(crate) fn create(&self, bytes_min: u64) -> io::Result<Spare> {
         let is_initial = self.lock().next_name < INITIAL_FILES && bytes_min <= INITIAL_FILE_BYTES;
         let bytes = if is_initial {
             self.segment_bytes.min(INITIAL_FILE_BYTES)
         } else {
             self.segment_bytes
         };
+        assert!(bytes >= bytes_min, "a new spare is large enough");
         let path = self.new_path();
         let unfinished = path.with_extension(&UNFINISHED_SUFFIX[1..]);
         let made = self.make(&unfinished, &path, bytes);
@@ -142,7 +143,7 @@ impl Pool {
             // Free the space. If this fails too, the next start removes the file.
             let _ = self.vfs.remove(&unfinished);
         }
-        Ok(FreeFile {
+        Ok(Spare {
             path,
             file: made?,
             bytes,
@@ -165,7 +166,7 @@ impl Pool {
         Ok(file)
     }
 
-    /// See [`super::Wal::reserve`].
+    /// Ensures that there is a spare. Returns `false` if none can be created.
     pub(crate) fn reserve(&self) -> bool {
         if self.free_files() > 0 {
             return true;

@@ -1,4 +1,5 @@
-//! The queue of operations that wait for the WAL's writer.
+//! The queue between the WAL's callers and its writer, which takes all queued operations at once so that they
+//! share one sync.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use laneway_core::ids::PartitionId;
 use super::log::Unneeded;
 use super::{Done, LogPosition, WalEntry, WalError};
 
-/// An operation to write. `unneeded` counts the entries that it drops, by segment.
+/// An operation to write. `unneeded` counts the entries that it drops, by segment. The writer subtracts them
+/// once the operation is durable, which lets those segments be released.
 pub(crate) enum Op {
     Append {
         partition: PartitionId,
@@ -37,6 +39,7 @@ pub(crate) enum Op {
     Barrier,
 }
 
+/// A queued operation and its callback.
 pub(crate) struct Item {
     /// Increases with each queued item.
     pub(crate) sequence: u64,

@@ -1,4 +1,5 @@
-//! Parses the records of one segment, and distinguishes a torn last write from corruption.
+//! Parses the records of one WAL segment for recovery and verification. It tells a *torn* write, the
+//! half-written last batch that a crash leaves, from corruption. `format.rs` defines records and the salt.
 
 use std::ops::Range;
 
@@ -44,11 +45,11 @@ pub(crate) fn scan_segment(
         if at == SEGMENT_HEADER_BYTES && record.kind != RecordKind::State {
             return Err(damage(at, "its first record is not the one expected"));
         }
-        let starts_batch = record.batch == batch.wrapping_add(1) && usize_of(record.batch_at) == at;
+        let starts_batch = record.batch == batch.wrapping_add(1) && record.batch_at as usize == at;
         if starts_batch {
             batch = record.batch;
             batch_at = at;
-        } else if record.batch != batch || usize_of(record.batch_at) != batch_at {
+        } else if record.batch != batch || record.batch_at as usize != batch_at {
             return Err(damage(at, "a record does not follow the one before it"));
         }
         each(&record, body.clone()).map_err(|what| damage(at, what))?;
@@ -83,7 +84,8 @@ fn torn_tail(
             from = at + 1;
             continue;
         };
-        let start = usize_of(record.batch_at);
+        let start = record.batch_at as usize;
+        // The torn batch is either the last one with a valid record, or the next one, which starts at `end`.
         let same = record.batch == batch && start == batch_at
             || record.batch == batch.wrapping_add(1) && start == end;
         if !same {
@@ -104,8 +106,4 @@ fn read_record(bytes: &[u8], salt: u64, at: usize) -> Option<(RecordHeader, Rang
     let body = at + RECORD_HEADER_BYTES..at.checked_add(record.record_bytes())?;
     let is_valid = crc32fast::hash(bytes.get(body.clone())?) == record.body_crc;
     is_valid.then_some((record, body))
-}
-
-fn usize_of(position: u32) -> usize {
-    usize::try_from(position).expect("usize has at least 32 bits")
 }

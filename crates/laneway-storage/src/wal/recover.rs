@@ -13,7 +13,7 @@ use super::buffer::SegmentBuffer;
 use super::format::{Metadata, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::log::{LogState, PartitionLog, Segment};
 use super::newest::{Newest, SegmentRef};
-use super::pool::{FREE_SUFFIX, FreeFile, INITIAL_FILE_BYTES, Pool, UNFINISHED_SUFFIX};
+use super::pool::{FREE_SUFFIX, INITIAL_FILE_BYTES, Pool, Spare, UNFINISHED_SUFFIX};
 use super::queue::Queue;
 use super::reader::{SegmentScan, scan_segment};
 use super::replay::Replay;
@@ -130,7 +130,7 @@ fn read_segment(
     let path = dir.join(segment_name(id));
     let damaged = |at: usize, what: &str| WalOpenError::Damaged {
         file: path.clone(),
-        at: u64::try_from(at).expect("a length fits u64"),
+        at: at as u64,
         what: what.to_owned(),
     };
     let file = vfs.open(&path).map_err(|source| io_error(&path, source))?;
@@ -146,7 +146,7 @@ fn read_segment(
     if header.segment != id {
         return Err(damaged(0, "it is another segment than its name says"));
     }
-    let length = u64::try_from(bytes.len()).expect("a length fits u64");
+    let length = bytes.len() as u64;
     if header.file_bytes != length || u32::try_from(length).is_err() {
         return Err(damaged(
             bytes.len(),
@@ -167,14 +167,13 @@ fn read_segment(
     if !is_last && scan.torn_end > scan.end {
         return Err(damaged(scan.end, "invalid bytes before a later segment"));
     }
-    let oversize = false;
     let segment = Segment {
         filled: 0,
         id: number,
         file,
         salt: header.salt,
         file_bytes: length,
-        oversize,
+        oversize: false,
     };
     Ok(ReadSegment {
         segment,
@@ -238,13 +237,11 @@ fn update_newest(
 
 /// Checks that the previous segment ends where `header` says. If it does not, it has lost records.
 fn check_link(dir: &Path, before: &ReadSegment, header: &SegmentHeader) -> Result<(), WalOpenError> {
+    // The segment between the two was released, so there is no link to check.
     if header.previous != before.segment.id {
         return Ok(());
     }
-    let (end, wanted) = (
-        u64::try_from(before.scan.end).expect("a length fits u64"),
-        u64::from(header.previous_end),
-    );
+    let (end, wanted) = (before.scan.end as u64, u64::from(header.previous_end));
     if end == wanted && header.first_batch == before.scan.last_batch.wrapping_add(1) {
         return Ok(());
     }
@@ -264,15 +261,16 @@ fn repair_tail(dir: &Path, read: &ReadSegment) -> Result<u64, WalOpenError> {
     let scan = &read.scan;
     let repair = || -> io::Result<()> {
         let file = read.segment.file.as_ref();
+        // The first batch was written together with the segment's header, so rewrite both.
         let first = scan.last_batch_at == SEGMENT_HEADER_BYTES;
         let from = if first { 0 } else { scan.last_batch_at };
         let mut batch = vec![0; scan.end - from];
-        let from = u64::try_from(from).expect("a length fits u64");
-        let end = u64::try_from(scan.end).expect("a length fits u64");
+        let from = from as u64;
+        let end = scan.end as u64;
         file.read_exact_at(&mut batch, from)?;
         file.write_at(&batch, from)?;
         failpoint::hit("recovery-rewritten");
-        file.write_zeros(end, u64::try_from(scan.torn_end).expect("a length fits u64"))?;
+        file.write_zeros(end, scan.torn_end as u64)?;
         failpoint::hit("recovery-zeroed");
         file.sync_data()?;
         failpoint::hit("recovery-repaired");
@@ -307,7 +305,7 @@ fn open_pool(
         if unfinished || ![segment_bytes, segment_bytes.min(INITIAL_FILE_BYTES)].contains(&bytes) {
             vfs.remove(&path).map_err(error)?;
         } else {
-            free.push(FreeFile {
+            free.push(Spare {
                 path,
                 file,
                 bytes,
@@ -342,7 +340,7 @@ fn start(
         let mut log = shared.log_write();
         for read in segments {
             let segment = Arc::new(read.segment);
-            let used = u64::try_from(read.scan.end).expect("a length fits u64");
+            let used = read.scan.end as u64;
             log.put_segment(segment.clone(), used, read.bodies);
             tail = Some((segment, read.scan.end, read.scan.last_batch.wrapping_add(1)));
         }
@@ -384,11 +382,9 @@ fn first_segment(shared: &Shared) -> Result<(Arc<Segment>, usize, u64), WalOpenE
         WriteError::Failed(error) => io_error(&shared.dir, io::Error::other(error)),
     })?;
     let segment = Arc::new(segment);
-    shared.log_write().put_segment(
-        segment.clone(),
-        u64::try_from(at).expect("a length fits u64"),
-        Vec::new(),
-    );
+    shared
+        .log_write()
+        .put_segment(segment.clone(), at as u64, Vec::new());
     Ok((segment, at, 2))
 }
 

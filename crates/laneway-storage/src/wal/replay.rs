@@ -1,4 +1,5 @@
-//! Rebuilds each partition's metadata and entry locations by replaying the records of all segments in order.
+//! The part of WAL recovery that interprets records. Applying those of all segments in order rebuilds each
+//! partition's vote, purge position and entry locations. A final check finds missing entries.
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;

@@ -1,4 +1,5 @@
-//! Discards the log of a replica that moved to another node.
+//! Discards one partition's entries from the shared WAL, after its replica moved to another node. The vote
+//! stays, so that a replica that returns cannot vote twice in a term.
 
 use laneway_core::ids::PartitionId;
 

@@ -1,4 +1,5 @@
-//! Creates the next segment of the log, in an order of syncs that is safe against a crash at any step.
+//! *Rolls* the WAL: turns a spare file into the next segment, in an order of syncs that survives a crash at
+//! any step. A segment starts with all partitions' metadata, so that older ones can be released.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +14,7 @@ use super::format::{
 };
 use super::log::Segment;
 use super::newest::SegmentRef;
-use super::pool::{FreeFile, UNFINISHED_SUFFIX};
+use super::pool::{Spare, UNFINISHED_SUFFIX};
 use super::shared::Shared;
 use crate::failpoint;
 use crate::vfs::is_full;
@@ -95,7 +96,7 @@ pub(crate) fn create_segment(
         &[&header.encode(), &record.encode(), &state],
     );
     installed.map_err(|error| match error {
-        InstallError::Before(error) if is_full(&error) => {
+        InstallError::StillSpare(error) if is_full(&error) => {
             if oversize {
                 // Free the space. If this fails too, the next start removes the file.
                 let _ = shared.vfs.remove(&free.path);
@@ -104,7 +105,7 @@ pub(crate) fn create_segment(
             }
             WriteError::Full
         }
-        InstallError::Before(error) | InstallError::Sync(error) => {
+        InstallError::StillSpare(error) | InstallError::Sync(error) => {
             WriteError::Failed(failed(&format!("start of log segment {id}: {error}")))
         }
     })?;
@@ -114,29 +115,29 @@ pub(crate) fn create_segment(
 
 enum InstallError {
     /// The file was not renamed yet, so it is still a spare.
-    Before(io::Error),
+    StillSpare(io::Error),
     /// A sync or the update of `newest` failed, so the log must stop.
     Sync(io::Error),
 }
 
-/// Writes `head` to a spare and turns it into a segment. Each step is synced before the next.
+/// Writes `preamble` to a spare and turns it into a segment. Each step is synced before the next.
 fn install_segment(
     shared: &Shared,
     segment: &Segment,
-    free: &FreeFile,
-    head: &[&[u8]],
+    free: &Spare,
+    preamble: &[&[u8]],
 ) -> Result<(), InstallError> {
     segment
         .file
-        .write_vectored_at(head, 0)
-        .map_err(InstallError::Before)?;
+        .write_vectored_at(preamble, 0)
+        .map_err(InstallError::StillSpare)?;
     failpoint::hit("segment-header-written");
     shared.sync(segment).map_err(InstallError::Sync)?;
     failpoint::hit("segment-header-synced");
     shared
         .vfs
         .rename(&free.path, &shared.segment_path(segment.id))
-        .map_err(InstallError::Before)?;
+        .map_err(InstallError::StillSpare)?;
     failpoint::hit("segment-renamed");
     shared.vfs.sync_dir(&shared.dir).map_err(InstallError::Sync)?;
     failpoint::hit("segment-dir-synced");
@@ -148,7 +149,7 @@ fn install_segment(
 }
 
 /// Creates a file larger than a normal segment. It has a temporary name, so a restart removes it.
-fn create_oversize(shared: &Shared, bytes: u64) -> io::Result<FreeFile> {
+fn create_oversize(shared: &Shared, bytes: u64) -> io::Result<Spare> {
     let path = shared.pool.new_path().with_extension(&UNFINISHED_SUFFIX[1..]);
     let file = shared.vfs.create(&path)?;
     if let Err(error) = file.preallocate(bytes) {
@@ -156,7 +157,7 @@ fn create_oversize(shared: &Shared, bytes: u64) -> io::Result<FreeFile> {
         let _ = shared.vfs.remove(&path);
         return Err(error);
     }
-    Ok(FreeFile {
+    Ok(Spare {
         path,
         file,
         bytes,

@@ -3,7 +3,7 @@
 //!
 //! Locks are taken in this order: `queue`, `log`, `latest`, `pool`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::inline::{INLINE_BYTES_MAX, TakesWrite};
 use super::log::{LogState, ReadPart, Row, Segment, entry_of};
 use super::newest::Newest;
-use super::pool::{FreeFile, Pool};
+use super::pool::{Pool, Spare};
 use super::queue::{Item, Op, Queue};
 use super::reader::scan_segment;
 use super::roll::position;
@@ -192,8 +192,8 @@ impl Shared {
         let mut entries = Vec::with_capacity(parts.len());
         for part in parts {
             entries.push(match part {
-                ReadPart::Hot(entry) => entry,
-                ReadPart::Cold(index, row, segment) => read_cold(partition, index, &row, &segment)?,
+                ReadPart::Cached(entry) => entry,
+                ReadPart::OnDisk(index, row, segment) => read_entry(partition, index, &row, &segment)?,
             });
         }
         Ok(entries)
@@ -201,9 +201,10 @@ impl Shared {
 
     pub(crate) fn read_at_cached(&self, segment: u64, at: u64, bytes: u32) -> Option<Bytes> {
         let (segment, at) = (u32::try_from(segment).ok()?, u32::try_from(at).ok()?);
-        self.log_read().hot(segment, at, bytes)
+        self.log_read().cached_range(segment, at, bytes)
     }
 
+    /// Reads a byte range from the cache or the disk. It verifies the enclosing entry if that is cheap.
     pub(crate) fn read_at(&self, segment: u64, at: u64, bytes: u32) -> Result<Bytes, WalError> {
         let no_segment = || WalError::NoSegment { segment };
         let corrupt = || WalError::Corrupt { segment, at };
@@ -211,7 +212,7 @@ impl Shared {
         let at32 = u32::try_from(at).map_err(|_| corrupt())?;
         let (file, body) = {
             let log = self.log_read();
-            if let Some(slice) = log.hot(id, at32, bytes) {
+            if let Some(slice) = log.cached_range(id, at32, bytes) {
                 return Ok(slice);
             }
             let state = log.segment(id).ok_or_else(no_segment)?;
@@ -224,7 +225,7 @@ impl Shared {
         {
             let (_, body) = read_record(&file, body_at, body_bytes)?;
             let from = usize::try_from(at32 - body_at).expect("usize has at least 32 bits");
-            let slice = body.slice(from..from + usize::try_from(bytes).expect("usize has at least 32 bits"));
+            let slice = body.slice(from..from + bytes as usize);
             // A short slice must not keep a long body in memory.
             return Ok(if slice.len() * 2 < body.len() {
                 Bytes::copy_from_slice(&slice)
@@ -232,7 +233,7 @@ impl Shared {
                 slice
             });
         }
-        let mut buffer = vec![0; usize::try_from(bytes).expect("usize has at least 32 bits")];
+        let mut buffer = vec![0; bytes as usize];
         file.file
             .read_exact_at(&mut buffer, at)
             .map_err(|error| io_error(id, &error))?;
@@ -246,9 +247,6 @@ impl Shared {
         let (file, used) = {
             let log = self.log_read();
             let state = log.segment(id).ok_or_else(no_segment)?;
-            if state.verified {
-                return Ok(());
-            }
             (state.segment.clone(), state.bytes_used)
         };
         let used = usize::try_from(used).expect("segments are at most 1 GiB");
@@ -261,10 +259,29 @@ impl Shared {
         if scan.end != used {
             return Err(corrupt(scan.end));
         }
-        self.log_write().mark_verified(id);
         Ok(())
     }
 
+    /// See [`super::Wal::verify_ranges`].
+    pub(crate) fn verify_ranges(&self, ranges: &[(u64, u32, u32)]) -> Result<(), WalError> {
+        let mut verified = BTreeSet::new();
+        for &(segment, at, bytes) in ranges {
+            let found = u32::try_from(segment).ok().and_then(|id| {
+                let log = self.log_read();
+                let state = log.segment(id)?;
+                Some((state.segment.clone(), state.body_around(at, bytes)?))
+            });
+            if let Some((file, (body_at, body_bytes))) = found
+                && !worth_checking(body_bytes, bytes)
+                && verified.insert((segment, body_at))
+            {
+                read_record(&file, body_at, body_bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// See [`super::Wal::release_segment`].
     pub(crate) fn release_segment(&self, segment: u64) -> Result<bool, WalError> {
         let id = u32::try_from(segment).map_err(|_| WalError::NoSegment { segment })?;
         let (taken, segments) = {
@@ -294,7 +311,7 @@ impl Shared {
         // The rename must be durable before another segment's header overwrites the file.
         self.vfs.sync_dir(&self.dir)?;
         failpoint::hit("release-dir-synced");
-        self.pool.put(FreeFile {
+        self.pool.put(Spare {
             path: free,
             file: segment.file,
             bytes: segment.file_bytes,
@@ -317,10 +334,9 @@ impl Shared {
             let log = self.log_read();
             (log.segment_infos().len(), log.totals())
         };
-        let segments_free = u64::try_from(self.pool.free_files()).expect("a length fits u64");
         WalStats {
-            segments: u64::try_from(segments).expect("a length fits u64"),
-            segments_free,
+            segments: segments as u64,
+            segments_free: self.pool.free_files() as u64,
             file_bytes: segment_bytes + self.pool.free_bytes(),
             entries,
             cached_bytes,
@@ -337,12 +353,12 @@ impl Shared {
     }
 
     pub(crate) fn count_batch(&self, bytes: usize, entries: usize) {
-        self.counters.drains.fetch_add(1, Ordering::Relaxed);
-        let add = |counter: &std::sync::atomic::AtomicU64, more: usize| {
-            counter.fetch_add(u64::try_from(more).expect("a length fits u64"), Ordering::Relaxed);
-        };
-        add(&self.counters.bytes_written, bytes);
-        add(&self.counters.entries_written, entries);
+        let counters = &self.counters;
+        counters.drains.fetch_add(1, Ordering::Relaxed);
+        counters.bytes_written.fetch_add(bytes as u64, Ordering::Relaxed);
+        counters
+            .entries_written
+            .fetch_add(entries as u64, Ordering::Relaxed);
     }
 }
 
@@ -359,7 +375,7 @@ fn read_record(segment: &Segment, body_at: u32, body_bytes: u32) -> Result<(Reco
         at: u64::from(body_at),
     };
     let at = body_at.checked_sub(header_bytes).ok_or_else(corrupt)?;
-    let bytes = usize::try_from(body_bytes).expect("usize has at least 32 bits");
+    let bytes = body_bytes as usize;
     let mut buffer = vec![0; RECORD_HEADER_BYTES + bytes];
     segment
         .file
@@ -374,7 +390,12 @@ fn read_record(segment: &Segment, body_at: u32, body_bytes: u32) -> Result<(Reco
 }
 
 /// Reads an entry from disk, and checks that it has the expected partition and log position.
-fn read_cold(partition: PartitionId, index: u64, row: &Row, segment: &Segment) -> Result<WalEntry, WalError> {
+fn read_entry(
+    partition: PartitionId,
+    index: u64,
+    row: &Row,
+    segment: &Segment,
+) -> Result<WalEntry, WalError> {
     let (record, body) = read_record(segment, row.at, row.bytes)?;
     if record.partition == partition && record.position() == (index, row.term, row.leader) {
         Ok(entry_of(index, row, body))

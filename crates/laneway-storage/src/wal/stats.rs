@@ -42,7 +42,7 @@ pub struct WalStats {
     pub failed: bool,
 }
 
-/// Counters that the writer keeps.
+/// Counters that the writer keeps. A *drain* is one written batch.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) drains: AtomicU64,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -113,11 +114,16 @@ impl WalWriter {
             return WalStep::Idle;
         }
         let mut items = VecDeque::from(items);
-        match self.write(&mut items, committed) {
-            Ok(()) => WalStep::Wrote,
-            Err(error) => {
+        match catch_unwind(AssertUnwindSafe(|| self.write(&mut items, committed))) {
+            Ok(Ok(())) => WalStep::Wrote,
+            Ok(Err(error)) => {
                 self.fail(error, items);
                 WalStep::Failed
+            }
+            // Failing the log stops the node. Otherwise callers would wait for a dead writer forever.
+            Err(panic) => {
+                self.fail(failed("a write panicked"), items);
+                resume_unwind(panic)
             }
         }
     }
@@ -235,7 +241,10 @@ impl WalWriter {
                 },
                 &entry.body,
             );
-            self.metadata.entry(partition).or_default().append(entry.index);
+            let metadata = self.metadata.entry(partition).or_default();
+            let next_max = metadata.last.map_or(1, |last| last.saturating_add(1));
+            assert!(entry.index <= next_max, "a partition's log has no gap");
+            metadata.append(entry.index);
             self.batch.entries.push(BatchEntry {
                 partition,
                 index: entry.index,
@@ -262,6 +271,7 @@ impl WalWriter {
         );
     }
 
+    /// Keeps the dropped entries' segments needed until queue item `sequence` is durable.
     fn defer(&mut self, sequence: u64, unneeded: &[(u32, u64)]) {
         self.deferred.extend(
             unneeded
@@ -273,10 +283,11 @@ impl WalWriter {
     /// Makes room for a record other than an entry, which may use the reserve. If the reserve is used up and
     /// the disk is full, the log fails, because a vote or purge must not be dropped.
     fn make_metadata_room(&mut self, body_bytes: usize) -> Result<(), WriteError> {
-        if self.end() + RECORD_HEADER_BYTES + body_bytes <= file_end(&self.active) {
+        let bytes = RECORD_HEADER_BYTES + body_bytes;
+        if self.end() + bytes <= file_end(&self.active) {
             return Ok(());
         }
-        self.roll(0).map_err(|error| match error {
+        self.roll(bytes).map_err(|error| match error {
             WriteError::Full => {
                 WriteError::Failed(failed("the disk is full and the log's reserve is used up"))
             }
@@ -300,11 +311,11 @@ impl WalWriter {
     fn new_segment_room(&self) -> usize {
         let segment_bytes = self.shared.options.segment_bytes;
         let room = usize::try_from(segment_bytes - reserve_bytes(segment_bytes)).expect("at most 1 GiB");
-        room.saturating_sub(self.head_bytes())
+        room.saturating_sub(self.preamble_bytes())
     }
 
     /// Length of a new segment's header and state record.
-    fn head_bytes(&self) -> usize {
+    fn preamble_bytes(&self) -> usize {
         SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + encode_state(self.metadata.iter()).len()
     }
 
@@ -320,6 +331,8 @@ impl WalWriter {
 
     /// Writes and syncs the current batch, publishes its locations and runs its callbacks.
     fn flush(&mut self) -> Result<(), WalError> {
+        let end = self.end();
+        assert!(end <= file_end(&self.active), "a batch stays within its segment");
         if self.batch.bytes > 0 {
             failpoint::hit("drain-before-write");
             let buffers = self.batch.buffers();
@@ -339,6 +352,8 @@ impl WalWriter {
             self.at += self.batch.bytes;
             self.batch_number += 1;
         }
+        // `at` advances only after a successful sync.
+        assert_eq!(self.at, end, "callbacks run only after the sync");
         self.publish();
         failpoint::hit("drain-published");
         for done in self.batch.reset() {
@@ -400,13 +415,9 @@ impl WalWriter {
     /// Flushes the batch and switches to a new segment with `room` bytes for entries.
     fn roll(&mut self, room: usize) -> Result<(), WriteError> {
         self.flush().map_err(WriteError::Failed)?;
-        let previous = self.active.clone();
-        let segment = self.new_segment(room, Some((previous.id, self.at)))?;
-        self.start_segment(segment);
-        Ok(())
-    }
-
-    fn start_segment(&mut self, (segment, at): (Segment, usize)) {
+        let (previous, batch) = (Some((self.active.id, self.at)), self.batch_number);
+        let id = self.active.id + 1;
+        let (segment, at) = create_segment(&self.shared, id, previous, batch, &self.metadata, room)?;
         let segment = Arc::new(segment);
         self.shared
             .log_write()
@@ -415,22 +426,7 @@ impl WalWriter {
         self.active = segment;
         self.at = at;
         self.batch_number += 1;
-    }
-
-    fn new_segment(
-        &self,
-        room: usize,
-        previous: Option<(u32, usize)>,
-    ) -> Result<(Segment, usize), WriteError> {
-        let id = previous.map_or(1, |(id, _)| id + 1);
-        create_segment(
-            &self.shared,
-            id,
-            previous,
-            self.batch_number,
-            &self.metadata,
-            room,
-        )
+        Ok(())
     }
 
     /// Rejects an append because the disk is full. The partition's later appends would leave a gap, so they

@@ -1,4 +1,6 @@
-//! Read-only queries of the payload index: finding a lane's extents, and scanning all runs.
+//! Read-only queries of the payload index, for readers and maintenance. A *run* locates consecutive messages
+//! of one lane, a *pin* locates one message that outlived its run, and an *extent* is either of them with its
+//! file's id.
 
 use laneway_core::ids::{LaneId, Offset};
 
@@ -12,6 +14,13 @@ impl Index {
 
     pub(crate) fn lanes(&self) -> usize {
         self.lanes.len()
+    }
+
+    /// The backlog files that may hold live messages. A spilled one counts always, because its references are
+    /// unknown while its rows are rebuilt.
+    pub(crate) fn backlog_files_in_use(&self) -> Vec<u64> {
+        let live = self.files().filter(|(_, file)| file.refs > 0 || file.spilled);
+        live.filter_map(|(_, file)| file.id.backlog_number()).collect()
     }
 
     /// The extent of a whole run.
@@ -48,6 +57,7 @@ impl Index {
             .flatten()
             .peekable();
         loop {
+            // Merge the two sorted sequences, taking whichever of the next pin and run starts first.
             let run = runs
                 .peek()
                 .and_then(|run| Some((run.clipped(from, to)?, run.bytes_within(from, to))));

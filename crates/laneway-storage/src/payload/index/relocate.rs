@@ -1,4 +1,6 @@
-//! Updates the payload index when runs move to another file or to the row store.
+//! Updates the payload index when evacuation or compaction has copied messages, or runs spill to the row
+//! store. A *run* locates consecutive messages of one lane. Each run, row and pin is *charged* to its file as
+//! one reference, and a file without references is deleted. So new locations are charged first.
 
 use laneway_core::ids::{LaneId, Offset};
 
@@ -19,13 +21,17 @@ impl Index {
         let Some(runs) = self.lanes.get_mut(&lane) else {
             return;
         };
+        debug_assert!(
+            new.is_sorted_by(|run, next| run.end() == next.first()),
+            "the new runs leave no gap"
+        );
         let before = runs.len();
         let replaced = runs.replace(from..to, old, new);
         self.runs = self.runs + runs.len() - before;
-        for run in &replaced.put {
+        for run in &replaced.added {
             self.charge(run.file, run.bytes);
         }
-        for run in &replaced.gone {
+        for run in &replaced.removed {
             self.uncharge(run.file, run.bytes);
         }
     }
@@ -36,12 +42,14 @@ impl Index {
         let Some(Some(pin)) = self.pins.get_mut(&(lane, run.first())) else {
             return;
         };
+        assert_eq!(run.count, 1, "a pin locates one message");
         let old = std::mem::replace(pin, Pin { run, bytes });
         self.charge(run.file, bytes);
         self.uncharge(old.run.file, old.bytes);
     }
 
-    /// Removes a run from memory once it has a row. Returns `false` if the run has changed or is gone.
+    /// Removes a run from memory once it has a row; the caller moves its charge. Returns `false` if the run
+    /// has changed or is gone.
     pub(crate) fn spill(&mut self, lane: LaneId, run: &Run) -> bool {
         let Some(runs) = self.lanes.get_mut(&lane) else {
             return false;
@@ -105,17 +113,8 @@ impl Index {
         }
         self.live_bytes -= freed;
         // Runs and pins in memory may also refer to the spilled files, so count them again.
-        let mut kept: Vec<(FileSlot, u32)> = Vec::new();
-        for run in self.lanes.values().flat_map(|runs| runs.from(Offset(0))) {
-            if self.file(run.file).spilled {
-                kept.push((run.file, run.bytes));
-            }
-        }
-        for pin in self.pins.values().flatten() {
-            if self.file(pin.run.file).spilled {
-                kept.push((pin.run.file, pin.bytes));
-            }
-        }
+        let is_spilled = |(file, _): &(FileSlot, u32)| self.file(*file).spilled;
+        let kept: Vec<_> = self.runs_and_pins().filter(is_spilled).collect();
         for (file, bytes) in kept {
             self.charge(file, bytes);
         }

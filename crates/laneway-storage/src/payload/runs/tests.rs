@@ -86,7 +86,7 @@ fn pop(list: &mut LaneRuns, head: Offset) -> (Vec<Run>, bool) {
     let mut gone = Vec::new();
     loop {
         let popped = list.pop_below(head);
-        gone.extend(popped.gone);
+        gone.extend(popped.removed);
         if !popped.more {
             return (gone, popped.empty);
         }
@@ -125,8 +125,8 @@ proptest! {
                         first += count;
                     }
                     let replaced = list.replace(Offset(from)..Offset(to), |run| run.first().0 < to, &new);
-                    prop_assert_eq!(&replaced.gone[..], &naive[at..=last]);
-                    prop_assert_eq!(&replaced.put, &new);
+                    prop_assert_eq!(&replaced.removed[..], &naive[at..=last]);
+                    prop_assert_eq!(&replaced.added, &new);
                     naive.splice(at..=last, new);
                 }
                 _ if naive.len() > 1 => {

@@ -1,8 +1,9 @@
-//! Adds spilled runs to the row store so that no two rows hold the same message.
+//! Writes *rows*, the payload locations that are kept in the row store to save memory, so that no two hold
+//! the same message.
 //!
 //! Files can overlap: a snapshot includes messages that were stored after its checkpoint, and the receiver's
-//! log stores them again. Each row is charged to its file, so a row that overwrote another would leave a
-//! charge that is never removed.
+//! log stores them again. Each row is *charged* to its file as a reference. A row that overwrote another
+//! would leak that reference, and the file would never be deleted.
 
 use laneway_core::ids::{LaneId, Offset};
 
@@ -15,7 +16,8 @@ use crate::payload::{PayloadError, PayloadStore};
 use crate::rows::RowChange;
 
 impl PayloadStore {
-    /// Writes and charges the rows for the live parts of a file's blocks. A lane without a head is skipped.
+    /// Writes and charges the rows for the live parts of a file's blocks. `head_of` gives a lane's lowest
+    /// retained offset, or `None` if the lane is deleted.
     pub(in crate::payload) fn add_rows(
         &self,
         number: u64,

@@ -1,5 +1,8 @@
-//! Maintains the spilled runs in the row store: spills files, removes dead rows, rebuilds all rows after a
-//! failure, and updates them when compaction rewrites a file.
+//! Maintains the payload locations in the row store. A *run* locates consecutive messages of one lane, and
+//! *spilling* a backlog file moves its runs from memory to *rows*. This file spills, removes the rows below a
+//! lane's *head* (its lowest retained offset), rebuilds all rows after a failure, and compacts spilled files.
+//!
+//! It runs under the maintenance lock, but unlocks the index for I/O, so heads can move between its steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -24,7 +27,7 @@ impl PayloadStore {
     pub(in crate::payload) fn rows_failed(&self, maintenance: &mut Maintenance, error: &PayloadError) {
         maintenance.rows.failed = true;
         if let PayloadError::Rows(_) = error {
-            maintenance.rows.broken_in = Some(self.shared.rows.generation());
+            maintenance.rows.error_generation = Some(self.shared.rows.generation());
         }
     }
 
@@ -197,6 +200,7 @@ impl PayloadStore {
         {
             let mut index = self.index();
             for ((lane, run), parts) in found.iter().zip(written) {
+                // If the head moved into the run meanwhile, its new rows are stale and must be deleted again.
                 if index.spill(*lane, run) {
                     index.uncharge(slot, run.bytes);
                     for part in &parts {
@@ -219,7 +223,7 @@ impl PayloadStore {
         self.shared.rows_generation.store(REBUILDING, Ordering::Release);
         // Clearing drops the rows of every partition. So do it only if the store itself failed, and no other
         // partition has cleared it since.
-        if maintenance.rows.broken_in == Some(rows.generation()) {
+        if maintenance.rows.error_generation == Some(rows.generation()) {
             rows.clear()?;
         }
         let generation = rows.generation();
@@ -266,9 +270,9 @@ impl PayloadStore {
         // Blocks of an earlier release can overlap within a file.
         rows.sort_by_key(|(lane, row)| (*lane, row.run.first()));
         rows.dedup_by_key(|(lane, row)| (*lane, row.run.first()));
-        let within = |run: &Run| run.file == slot;
+        let is_source = |run: &Run| run.file == slot;
         let mut extents: Vec<_> = rows.iter().map(|(lane, row)| (*lane, row.extent())).collect();
-        extents.extend(self.pinned_extents(within));
+        extents.extend(self.pinned_extents(is_source));
         let Some(new_file) = self.copy(maintenance, extents, &[number])? else {
             return Ok(None);
         };
@@ -284,7 +288,7 @@ impl PayloadStore {
             failpoint::hit("backlog-moved-removed");
             return Err(error);
         }
-        self.relocate_pins(&new_file.entries, new_slot, within);
+        self.relocate_pins(&new_file.entries, new_slot, is_source);
         Ok(Some(new_file))
     }
 

@@ -1,4 +1,4 @@
-//! File system calls on Linux.
+//! How `RealVfs` syncs, preallocates and finds free space on Linux.
 
 use std::fs::File;
 use std::io;
@@ -8,7 +8,7 @@ use rustix::fs::{FallocateFlags, fallocate, fdatasync, statvfs};
 use rustix::io::Errno;
 
 pub(crate) fn sync_data(file: &File) -> io::Result<()> {
-    // `File::sync_data` would silently repeat the call after EINTR.
+    // `File::sync_data` would retry after EINTR, but a failed sync must never be retried.
     Ok(fdatasync(file)?)
 }
 

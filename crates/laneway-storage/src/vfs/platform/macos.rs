@@ -1,4 +1,4 @@
-//! File system calls on macOS.
+//! How `RealVfs` syncs, preallocates and finds free space on macOS.
 
 use std::fs::File;
 use std::io;

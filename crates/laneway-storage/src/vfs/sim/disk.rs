@@ -1,4 +1,7 @@
-//! What is on a simulated disk, and what a crash leaves of it.
+//! The state of the simulated disk behind `SimVfs`, and what a power loss does to it.
+//!
+//! Changes take effect at once, and each leaves an undo record until it is synced: the old directory entry,
+//! or the old content of a sector. A power loss applies all of these records, or a random part of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,12 +15,13 @@ use super::SECTOR_BYTES;
 
 #[derive(Debug, Default)]
 pub(super) struct State {
+    /// The files, by path. Hard links share an inode.
     pub(super) names: BTreeMap<PathBuf, Arc<Inode>>,
     pub(super) dirs: BTreeSet<PathBuf>,
     pub(super) unsynced: Vec<NameChange>,
     pub(super) locks: BTreeSet<PathBuf>,
-    /// Handles of an earlier epoch are dead.
-    pub(super) epoch: u64,
+    /// The number of crashes so far. Files and locks from before the last one are invalid.
+    pub(super) crashes: u64,
     pub(super) operations: u64,
     pub(super) power_off_at: Option<u64>,
     pub(super) off: bool,
@@ -27,7 +31,7 @@ pub(super) struct State {
     pub(super) nonces: u64,
 }
 
-/// A change of the names in one directory; those of one operation share its number and survive together.
+/// The undo record of a directory entry. Those of one operation, such as a rename, are undone together.
 #[derive(Debug)]
 pub(super) struct NameChange {
     pub(super) operation: u64,
@@ -52,31 +56,31 @@ pub(super) struct Content {
     pub(super) durable_len: usize,
     /// Durable content of every sector written since the last sync.
     pub(super) dirty: BTreeMap<usize, Sector>,
-    /// The same of sectors whose sync failed: clean for the kernel, never written to the disk.
-    pub(super) lost: BTreeMap<usize, Sector>,
+    /// Like `dirty`, for sectors whose sync failed. Later syncs skip them, as the kernel does.
+    pub(super) sync_failed: BTreeMap<usize, Sector>,
 }
 
 impl State {
-    /// Counts an operation. `Err` once the power is off; `Ok(true)` if it goes off with this very operation.
-    pub(super) fn operation(&mut self) -> io::Result<bool> {
-        self.alive()?;
+    /// Counts a write or sync. Returns `Ok(true)` if the power fails during it, and an error if it was off.
+    pub(super) fn begin_operation(&mut self) -> io::Result<bool> {
+        self.check_power()?;
         let number = self.operations;
         self.operations += 1;
         self.off = self.power_off_at.is_some_and(|at| number >= at);
         Ok(self.off)
     }
 
-    pub(super) fn alive(&self) -> io::Result<()> {
-        if self.off { Err(power_is_off()) } else { Ok(()) }
+    pub(super) fn check_power(&self) -> io::Result<()> {
+        fail_if(self.off)
     }
 
     pub(super) fn used_bytes(&self) -> u64 {
         let sum: usize = self.names.values().map(|inode| inode.lock().bytes.len()).sum();
-        u64::try_from(sum).expect("a length fits u64")
+        sum as u64
     }
 
-    pub(super) fn room_for(&self, more: usize) -> io::Result<()> {
-        let more = u64::try_from(more).expect("a length fits u64");
+    pub(super) fn check_space(&self, more: usize) -> io::Result<()> {
+        let more = more as u64;
         match self.disk_bytes {
             Some(disk) if more > 0 && self.used_bytes() + more > disk => {
                 Err(io::ErrorKind::StorageFull.into())
@@ -85,7 +89,7 @@ impl State {
         }
     }
 
-    pub(super) fn put_name(&mut self, path: &Path, inode: Option<Arc<Inode>>) {
+    pub(super) fn set_name(&mut self, path: &Path, inode: Option<Arc<Inode>>) {
         let before = match inode {
             Some(inode) => self.names.insert(path.to_owned(), inode),
             None => self.names.remove(path),
@@ -97,9 +101,7 @@ impl State {
         });
     }
 
-    /// Takes what is in a directory along. The names of directories are durable at once. Those of the files
-    /// in it stay what they were, durable or not: they are entries of the directory, which the renaming does
-    /// not touch.
+    /// Renames a directory, durably at once. Unsynced entries in it stay unsynced.
     pub(super) fn rename_dir(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let moved = |path: &Path| path.strip_prefix(from).ok().map(|rest| to.join(rest));
         if self.names.contains_key(to) || self.dirs.contains(to) {
@@ -121,12 +123,13 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn lose_names(&mut self, coin: Option<&mut Coin>) -> u64 {
+    /// Undoes unsynced directory changes, and returns how many. Without `rng`, it undoes all.
+    pub(super) fn undo_unsynced_names(&mut self, rng: Option<&mut Rng>) -> u64 {
         let mut lost = 0;
         let changes = std::mem::take(&mut self.unsynced);
-        // A journal keeps an unbroken run from the start.
+        // A file system's journal commits in order, so only the oldest changes can survive.
         let operations: BTreeSet<u64> = changes.iter().map(|change| change.operation).collect();
-        let kept = coin.map_or(0, |coin| coin.below(operations.len() + 1));
+        let kept = rng.map_or(0, |rng| rng.below(operations.len() + 1));
         let first_lost = operations.iter().nth(kept).copied().unwrap_or(u64::MAX);
         for change in changes
             .into_iter()
@@ -143,7 +146,7 @@ impl State {
     }
 
     pub(super) fn file(&self, path: &Path) -> io::Result<Arc<Inode>> {
-        self.alive()?;
+        self.check_power()?;
         self.names
             .get(path)
             .cloned()
@@ -158,10 +161,10 @@ impl Inode {
 }
 
 impl Content {
-    /// Remembers what is durable of the sectors of `[from, to)`.
-    pub(super) fn soil(&mut self, from: usize, to: usize) {
+    /// Saves the durable content of the sectors of `[from, to)` before they change.
+    pub(super) fn mark_dirty(&mut self, from: usize, to: usize) {
         for number in from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES) {
-            if let Some(durable) = self.lost.remove(&number) {
+            if let Some(durable) = self.sync_failed.remove(&number) {
                 self.dirty.insert(number, durable);
             } else if !self.dirty.contains_key(&number) {
                 let start = (number * SECTOR_BYTES).min(self.bytes.len());
@@ -174,9 +177,8 @@ impl Content {
     }
 
     pub(super) fn resize(&mut self, bytes: usize) {
-        let (low, high) = (self.bytes.len().min(bytes), self.bytes.len().max(bytes));
         if bytes < self.bytes.len() {
-            self.soil(low, high);
+            self.mark_dirty(bytes, self.bytes.len());
         }
         self.bytes.resize(bytes, 0);
     }
@@ -186,22 +188,23 @@ impl Content {
         if end > self.bytes.len() {
             self.resize(end);
         }
-        self.soil(at, end);
+        self.mark_dirty(at, end);
         self.bytes[at..end].copy_from_slice(buffer);
     }
 
-    /// How many sectors were lost, and whether others were kept.
-    pub(super) fn lose(&mut self, mut coin: Option<&mut Coin>) -> (u64, bool) {
-        let mut toss = |()| coin.as_mut().is_some_and(|coin| coin.below(2) == 1);
-        let len = if toss(()) {
+    /// Reverts unsynced sectors: a random half with `rng`, or else all. Returns how many, and whether the
+    /// file is torn, which means that others survived.
+    pub(super) fn undo_unsynced_writes(&mut self, mut rng: Option<&mut Rng>) -> (u64, bool) {
+        let mut survives = || rng.as_mut().is_some_and(|rng| rng.below(2) == 1);
+        let len = if survives() {
             self.bytes.len()
         } else {
             self.durable_len
         };
-        let mut old = std::mem::take(&mut self.lost);
+        let mut old = std::mem::take(&mut self.sync_failed);
         let dirty = std::mem::take(&mut self.dirty);
-        let soiled = old.len() + dirty.len();
-        old.extend(dirty.into_iter().filter(|_| !toss(())));
+        let unsynced = old.len() + dirty.len();
+        old.extend(dirty.into_iter().filter(|_| !survives()));
         let lost = old.len();
         self.bytes.resize(len, 0);
         for (number, durable) in old {
@@ -210,16 +213,16 @@ impl Content {
             self.bytes[start..end].copy_from_slice(&durable[..end - start]);
         }
         self.durable_len = len;
-        let torn = lost > 0 && lost < soiled;
-        (u64::try_from(lost).expect("a length fits u64"), torn)
+        let torn = lost > 0 && lost < unsynced;
+        (lost as u64, torn)
     }
 }
 
 /// A small deterministic generator (splitmix64).
 #[derive(Debug)]
-pub(super) struct Coin(pub(super) u64);
+pub(super) struct Rng(pub(super) u64);
 
-impl Coin {
+impl Rng {
     pub(super) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -229,11 +232,14 @@ impl Coin {
     }
 
     pub(super) fn below(&mut self, bound: usize) -> usize {
-        let bound = u64::try_from(bound).expect("a length fits u64");
+        let bound = bound as u64;
         usize::try_from(self.next() % bound).expect("below a usize")
     }
 }
 
-pub(super) fn power_is_off() -> io::Error {
-    io::Error::other("simulated power is off")
+pub(super) fn fail_if(power_is_off: bool) -> io::Result<()> {
+    if power_is_off {
+        return Err(io::Error::other("simulated power is off"));
+    }
+    Ok(())
 }

@@ -1,4 +1,5 @@
-//! One partition's part of the in-memory index: a row for each unpurged entry, and its newest bodies.
+//! One partition's part of the WAL's in-memory index: a *row* that locates each unpurged entry, and a cache
+//! of the newest bodies. Entries are added when they are queued, so their segment can still be [`PENDING`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -49,7 +50,7 @@ impl PartitionLog {
     pub(crate) fn recovered(purged: Option<LogPosition>, first: u64, rows: VecDeque<Row>) -> Self {
         let after_purged = purged.map_or(0, |(index, _, _)| index.saturating_add(1));
         let first = if rows.is_empty() { after_purged } else { first };
-        let cached_first = first + count(rows.len());
+        let cached_first = first + rows.len() as u64;
         Self {
             purged,
             first,
@@ -61,7 +62,7 @@ impl PartitionLog {
 
     /// Index of the next entry.
     pub(super) fn next(&self) -> u64 {
-        self.first.saturating_add(count(self.rows.len()))
+        self.first.saturating_add(self.rows.len() as u64)
     }
 
     pub(super) fn row(&self, index: u64) -> Option<&Row> {
@@ -84,7 +85,7 @@ impl PartitionLog {
     }
 
     pub(crate) fn entries(&self) -> u64 {
-        count(self.rows.len())
+        self.rows.len() as u64
     }
 
     pub(crate) fn last(&self) -> Option<LogPosition> {
@@ -115,25 +116,31 @@ pub(crate) fn entry_of(index: u64, row: &Row, body: Bytes) -> WalEntry {
     }
 }
 
+/// Removes the last entry from the rows and both views of the cache, and counts it in `unneeded`.
 pub(super) fn pop_last(
     log: &mut PartitionLog,
-    hot: &mut BTreeMap<(u32, u32), Bytes>,
+    by_location: &mut BTreeMap<(u32, u32), Bytes>,
     unneeded: &mut Unneeded,
 ) {
     let Some(row) = log.rows.pop_back() else { return };
     add_unneeded(unneeded, row.segment);
     // The cache either ends at the last row, or is empty and starts after it.
     match log.cached.pop_back() {
-        Some(cached) => uncache(&cached, &mut log.cached_bytes, hot),
+        Some(cached) => uncache(&cached, &mut log.cached_bytes, by_location),
         None => log.cached_first = log.next(),
     }
 }
 
-pub(super) fn uncache(cached: &Cached, cached_bytes: &mut u64, hot: &mut BTreeMap<(u32, u32), Bytes>) {
-    *cached_bytes -= cost(&cached.body);
-    hot.remove(&(cached.segment, cached.at));
+pub(super) fn uncache(
+    cached: &Cached,
+    cached_bytes: &mut u64,
+    by_location: &mut BTreeMap<(u32, u32), Bytes>,
+) {
+    *cached_bytes -= memory_bytes(&cached.body);
+    by_location.remove(&(cached.segment, cached.at));
 }
 
+/// Counts one dropped entry of `segment`, which can be released once all its entries are durably dropped.
 pub(super) fn add_unneeded(unneeded: &mut Unneeded, segment: u32) {
     if segment == PENDING {
         // It has no segment yet. The writer accounts for it when `mark_written` returns `false`.
@@ -145,10 +152,6 @@ pub(super) fn add_unneeded(unneeded: &mut Unneeded, segment: u32) {
     }
 }
 
-pub(super) fn cost(body: &Bytes) -> u64 {
-    count(body.len()) + CACHED_OVERHEAD_BYTES
-}
-
-pub(super) fn count(len: usize) -> u64 {
-    u64::try_from(len).expect("a length fits u64")
+pub(super) fn memory_bytes(body: &Bytes) -> u64 {
+    body.len() as u64 + CACHED_OVERHEAD_BYTES
 }

@@ -4,10 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use laneway_core::ids::{LaneId, Offset};
-use laneway_storage::payload::{PayloadCut, PayloadError, PayloadStore};
+use laneway_core::time::WallTime;
+use laneway_storage::codec::push_frame;
+use laneway_storage::payload::{PayloadCut, PayloadError, PayloadStore, WalBlock};
 use laneway_storage::vfs::{SimVfs, Vfs};
+use laneway_storage::wal::{EntryLocation, WalEntry};
 
 use super::world::{OPTIONS, Op, P, SPILLING, World};
+use crate::wal::support::entry;
 
 const DIR: &str = "/d/backlog";
 
@@ -312,4 +316,40 @@ fn damaged_segment_is_not_copied_to_a_file_with_a_good_checksum() {
     assert!(world.store.evacuate(location.segment).unwrap().clear);
     assert_eq!(world.store.damaged(), []);
     world.check();
+}
+
+#[test]
+fn long_entry_damaged_after_a_verification_is_not_copied() {
+    let mut world = World::new(OPTIONS);
+    // The message is too small a part of its entry for a read to verify it.
+    let mut body = Vec::new();
+    push_frame(&mut body, "t", None, None, &[1; 100]);
+    let bytes = u32::try_from(body.len()).unwrap();
+    body.resize(100_000, 0);
+    let long = WalEntry {
+        body: body.into(),
+        ..entry(0, 1, 0)
+    };
+    world.wal.append(P, vec![long, entry(1, 1, 2000)], Box::new(drop));
+    world.writer.step();
+    let EntryLocation {
+        segment, body_at: at, ..
+    } = world.wal.locate(P, 0).unwrap();
+    world.store.stored(
+        LaneId(1),
+        Offset(0),
+        1,
+        WallTime(1),
+        WalBlock { segment, at, bytes },
+    );
+    world.wal.verify_segment(segment).unwrap();
+
+    let (path, at) = (world.wal.segment_path(segment), usize::try_from(at).unwrap() + 50);
+    world.vfs.corrupt(&path, at, &[2]);
+    assert!(world.store.export(Path::new("/d")).is_err());
+    assert!(world.store.evacuate(segment).is_err());
+    assert!(world.wal.verify_segment(segment).is_err());
+    assert_eq!(world.store.damaged()[0].file, path);
+    world.vfs.corrupt(&path, at, &[1]);
+    assert_eq!(world.store.evacuate(segment).unwrap().messages, 1);
 }

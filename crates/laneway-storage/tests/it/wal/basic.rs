@@ -1,9 +1,10 @@
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_storage::vfs::{Crash, Vfs};
-use laneway_storage::wal::{EntryLocation, WalError, WalOpenError, WalOptions, WalStep};
+use laneway_storage::vfs::{Crash, SimVfs, Vfs};
+use laneway_storage::wal::{EntryLocation, Wal, WalError, WalOpenError, WalOptions, WalStep};
 
 use super::support::*;
 
@@ -391,6 +392,27 @@ fn failed_sync_fails_the_log_for_good() {
     vfs.crash(Crash::Synced);
     drop(node);
     assert_eq!(Node::open(&vfs, SMALL).unwrap().dump(), found);
+}
+
+#[test]
+fn panic_in_the_writer_fails_the_log() {
+    let (wal, _) = Wal::open(Arc::new(SimVfs::new()), DIR.into(), SMALL).unwrap();
+    wal.barrier(Box::new(|_| panic!("a bug")));
+    // Closing joins the writer's thread.
+    wal.close();
+    assert!(matches!(wal.failure(), Some(WalError::Failed { .. })));
+}
+
+#[test]
+fn largest_votes_stay_within_their_segments() {
+    // The state record grows until a new segment has only its reserve left, which is shorter than a vote.
+    let mut node = Node::new(SMALL);
+    for partition in 0..20 {
+        node.vote(PartitionId(partition), &[7; 1024]).unwrap();
+    }
+    let vfs = node.vfs.clone();
+    drop(node);
+    assert_eq!(Node::open(&vfs, SMALL).unwrap().recovery.partitions.len(), 20);
 }
 
 #[test]
