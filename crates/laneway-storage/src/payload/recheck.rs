@@ -1,7 +1,7 @@
 //! Retries a failed payload read during maintenance. If the row store had lost locations, they are rebuilt
 //! first. If the read still fails, the store reports itself unreadable, so that another replica can lead.
 
-use parking_lot::MutexGuard;
+use std::sync::{MutexGuard, PoisonError};
 
 use super::read::{Budget, Span};
 use super::{Maintenance, PayloadError, PayloadStore};
@@ -64,6 +64,9 @@ impl PayloadStore {
     }
 
     fn failed_read(&self) -> MutexGuard<'_, Option<FailedRead>> {
-        self.shared.failed_read.lock()
+        self.shared
+            .failed_read
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
