@@ -169,8 +169,7 @@ struct Handle {
     /// The writer of a log without threads, which [`Wal::step`] drives.
     undriven: Mutex<Option<WalWriter>>,
     /// The writer of a log with threads. The writer thread owns it.
-    /// Its poisoning tells the writer's thread that a write on another thread panicked.
-    threaded: OnceLock<Weak<std::sync::Mutex<WalWriter>>>,
+    threaded: OnceLock<Weak<Mutex<WalWriter>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -200,7 +199,7 @@ impl Wal {
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.to_owned()).spawn(run)
         };
-        let writer = Arc::new(std::sync::Mutex::new(writer));
+        let writer = Arc::new(Mutex::new(writer));
         drop(wal.handle.threaded.set(Arc::downgrade(&writer)));
         let for_writer = Arc::clone(&shared);
         let write = move || WalWriter::run(&writer, &for_writer);

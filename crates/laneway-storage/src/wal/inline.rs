@@ -1,7 +1,7 @@
 //! Lets a thread that has nothing else to do write the log, which saves waking the writer's thread and being
 //! woken by it.
 
-use std::sync::{Mutex, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 use super::Wal;
@@ -24,9 +24,9 @@ impl Wal {
     /// that is at work, it looks at the queue again before it sleeps.
     pub fn write_inline(&self) {
         let writer = self.handle.threaded.get().and_then(Weak::upgrade);
-        match writer.as_deref().map(Mutex::try_lock) {
-            Some(Ok(mut writer)) => drop(writer.step()),
-            _ => self.wake_writer(),
+        match writer.as_ref().and_then(|writer| writer.try_lock()) {
+            Some(mut writer) => drop(writer.step()),
+            None => self.wake_writer(),
         }
     }
 

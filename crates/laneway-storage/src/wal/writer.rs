@@ -85,15 +85,8 @@ impl WalWriter {
     }
 
     /// The writer thread's loop, until the log closes or fails. [`super::Wal::write_inline`] also writes.
-    pub(crate) fn run(writer: &std::sync::Mutex<Self>, shared: &Shared) {
-        let step = || match writer.lock() {
-            Ok(mut writer) => writer.step(),
-            Err(poisoned) => {
-                let error = failed("a write panicked");
-                poisoned.into_inner().fail(error, VecDeque::new());
-                WalStep::Failed
-            }
-        };
+    pub(crate) fn run(writer: &parking_lot::Mutex<Self>, shared: &Shared) {
+        let step = || writer.lock().step();
         while step() != WalStep::Failed {
             if !shared.wait() {
                 // The log is closing: write the remaining committed positions.
