@@ -1,9 +1,10 @@
 //! Runs background tasks: starts one again after a panic, counts its failures, and ends all at shutdown.
 //!
-//! [`Task`] lists them. A task is either a round that the runner repeats (`rounds`), or a loop of its own.
+//! [`Task`] names them. A task is either a round that the runner repeats (`rounds`), which returns its
+//! errors, or a loop of its own, which passes them to [`report_error`] or [`report_request_error`].
 //!
 //! A panic drops what the task held, as a crash of the node would. Tasks keep their progress in replicated
-//! state, a partition's leader finishes a transaction that stays prepared, and no lock heeds poisoning.
+//! state, and a partition's leader finishes a transaction that stays prepared.
 
 mod backoff;
 mod health;
@@ -22,9 +23,9 @@ use futures_util::future::{BoxFuture, FutureExt};
 use laneway_raft::Peers;
 use laneway_replica::Replicas;
 use laneway_replica::clock::Clock;
-use laneway_replica::internal::{Fence, ReplicaTask, StartTask, Supervise};
+use laneway_replica::internal::{ErrorSink, Fence, ReplicaTask, StartTask, Supervise, TASK_ERRORS};
 use laneway_replica::partition::PartitionHandle;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -34,6 +35,7 @@ use self::health::Health;
 pub use self::health::TaskStats;
 pub(crate) use self::rounds::Next;
 pub use self::task::Task;
+pub use laneway_replica::internal::{report_error, report_request_error};
 
 const RESTART_PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -67,12 +69,12 @@ impl Runner {
     /// While the cluster is fenced, tasks that change clients' data start no round, and their failures do not
     /// count.
     pub(crate) fn pause_while(&self, fence: watch::Receiver<Option<Fence>>) {
-        self.state().fence = Some(fence);
+        self.state.lock().fence = Some(fence);
     }
 
     /// The fence, if it stops `task` now.
     fn fence_of(&self, task: Task) -> Option<watch::Receiver<Option<Fence>>> {
-        let state = self.state();
+        let state = self.state.lock();
         let fence = state.fence.as_ref().filter(|_| task.changes_client_data())?;
         fence.borrow().is_some().then(|| fence.clone())
     }
@@ -92,7 +94,7 @@ impl Runner {
             let mut backoff = RESTART_PAUSE;
             loop {
                 let started = Instant::now();
-                let run = AssertUnwindSafe(async { start().await });
+                let run = AssertUnwindSafe(runner.count_errors(task, async { start().await }));
                 if run.catch_unwind().await.is_ok() {
                     return;
                 }
@@ -100,7 +102,7 @@ impl Runner {
                     backoff = RESTART_PAUSE;
                 }
                 // The panic hook has logged the reason and the location, but does not know the task.
-                if runner.state().health.entry(task).or_default().panicked() {
+                if runner.state.lock().health.entry(task).or_default().panicked() {
                     tracing::error!(
                         task = task.name(),
                         "a background task panicked and will be restarted"
@@ -111,19 +113,30 @@ impl Runner {
         })
     }
 
+    /// Makes [`report_error`] within `future` count for `task`.
+    pub(crate) fn count_errors<F: Future>(
+        &self,
+        task: Task,
+        future: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let runner = self.clone();
+        let sink: ErrorSink = Box::new(move |error| runner.record_failure(task, error));
+        TASK_ERRORS.scope(sink, future)
+    }
+
     /// Notes how one round of a task ended. Failures are warned of only once they last.
     pub fn record(&self, task: Task, result: Result<(), impl Display>) {
         match result {
             Ok(()) => {
                 let now = self.clock.wall_us();
-                self.state().health.entry(task).or_default().succeeded(now);
+                self.state.lock().health.entry(task).or_default().succeeded(now);
             }
             Err(error) => self.record_failure(task, &error),
         }
     }
 
     fn record_failure(&self, task: Task, error: &dyn Display) {
-        if self.fence_of(task).is_none() && self.state().health.entry(task).or_default().failed() {
+        if self.fence_of(task).is_none() && self.state.lock().health.entry(task).or_default().failed() {
             tracing::warn!(task = task.name(), %error, "a background task keeps failing");
         } else {
             tracing::debug!(task = task.name(), %error, "a background task failed");
@@ -132,7 +145,7 @@ impl Runner {
 
     /// The figures of every task, also of those that this node does not run.
     pub fn stats(&self) -> Vec<(Task, TaskStats)> {
-        let state = self.state();
+        let state = self.state.lock();
         let stats = |task: &Task| state.health.get(task).map(|health| health.stats);
         Task::ALL
             .iter()
@@ -186,16 +199,12 @@ impl Runner {
 
     /// Aborts every task that the runner has spawned.
     pub(crate) fn stop(&self) {
-        let spawned = std::mem::take(&mut self.state().spawned);
+        let spawned = std::mem::take(&mut self.state.lock().spawned);
         spawned.iter().for_each(JoinHandle::abort);
     }
 
     fn keep(&self, spawned: JoinHandle<()>) {
-        self.state().spawned.push(spawned);
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        self.state.lock().spawned.push(spawned);
     }
 }
 

@@ -295,6 +295,9 @@ impl Node {
                 self.inner.replicas.data_dir.display()
             ));
         }
+        if self.inner.replicas.has_maintenance_panicked() {
+            return Some("disk maintenance panicked: report the logged panic, and restart".to_owned());
+        }
         let error = self.inner.replicas.wal.failure()?;
         Some(format!(
             "{error}: everything acknowledged is on disk; fix the disk and restart"

@@ -13,6 +13,8 @@ use laneway_core::ids::PartitionId;
 use laneway_replica::Replicas;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::api::ErrorClass;
+use crate::background::report_request_error;
 use crate::routing::{Route, RouteTable, Router};
 
 /// How often to check for work, and how long to wait after an error.
@@ -129,7 +131,8 @@ impl<'a, Cursor: Copy> Pass<'a, Cursor> {
     }
 
     /// Ends a turn that failed. The partition is tried again later, while the others go on.
-    pub(crate) fn retry(&mut self, error: String) {
+    pub(crate) fn retry(&mut self, class: ErrorClass, error: String) {
+        report_request_error(class, format_args!("{}: {error}", self.operation));
         let now = Instant::now();
         if let Some(turn) = self.turns.front_mut() {
             (turn.ready, turn.error) = (now + POLL, Some(error));

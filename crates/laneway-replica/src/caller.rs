@@ -1,4 +1,5 @@
-//! A request's reply channel, which tells "never proposed" from "outcome unknown".
+//! The reply channel between a task that submits a request and the replica's actor. When a request times out,
+//! the channel knows whether it was never proposed, and so is safe to retry, or has an unknown outcome.
 
 use std::fmt;
 use std::sync::Arc;
@@ -140,7 +141,7 @@ impl<A> Waiting<A> {
 
 /// The Raft group that a request went to, for error messages.
 pub trait WhoseOutcome: fmt::Display + Sync {
-    /// The error of a request that was not proposed.
+    /// The error of a request that no leader accepted, so that it was never proposed.
     fn not_taken_up(&self) -> RequestError;
 }
 

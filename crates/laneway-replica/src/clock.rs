@@ -1,4 +1,5 @@
-//! The `Clock` trait, and how a leader derives each entry's stamps from it. See `docs/internals/time.md`.
+//! The [`Clock`] trait, and how a leader derives each entry's *stamps* from it: the wall time, and a
+//! monotonic lease time. Replicas read only those, so they agree on the time. See `docs/internals/time.md`.
 
 mod cluster;
 mod platform;
@@ -105,7 +106,9 @@ impl LeaderClock {
     fn wall(&self, clock: &dyn Clock, mono: u64) -> WallTime {
         let last = self.last.wall.0;
         let elapsed = mono.saturating_sub(self.last_mono);
-        let slowest = last.saturating_add(elapsed - elapsed / 20).max(last + 1);
+        let slowest = last
+            .saturating_add(elapsed - elapsed / 20)
+            .max(last.saturating_add(1));
         let fastest = if self.can_jump_now(clock, mono) {
             u64::MAX
         } else {
@@ -205,6 +208,11 @@ impl TimeKeeper {
     pub(crate) fn next(&mut self, clock: &dyn Clock) -> Option<Stamps> {
         let stamps = self.peek(clock)?;
         let leader = self.leader.as_mut()?;
+        let last = leader.last;
+        assert!(
+            stamps.lease >= last.lease && stamps.wall.0 >= last.wall.0.saturating_add(1),
+            "stamps must advance: {stamps:?} after {last:?}"
+        );
         let off = clock.wall_us().abs_diff(stamps.wall.0);
         if off > WARN_OFFSET_US && !leader.warned {
             leader.warned = true;

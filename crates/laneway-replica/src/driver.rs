@@ -42,7 +42,7 @@ pub(crate) use open::{Recovery, Start, recover};
 pub(crate) use proposals::Proposal;
 
 /// An actor's stop reason after a snapshot was installed. The supervisor reopens such a replica at once.
-pub(crate) const SNAPSHOT_PLACED: &str = "a snapshot was put in place";
+pub(crate) const SNAPSHOT_INSTALLED: &str = "a snapshot was put in place";
 
 /// Waits for the reply to one request.
 pub(crate) type Caller<R> = crate::caller::Caller<At<<R as Replica>::Reply>>;
@@ -277,7 +277,7 @@ fn on_raft<R: Replica>(replica: &mut R, message: FsmMsg) {
         FsmMsg::ProposalFailed { proposal, definite } => proposals::failed(replica, proposal, definite),
         FsmMsg::LeadershipChanged(leadership) => leadership::changed(replica, leadership),
         FsmMsg::Checkpoint { reply } => drop(reply.send(replica.driver().checkpoint.clone())),
-        FsmMsg::SnapshotPlaced => leadership::stop(replica, SNAPSHOT_PLACED.to_owned()),
+        FsmMsg::SnapshotPlaced => leadership::stop(replica, SNAPSHOT_INSTALLED.to_owned()),
         FsmMsg::Stopped { reason } => {
             replica.on_event(Event::GroupStopped { reason: &reason });
             leadership::stop(replica, format!("raft group stopped: {reason}"));

@@ -1,5 +1,5 @@
-//! Tracks which log entries the archive lacks, so that they are not purged before they are uploaded
-//! (shipped). Every replica holds them, because any may lead next.
+//! Tracks which log entries are not yet *shipped*, that is, uploaded to the archive. Maintenance *holds*
+//! those back from purging, up to a size limit. Every replica does so, because any may lead next.
 
 use laneway_core::ids::PartitionId;
 use laneway_storage::wal::Wal;

@@ -42,18 +42,12 @@ enum Line {
 /// Why there is no journal to read.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The journal is turned off.
     #[error(
         "this node keeps no journal: set debug_journal_bytes_max in [storage] of its file and start it again; what it applied before is not told"
     )]
     Off,
     #[error("there is no partition {partition}: this cluster has {partitions}, from 0")]
-    NoPartition {
-        /// The requested partition.
-        partition: u16,
-        /// The cluster's partition count.
-        partitions: usize,
-    },
+    NoPartition { partition: u16, partitions: usize },
     #[error("the journal cannot be read: {0}")]
     Io(#[from] io::Error),
 }

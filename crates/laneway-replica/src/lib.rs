@@ -2,9 +2,10 @@
 //! maintenance.
 //!
 //! A partition's actor *plans* each request into a command, batches queued commands into one entry and
-//! proposes it. Once the entry is committed, the actor applies it to its machine, updates the stores and
-//! replies. The catalog works the same way, and `driver` holds what both share. Start reading at
-//! [`Replicas`].
+//! proposes it. Once the entry is committed, the actor applies it to its *machine* (the deterministic state
+//! in `laneway-core`), updates its *stores* (payloads and dedup rows) and replies. The catalog works the same
+//! way, and `driver` holds what both share. Start reading at [`Replicas`]; `docs/glossary.md` defines the
+//! terms.
 //!
 //! **Invariants.** Only an actor changes its machine. No handler waits for a commit. No reply, not even a
 //! rejection, rests on uncommitted state. A timeout before proposing is a definite rejection; after it, the

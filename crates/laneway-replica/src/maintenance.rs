@@ -1,7 +1,8 @@
 //! Disk maintenance: writes checkpoints and snapshots, purges the log, recycles WAL segments, compacts
 //! backlog files and watches the free space. See `docs/internals/snapshots.md` and `payload-store.md`.
 //!
-//! It runs in rounds on its own thread, because it blocks on files. In the simulation it is a task.
+//! It runs in rounds on its own thread, because it blocks on files. In the simulation it is a task. A panic
+//! stops the node: it may leave a store's index half changed, and a later round could then delete live data.
 
 mod checkpoint;
 mod purge;
@@ -11,7 +12,7 @@ mod snapshot;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -121,7 +122,6 @@ pub(crate) struct Work {
     pub storage: Arc<StorageOptions>,
     pub catalog: AnyReplica,
     pub(crate) table: Arc<PartitionTable>,
-    pub runtime: tokio::runtime::Handle,
     /// Bytes of checkpoint files, for status.
     pub checkpoint_bytes: Arc<AtomicU64>,
 }
@@ -129,14 +129,14 @@ pub(crate) struct Work {
 /// The handle of the maintenance thread.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
-    stop: Mutex<Option<mpsc::Sender<()>>>,
     worker: Mutex<Option<Worker>>,
     snapshots: Arc<SnapshotHub>,
 }
 
 #[derive(Debug)]
 enum Worker {
-    Thread(JoinHandle<()>),
+    /// Dropping the sender ends the thread.
+    Thread(JoinHandle<()>, mpsc::Sender<()>),
     Task(tokio::task::AbortHandle),
 }
 
@@ -146,55 +146,64 @@ impl Maintenance {
         let (sender, snapshot_requests) = unbounded_channel();
         let snapshots = Arc::clone(&work.catalog.context().snapshots);
         snapshots.connect(sender);
-        let worker = if work.vfs.blocks() {
-            let runtime = work.runtime.clone();
-            let run = move || Round::new(work, snapshot_requests).run(&runtime, &stopped);
+        let mut maintainer = Maintainer::new(work, snapshot_requests);
+        let worker = if maintainer.work.vfs.blocks() {
+            let runtime = tokio::runtime::Handle::current();
+            let run = move || {
+                while stopped.recv_timeout(ROUND_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    runtime.block_on(maintainer.step());
+                }
+            };
             let thread = std::thread::Builder::new().name("maintenance".to_owned());
-            Worker::Thread(thread.spawn(run)?)
+            Worker::Thread(thread.spawn(run)?, stop)
         } else {
-            let mut round = Round::new(work, snapshot_requests);
             let run = async move {
                 loop {
                     tokio::time::sleep(ROUND_INTERVAL).await;
-                    round.step().await;
+                    maintainer.step().await;
                 }
             };
             Worker::Task(tokio::spawn(run).abort_handle())
         };
         Ok(Self {
-            stop: Mutex::new(Some(stop)),
             worker: Mutex::new(Some(worker)),
             snapshots,
+        })
+    }
+
+    /// Whether the worker has ended without [`Self::stop`], which only a panic causes.
+    pub(crate) fn has_panicked(&self) -> bool {
+        self.worker.lock().as_ref().is_some_and(|worker| match worker {
+            Worker::Thread(thread, _) => thread.is_finished(),
+            Worker::Task(task) => task.is_finished(),
         })
     }
 
     /// Blocks until the thread has finished its current round.
     pub(crate) fn stop(&self) {
         self.snapshots.disconnect();
-        drop(self.stop.lock().take());
         let worker = self.worker.lock().take();
-        let ended = match worker {
-            Some(Worker::Thread(thread)) => thread.join(),
-            Some(Worker::Task(task)) => {
-                task.abort();
-                Ok(())
+        match worker {
+            Some(Worker::Thread(thread, stop)) => {
+                drop(stop);
+                // A panic was logged when it happened.
+                drop(thread.join());
             }
-            None => Ok(()),
-        };
-        if ended.is_err() {
-            tracing::error!("the maintenance thread had panicked");
+            Some(Worker::Task(task)) => task.abort(),
+            None => {}
         }
     }
 }
 
 /// The state that maintenance keeps from one round to the next.
-struct Round {
+struct Maintainer {
     work: Work,
     /// The hosted partitions as of the start of the round, and then the catalog.
     replicas: Vec<AnyReplica>,
     snapshot_requests: UnboundedReceiver<SnapshotRequest>,
     last_checkpoint: HashMap<PartitionId, Instant>,
-    needs_full: HashMap<PartitionId, bool>,
+    /// The replicas whose last checkpoint failed.
+    needs_full: HashSet<PartitionId>,
     checkpoint_bytes: HashMap<PartitionId, u64>,
     last_retain: Instant,
     /// Each replica's applied index in the last periods, oldest first.
@@ -208,7 +217,7 @@ struct Round {
 
 /// Why a maintenance step failed.
 #[derive(Debug, thiserror::Error)]
-enum RoundError {
+enum StepError {
     #[error("its actor does not respond")]
     NoActor,
     #[error(transparent)]
@@ -227,7 +236,7 @@ enum RoundError {
     NotExported(String),
 }
 
-impl RoundError {
+impl StepError {
     /// Whether a segment is corrupt, so that a retry would fail too.
     fn is_damage(&self) -> bool {
         matches!(
@@ -237,29 +246,20 @@ impl RoundError {
     }
 }
 
-impl Round {
+impl Maintainer {
     fn new(work: Work, snapshot_requests: UnboundedReceiver<SnapshotRequest>) -> Self {
         Self {
             work,
             replicas: Vec::new(),
             snapshot_requests,
             last_checkpoint: HashMap::new(),
-            needs_full: HashMap::new(),
+            needs_full: HashSet::new(),
             checkpoint_bytes: HashMap::new(),
             last_retain: Instant::now(),
             applied_indexes: VecDeque::new(),
             scrubs: Scrubs::default(),
             damaged_segments: HashSet::new(),
             last_errors: HashMap::new(),
-        }
-    }
-
-    fn run(&mut self, runtime: &tokio::runtime::Handle, stopped: &Receiver<()>) {
-        loop {
-            match stopped.recv_timeout(ROUND_INTERVAL) {
-                Err(RecvTimeoutError::Timeout) => runtime.block_on(self.step()),
-                Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
-            }
         }
     }
 
@@ -311,7 +311,8 @@ impl Round {
         self.checkpoints().await;
         self.recycle().await;
         self.compact(&partitions).await;
-        self.scrubs.round(partitions.iter());
+        self.scrubs
+            .round(&partitions, &self.work.catalog.context().snapshots);
     }
 
     async fn checkpoints(&mut self) {
@@ -326,6 +327,7 @@ impl Round {
         }
     }
 
+    /// Whether the replica has changed, and a checkpoint is urgent, worthwhile by size, or due by time.
     fn needs_checkpoint(&self, replica: &AnyReplica, is_urgent: bool) -> bool {
         let (handle, storage) = (replica.handle(), &self.work.storage);
         let mut has_grown = false;
@@ -341,20 +343,20 @@ impl Round {
             && (is_urgent || has_grown || last.is_none_or(|last| last.elapsed() >= interval))
     }
 
-    fn record_checkpoint(&mut self, partition: PartitionId, outcome: Result<u64, RoundError>) {
+    fn record_checkpoint(&mut self, partition: PartitionId, outcome: Result<u64, StepError>) {
         self.last_checkpoint.insert(partition, Instant::now());
         match outcome {
             Ok(bytes) => {
-                self.needs_full.insert(partition, false);
+                self.needs_full.remove(&partition);
                 self.checkpoint_bytes.insert(partition, bytes);
                 let sum = self.checkpoint_bytes.values().sum();
                 self.work.checkpoint_bytes.store(sum, Ordering::Relaxed);
             }
             // The replica's files were replaced, so this checkpoint is obsolete.
-            Err(RoundError::Superseded) => {}
+            Err(StepError::Superseded) => {}
             Err(error) => {
                 // A delta could miss the rows of the failed attempt, so the next checkpoint is a full one.
-                self.needs_full.insert(partition, true);
+                self.needs_full.insert(partition);
                 tracing::warn!(%partition, %error, "checkpoint not written, the log is kept");
             }
         }
@@ -383,16 +385,13 @@ impl Round {
 
     /// Whether the WAL has reached `wal_segments_max`.
     fn is_wal_at_limit(&self) -> bool {
-        self.segments_in_use() >= self.work.storage.wal_segments_max as usize
-    }
-
-    fn segments_in_use(&self) -> usize {
-        self.work.wal.segments().len()
+        self.work.wal.segments().len() >= self.work.storage.wal_segments_max as usize
     }
 
     /// Releases purged segments. While the WAL is at its limit, it evacuates their live payloads to do so.
     async fn recycle(&mut self) {
         let forks = Arc::clone(&self.work.catalog.context().forks);
+        // A split's new partition may need any segment until it is open.
         let Some(forked) = forks.settled() else { return };
         let partitions = self.work.table.hosted();
         let mut disks = Vec::with_capacity(partitions.len());
@@ -451,13 +450,13 @@ impl Round {
             self.log_failure(
                 "compact backlog files",
                 partition.id,
-                outcome.err().map(RoundError::from),
+                outcome.err().map(StepError::from),
             );
         }
     }
 
     /// Logs a step's failure, unless it is the same as last time.
-    fn log_failure(&mut self, chore: &'static str, partition: PartitionId, failure: Option<RoundError>) {
+    fn log_failure(&mut self, chore: &'static str, partition: PartitionId, failure: Option<StepError>) {
         let Some(error) = failure else {
             self.last_errors.remove(&(chore, partition));
             return;
@@ -476,7 +475,7 @@ fn recycle_segment(
     stores: &[Arc<Stores>],
     segment: u64,
     no_new_store: impl Fn() -> bool,
-) -> Result<bool, RoundError> {
+) -> Result<bool, StepError> {
     let mut clear = true;
     for stores in stores {
         clear &= stores.payloads.evacuate(segment)?.clear;

@@ -1,4 +1,4 @@
-//! Why a replica cannot be opened.
+//! Why a partition or the catalog cannot be opened from disk. The messages tell an operator what to do.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,6 @@ use laneway_storage::dedup::DedupError;
 use laneway_storage::payload::{PayloadError, PayloadOpenError};
 use laneway_storage::wal::WalError;
 
-/// Why a partition or the catalog cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Its checkpoint cannot be read.
@@ -42,7 +41,6 @@ pub enum OpenError {
         .dir.display()
     )]
     LogTooShort {
-        /// The log's directory.
         dir: PathBuf,
         partition: PartitionId,
         checkpoint: u64,
@@ -66,11 +64,7 @@ pub enum OpenError {
         "the data of partition {partition} in {} was written under another identity; put the identity file back that belongs to this data directory",
         .dir.display()
     )]
-    OtherIdentity {
-        /// The partition's directory.
-        dir: PathBuf,
-        partition: PartitionId,
-    },
+    OtherIdentity { dir: PathBuf, partition: PartitionId },
     /// The group has other members, but this node was started without peers.
     #[error(
         "partition {partition} has members on other nodes ({nodes:?}), and this node was started as a cluster of its own; start it with `laneway serve` and the cluster file that lists them under [[nodes]]"

@@ -1,4 +1,5 @@
-//! Collects the log positions that a request's response is based on, for callers that want to check them.
+//! Collects the log positions that a request's response is based on. The simulation compares each response
+//! with the log at those positions, to check that it rests on committed state.
 
 use std::cell::RefCell;
 

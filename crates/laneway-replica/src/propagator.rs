@@ -1,7 +1,8 @@
-//! Copies catalog changes, such as new queues and consumer groups, into every partition's log.
+//! Background tasks that copy catalog changes, such as new queues and consumer groups, into every partition's
+//! log, and then drop the catalog's *tombstones*, its records of deletions.
 //!
-//! It keeps no state: each partition stores the catalog version that it has reached, and the catalog lists
-//! the changes since then. So it simply resumes after a crash.
+//! They keep no state: each partition stores the catalog version that it has reached, and the catalog lists
+//! the changes since then. So they simply resume after a crash.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,6 +20,7 @@ use laneway_raft::run_blocking;
 
 use crate::catalog::CatalogHandle;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::internal::report_request_error;
 use crate::partition::table::PartitionTable;
 use crate::partition::{Ask, LaneVisitor, PartitionHandle, Running};
 
@@ -43,7 +45,7 @@ pub(crate) async fn propagate(catalog: Arc<CatalogHandle>, partition: Arc<Partit
         let serving = || partition.serving.load(Ordering::Acquire);
         while serving() && *partition.catalog_version.borrow() < target {
             if let Err(error) = propagate_batch(&catalog, &partition).await {
-                tracing::debug!(partition = %partition.id, %error, "catalog change not taken yet");
+                report_request_error(error.class, format_args!("{partition}: {error}"));
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
@@ -276,9 +278,11 @@ pub(crate) async fn forget_tombstones(catalog: Arc<CatalogHandle>, partitions: A
             let catalog = catalog.machine();
             catalog.tombstones_up_to(up_to).len() + catalog.group_tombstones_up_to(up_to).len()
         };
-        if tombstones > TOMBSTONES_KEPT {
-            // It will be tried again at the next change.
-            drop(catalog.propose(CatalogCommand::ForgetTombstones { up_to }).await);
+        // After an error, it is tried again at the next change.
+        if tombstones > TOMBSTONES_KEPT
+            && let Err(error) = catalog.propose(CatalogCommand::ForgetTombstones { up_to }).await
+        {
+            report_request_error(error.class, error);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Readiness: how much each consumer could claim from a partition.
-//!
-//! Every replica publishes it as it applies its log. It is only a hint that tells gateways where to claim.
+//! *Readiness*: how much each consumer could *claim* (lease) from a partition. Every replica publishes it as
+//! it applies its log. It is only a hint, which tells the node's long polls when to wake and which partition
+//! to ask.
 
 use std::sync::Arc;
 

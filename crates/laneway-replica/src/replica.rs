@@ -1,5 +1,6 @@
 //! The context that a replica runs in, and the steps of opening one: find its files, complete a switch to a
-//! snapshot, check its log and start its Raft group. `driver/open.rs` calls them in that order.
+//! received snapshot, check its log and start its Raft group. `driver/open.rs` calls them in that order. A
+//! *generation* is the directory that a replica runs on; see `docs/internals/snapshots.md`.
 
 mod forks;
 
@@ -86,8 +87,8 @@ impl ReplicaFiles {
     ) -> Result<(Self, Generation), FileError> {
         let generation = Generation::find(&*context.vfs, &context.dir)?;
         // A process killed between a rename and its sync leaves a name that a power loss could still undo.
-        let forked = generation.restart.and_then(|_| context.dir.parent());
-        for dir in forked.into_iter().chain([&*context.dir, &*generation.dir]) {
+        let new_parent = generation.restart.and_then(|_| context.dir.parent());
+        for dir in new_parent.into_iter().chain([&*context.dir, &*generation.dir]) {
             match context.vfs.sync_dir(dir) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     let file = dir.to_owned();

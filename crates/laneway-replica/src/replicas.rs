@@ -1,10 +1,10 @@
 //! [`Replicas`], the entry point of this crate: finds a node's replicas by id, and shuts them down in order.
 
-mod fence;
 mod forks;
 mod hosting;
 mod memory;
 mod recovery;
+mod stale_routes;
 mod start;
 
 use std::path::PathBuf;
@@ -52,7 +52,7 @@ pub struct Replicas {
     tasks: OnceLock<Vec<JoinHandle<()>>>,
     table: Arc<PartitionTable>,
 
-    context: ReplicaContext,
+    pub(crate) context: ReplicaContext,
     /// Held while a replica is opened or dropped. True once the node is shutting down.
     hosting: tokio::sync::Mutex<bool>,
 }
@@ -176,6 +176,12 @@ impl Replicas {
             .into_iter()
             .filter_map(|partition| partition.stores().ok());
         stores.any(|stores| stores.payloads.is_unreadable())
+    }
+
+    /// Whether disk maintenance has ended in a panic. The node must then stop.
+    #[doc(hidden)]
+    pub fn has_maintenance_panicked(&self) -> bool {
+        self.maintenance.has_panicked()
     }
 
     /// First step of a shutdown: stops restarting actors. Groups still run, so leadership can be transferred.

@@ -1,7 +1,8 @@
-//! Holds the snapshots that this node sends, and installs those that it receives.
+//! Holds the snapshots that this node sends, and installs those that it receives, on behalf of Raft.
 //!
-//! The maintenance thread writes a snapshot's files. A held snapshot keeps the log after it from being
-//! purged, so it is released when it is idle or the disk is low. See `docs/internals/snapshots.md`.
+//! The maintenance thread writes a snapshot's files. *Sealing* verifies them and lists them in an *offer*.
+//! The snapshot is then *held* for receivers, which keeps the log after it from being purged, so it is
+//! released when it is idle or the disk is low. See `docs/internals/snapshots.md`.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -18,7 +19,7 @@ use laneway_storage::snapshot::{Generation, IncomingSnapshot, OutgoingSnapshot, 
 use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::Wal;
 use laneway_storage::{DamagedFile, FileError};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -51,17 +52,24 @@ impl ReplicaDisk {
         Arc::clone(&self.lock).lock_owned().await
     }
 
+    fn assert_locked(&self) {
+        assert!(self.lock.try_lock().is_err(), "the file lock must be held");
+    }
+
     /// Rejects further writes until the replica is opened again.
     pub(crate) fn supersede(&self) {
+        self.assert_locked();
         self.superseded.store(true, Ordering::Release);
     }
 
     pub(crate) fn is_superseded(&self) -> bool {
+        self.assert_locked();
         self.superseded.load(Ordering::Acquire)
     }
 
     /// Allows writes again, and returns the new open count.
     pub(crate) fn mark_opened(&self) -> u64 {
+        self.assert_locked();
         self.superseded.store(false, Ordering::Release);
         self.open_count.fetch_add(1, Ordering::AcqRel) + 1
     }
@@ -150,10 +158,6 @@ impl HeldSnapshot {
 }
 
 impl SnapshotHub {
-    fn outgoing(&self) -> MutexGuard<'_, HashMap<PartitionId, Outgoing>> {
-        self.outgoing.lock()
-    }
-
     /// Sets the channel to the maintenance thread. Without it, requests for a new snapshot fail.
     pub(crate) fn connect(&self, sender: mpsc::UnboundedSender<SnapshotRequest>) {
         *self.sender.lock() = Some(sender);
@@ -165,7 +169,7 @@ impl SnapshotHub {
 
     /// The last index that may be purged, because a snapshot's receiver needs the entries after it.
     pub(crate) fn purge_limit(&self, partition: PartitionId) -> Option<u64> {
-        let outgoing = self.outgoing();
+        let outgoing = self.outgoing.lock();
         let state = outgoing.get(&partition)?;
         let held = state.held.as_ref().map(|held| held.index());
         state.building.into_iter().chain(held).min()
@@ -173,19 +177,19 @@ impl SnapshotHub {
 
     /// The replica was deleted, and its snapshots with it.
     pub(crate) fn forget(&self, partition: PartitionId) {
-        self.outgoing().remove(&partition);
+        self.outgoing.lock().remove(&partition);
     }
 
     /// Whether the log of any partition is held.
     pub(crate) fn holds_any(&self) -> bool {
-        let mut outgoing = self.outgoing();
+        let mut outgoing = self.outgoing.lock();
         outgoing.retain(|_, state| state.building.is_some() || state.held.is_some());
         !outgoing.is_empty()
     }
 
     /// Records the index of the snapshot that is being built, or with `None` that building has ended.
     pub(crate) fn set_building(&self, partition: PartitionId, index: Option<u64>) {
-        self.outgoing().entry(partition).or_default().building = index;
+        self.outgoing.lock().entry(partition).or_default().building = index;
     }
 
     /// Fails if there are damaged files, because the snapshot would replace the receiver's intact copy. After
@@ -206,11 +210,17 @@ impl SnapshotHub {
         Ok(())
     }
 
+    /// The partition has no damaged file any more, so later damage gets the whole wait again.
+    pub(crate) fn forget_damage(&self, partition: PartitionId) {
+        self.damaged.lock().remove(&partition);
+    }
+
     /// Releases the expired snapshots, or `all`. Those of groups that this node no longer leads expire soon.
     pub(crate) fn release_expired(&self, all: bool, leads: impl Fn(PartitionId) -> bool) {
         self.damaged.lock().retain(|partition, _| leads(*partition));
         let expired: Vec<(PartitionId, Arc<HeldSnapshot>)> = self
-            .outgoing()
+            .outgoing
+            .lock()
             .iter_mut()
             .filter_map(|(partition, state)| {
                 if let Some(held) = state.held.as_ref().filter(|_| !leads(*partition)) {
@@ -240,7 +250,7 @@ impl SnapshotHub {
         if let Some(held) = self.held(partition) {
             // This replica has installed a newer snapshot meanwhile, which restarted its log.
             if is_outdated(held.index()) {
-                self.outgoing().entry(partition).or_default().held = None;
+                self.outgoing.lock().entry(partition).or_default().held = None;
                 tracing::info!(%partition, index = held.index(), "released an outgoing snapshot: the entries after it were purged");
                 held.remove(partition);
             }
@@ -252,17 +262,17 @@ impl SnapshotHub {
         if is_outdated(found.offer().applied.0) {
             return found.remove();
         }
-        self.outgoing().entry(partition).or_default().held = Some(HeldSnapshot::new(found));
+        self.outgoing.lock().entry(partition).or_default().held = Some(HeldSnapshot::new(found));
         Ok(())
     }
 
     fn held(&self, partition: PartitionId) -> Option<Arc<HeldSnapshot>> {
-        self.outgoing().get(&partition)?.held.clone()
+        self.outgoing.lock().get(&partition)?.held.clone()
     }
 
     fn put(&self, partition: PartitionId, held: Arc<HeldSnapshot>) {
         let old = {
-            let mut outgoing = self.outgoing();
+            let mut outgoing = self.outgoing.lock();
             let state = outgoing.entry(partition).or_default();
             state.building = None;
             state.held.replace(held)
@@ -435,7 +445,7 @@ impl SnapshotStore for ReplicaSnapshots {
                 disk.check_not_reopened(opened_as)?;
                 let placed = place(&vfs, partition, &received)?;
                 if placed {
-                    disk.superseded.store(true, Ordering::Release);
+                    disk.supersede();
                 }
                 Ok::<bool, String>(placed)
             };

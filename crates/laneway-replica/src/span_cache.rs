@@ -1,4 +1,5 @@
-//! Caches the transaction ids of each leased batch, a *span*, so that an ack finds its offsets in memory.
+//! Caches the transaction ids of each leased batch, a *span*. An ack names its messages by those ids, and
+//! this finds their offsets without reading the disk. The spans of tracing (`spans.rs`) are unrelated.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

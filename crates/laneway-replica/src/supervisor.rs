@@ -11,7 +11,7 @@ use ractor::rpc::CallResult;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent};
 
 use crate::catalog::CatalogHandle;
-use crate::driver::{Common, Handle, SNAPSHOT_PLACED, Start, recover};
+use crate::driver::{Common, Handle, SNAPSHOT_INSTALLED, Start, recover};
 use crate::partition::{OpenError, PartitionHandle};
 use crate::replica::ReplicaContext;
 
@@ -174,7 +174,7 @@ impl SupervisorState {
             shut_down_group(replica.handle().detach(None));
             return;
         }
-        if reason == SNAPSHOT_PLACED {
+        if reason == SNAPSHOT_INSTALLED {
             tracing::info!(partition = %replica.id(), "partition opens on a snapshot");
             restart_after(Duration::ZERO, myself.clone(), replica);
             return;

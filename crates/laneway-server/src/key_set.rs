@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use laneway_client::Downloader;
 use laneway_http::{Auth, KeyWaiters};
+use laneway_node::background::report_error;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
@@ -38,10 +39,12 @@ pub(crate) async fn keep_fresh(auth: Auth, mut waiters: KeyWaiters, endpoint: Do
             }
             Ok(None) => {
                 warn!(url = %endpoint, "the response is not a JWKS with a signing key; keeping the current keys");
+                report_error("the response is not a JWKS with a signing key");
                 RETRY_DELAY
             }
             Err(error) => {
                 warn!(%error, "cannot fetch the JWKS; keeping the current keys");
+                report_error(error);
                 RETRY_DELAY
             }
         };

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use laneway_client::Downloader;
 use laneway_node::Node;
-use laneway_node::background::Task;
+use laneway_node::background::{Task, report_error};
 use tokio::task::JoinSet;
 use tracing::{error, info};
 
@@ -22,7 +22,7 @@ pub(crate) struct Reloader {
 impl Reloader {
     pub(crate) fn start(initial: Setup, node: Node) -> Self {
         if let Some(certificates) = initial.http.certificates.clone() {
-            let watch = move || certificates.clone().watch();
+            let watch = move || certificates.clone().watch_reporting(|error| report_error(error));
             tokio::spawn(node.background().supervise(Task::Certificates, watch));
         }
         let endpoint = initial.jwks.clone();

@@ -89,6 +89,12 @@ impl Certificates {
 
     /// Keeps reloading the files. Polling also sees the symlink swaps of Kubernetes volumes.
     pub async fn watch(self: Arc<Self>) {
+        self.watch_reporting(|_| ()).await;
+    }
+
+    /// [`Self::watch`], which passes each repeated failure to `report`.
+    #[doc(hidden)]
+    pub async fn watch_reporting(self: Arc<Self>, report: fn(&FileError)) {
         let (mut failures, mut logged) = (0_u32, None);
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
@@ -105,6 +111,7 @@ impl Certificates {
                 }
                 Err(_) => continue,
             }
+            logged.iter().for_each(report);
             self.reload_failed.store(logged.is_some(), Relaxed);
         }
     }

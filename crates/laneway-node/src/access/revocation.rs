@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::keys::CACHE_TTL;
 use super::{Access, Principal};
 use crate::api::RequestError;
-use crate::background::Task;
+use crate::background::{Task, report_request_error};
 
 /// The keys with waiting polls. Removing a sender wakes them.
 #[derive(Debug, Default)]
@@ -61,7 +61,11 @@ impl Access {
         loop {
             let expires = self.cache.valid_until(id);
             sleep_until(expires.map_or_else(Instant::now, |expires| expires - half)).await;
-            let is_valid = matches!(timeout(half, self.confirm(id)).await, Ok(Ok(Some(_))));
+            let confirmed = timeout(half, self.confirm(id)).await;
+            if let Ok(Err(error)) = &confirmed {
+                report_request_error(error.class, error);
+            }
+            let is_valid = matches!(confirmed, Ok(Ok(Some(_))));
             let mut watched = self.watched.lock();
             if !is_valid || watched.get(&id).is_none_or(watch::Sender::is_closed) {
                 watched.remove(&id);

@@ -135,7 +135,10 @@ impl Runner {
                 }
                 Err(error) => Next::after(backoff.next_pause()).despite(Some(error)),
             };
-            self.record(task, next.error.map_or(Ok(()), Err));
+            // A round that outlives its leadership is expected to fail.
+            if next.error.is_none() || leadership.as_ref().is_none_or(|now| now.borrow().is_self) {
+                self.record(task, next.error.map_or(Ok(()), Err));
+            }
             next.wait.await;
         }
     }
@@ -145,14 +148,13 @@ impl Runner {
 impl Runner {
     /// Makes one more round of `task` panic.
     pub fn inject_panic(&self, task: Task) {
-        self.state().injected_panics.push(task);
+        self.state.lock().injected_panics.push(task);
     }
 
     fn panic_if_injected(&self, task: Task) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(at) = state.injected_panics.iter().position(|other| *other == task) {
             state.injected_panics.remove(at);
-            // The lock is still held, so this also leaves a poisoned mutex behind.
             panic!("a test made {} panic", task.name());
         }
     }

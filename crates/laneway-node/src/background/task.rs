@@ -1,4 +1,4 @@
-//! The table of all background tasks. `docs/metrics.md` says what each one does.
+//! The names of the runner's tasks. `docs/metrics.md` says what each one does.
 
 macro_rules! tasks {
     ($($variant:ident = $name:literal,)*) => {

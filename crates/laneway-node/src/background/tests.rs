@@ -3,13 +3,17 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use laneway_core::ids::PartitionId;
 use laneway_raft::Leadership;
+use laneway_replica::internal::PipelineFaults;
+use laneway_replica::options::NodeSettings;
 use laneway_replica::seams::Seams;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::health::Health;
-use super::{Next, Runner, Task, TaskStats};
+use super::{Next, Runner, Task, TaskStats, report_error, report_request_error};
 use crate::Node;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::internal::test_util::{Cluster, eventually, one_partition};
@@ -44,6 +48,22 @@ async fn loop_is_restarted_after_each_panic_until_it_returns() {
     assert_eq!((stats.failures, stats.panics, stats.last_success), (8, 8, None));
 }
 
+#[tokio::test]
+async fn loop_counts_its_own_errors_but_no_expected_rejection() {
+    let runner = runner();
+    let outer = || async {
+        report_error("the disk failed");
+        report_request_error(ErrorClass::Unavailable, "no leader");
+        report_request_error(ErrorClass::Overloaded, "at the quota");
+        let inner = || async { report_request_error(ErrorClass::Internal, "a corrupt file") };
+        runner.supervise(Task::MaxWait, inner).await;
+        report_error("the disk failed again");
+    };
+    runner.supervise(TASK, outer).await;
+    let failures = [TASK, Task::MaxWait].map(|task| stats(&runner, task).failures);
+    assert_eq!(failures, [2, 1]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn error_backs_off_and_partial_failure_does_not() {
     let runner = runner();
@@ -70,7 +90,7 @@ async fn rounds_run_only_on_the_leader_and_are_not_cancelled() {
             sleep(SECOND * 2).await;
             *rounds += 1;
             finished.store(*rounds, SeqCst);
-            Ok(Next::after(Duration::ZERO))
+            Ok(Next::after(Duration::ZERO).despite(Some(unavailable())))
         })
     });
     // The last round of each term ends after it. The second term counts from 0 again.
@@ -81,6 +101,8 @@ async fn rounds_run_only_on_the_leader_and_are_not_cancelled() {
         sleep(SECOND * 60).await;
         assert_eq!(finished.load(SeqCst), rounds);
     }
+    let failures = stats(&runner, TASK).failures;
+    assert_eq!(failures, 1, "only the round that ended within its term counts");
 }
 
 #[tokio::test(start_paused = true)]
@@ -139,6 +161,62 @@ async fn every_round_of_a_single_node_succeeds() {
     ] {
         eventually(async || stats(node.background(), task).last_success).await;
     }
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn task_that_cannot_write_its_file_counts_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, _) = Node::start(one_partition(dir.path())).await.unwrap();
+    let failures = || stats(node.background(), Task::ClockGuard).failures;
+    assert_eq!(failures(), 0);
+    let file = dir.path().join("clock");
+    while std::fs::create_dir(&file).is_err() {
+        std::fs::remove_file(&file).unwrap();
+    }
+    for minute in 0.. {
+        assert!(minute < 200, "no error was counted");
+        tokio::time::pause();
+        tokio::time::advance(SECOND * 60).await;
+        tokio::time::resume();
+        sleep(SECOND / 20).await;
+        if failures() > 0 {
+            break;
+        }
+    }
+    node.shutdown().await;
+}
+
+#[derive(Debug)]
+struct PanicInSnapshot;
+
+impl PipelineFaults for PanicInSnapshot {
+    fn is_eager(&self) -> bool {
+        false
+    }
+
+    fn reject(&self, _: PartitionId, _: usize) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
+    fn export_delay(&self) -> Option<Duration> {
+        panic!("a test made maintenance panic")
+    }
+}
+
+#[tokio::test]
+async fn panic_of_maintenance_stops_the_node() {
+    let (dir, mut settings) = (tempfile::tempdir().unwrap(), NodeSettings::default());
+    settings.pipeline_faults = Some(Arc::new(PanicInSnapshot));
+    let (node, _) = Node::start_with(one_partition(dir.path()), settings)
+        .await
+        .unwrap();
+    assert_eq!(node.failure(), None);
+    let failure = tokio::select! {
+        () = async { loop { drop(node.backup().await); sleep(SECOND / 10).await; } } => unreachable!(),
+        failure = eventually(async || node.failure()) => failure,
+    };
+    assert!(failure.contains("maintenance panicked"), "{failure}");
     node.shutdown().await;
 }
 

@@ -14,6 +14,7 @@ use laneway_raft::{NodeIntroduction, PeerView, Peers, run_blocking};
 use tokio::sync::watch;
 
 use super::Cluster;
+use crate::background::report_error;
 use crate::routing::Verb;
 
 /// Between two looks at peers that have not answered.
@@ -50,7 +51,7 @@ pub(super) async fn found_or_join(cluster: Arc<Cluster>, peers: Peers) {
         };
         if let Err(error) = join(&cluster, &peers, cluster_id, voters).await {
             tracing::error!(%error, "the identity cannot be written: this node stays out of the cluster");
-            return;
+            return report_error(error);
         }
     }
     let identity = local.identity();
@@ -70,6 +71,7 @@ pub(super) async fn found_or_join(cluster: Arc<Cluster>, peers: Peers) {
     for group in initial.filter_map(|id| cluster.replicas.group(id)) {
         if let Err(error) = group.initialize(voters.clone()).await {
             tracing::error!(%error, "cannot bootstrap a group");
+            report_error(error);
         }
     }
 }

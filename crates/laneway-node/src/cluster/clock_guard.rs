@@ -16,6 +16,7 @@ use laneway_storage::{failpoint, wal};
 use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::background::report_error;
 use crate::identity::write_whole;
 
 /// Holds the last trusted time: microseconds since 1970, and a checksum.
@@ -168,7 +169,7 @@ impl ClockGuard {
             )
         });
         if let Err(error) = saved.await.map_err(io::Error::other).and_then(|saved| saved) {
-            tracing::debug!(%error, "cannot save the current time");
+            report_error(format_args!("cannot save the current time: {error}"));
         }
     }
 

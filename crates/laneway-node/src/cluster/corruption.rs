@@ -17,6 +17,7 @@ use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
 
 use super::Cluster;
+use crate::background::report_request_error;
 use crate::routing::{Confirm, Verb};
 
 /// The marker file.
@@ -126,8 +127,9 @@ async fn missing_messages(cluster: &Cluster, partition: &Arc<PartitionHandle>) -
     }
     loop {
         let committed = loop {
-            if let Ok(index) = cluster.router.at_group(partition.id, Confirm).await {
-                break index;
+            match cluster.router.at_group(partition.id, Confirm).await {
+                Ok(index) => break index,
+                Err(error) => report_request_error(error.class, error),
             }
             tokio::time::sleep(POLL).await;
         };

@@ -16,6 +16,7 @@ use super::Cluster;
 use super::change::Change;
 use super::placement::Mover;
 use super::repair::Repair;
+use crate::background::report_error;
 use crate::identity::write_whole;
 use crate::routing::join::join_all;
 use crate::routing::liveness::Health;
@@ -80,7 +81,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn 
                 && id != PartitionId::CATALOG
                 && let Err(error) = maintenance.cluster.replicas.open_empty(id).await
             {
-                tracing::debug!(partition = %id, %error, "cannot open a replica yet");
+                report_error(error);
             }
             maintenance.maintain_group(id, health).await;
         }
@@ -142,7 +143,7 @@ impl Maintenance {
         match noted.map_err(std::io::Error::other).and_then(|noted| noted) {
             Ok(()) => self.saved_voter_count = Some(fewest),
             // A full disk: it is tried again in the next round.
-            Err(error) => tracing::debug!(%error, "cannot save the voter count"),
+            Err(error) => report_error(format_args!("cannot save the voter count: {error}")),
         }
     }
 
@@ -177,6 +178,9 @@ impl Maintenance {
         }
         if let Err(why) = outcome {
             tracing::info!(partition = %id, why, "membership or leadership change failed, will retry");
+            if group.leadership().is_self {
+                report_error(why);
+            }
             self.not_before.insert(id, Instant::now() + PAUSE_AFTER_FAILURE);
         }
     }

@@ -11,6 +11,7 @@ use laneway_storage::vfs::Vfs;
 
 use super::Cluster;
 use crate::api::ClusterChange;
+use crate::background::{report_error, report_request_error};
 use crate::identity::write_whole;
 
 /// Lists the nodes still to add, one per line.
@@ -52,6 +53,7 @@ pub(super) async fn add_pending_nodes(cluster: Arc<Cluster>) {
             }
             if let Err(error) = cluster.change_cluster(ClusterChange::AddNode(node)).await {
                 tracing::info!(node, %error, "cannot add a node yet, will retry");
+                report_request_error(error.class, error);
                 continue;
             }
             pending.retain(|other| *other != node);
@@ -61,6 +63,7 @@ pub(super) async fn add_pending_nodes(cluster: Arc<Cluster>) {
                 run_blocking(vfs, move || save(&*replicas.vfs, &replicas.data_dir, &left)).await
             {
                 tracing::warn!(%error, "cannot save the pending nodes");
+                report_error(error);
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -12,6 +12,7 @@ use super::step::Step;
 use super::task::{Task, TaskStatus};
 use super::{DeadLetters, Kind, START};
 use crate::api::{ErrorClass, RequestError};
+use crate::background::report_request_error;
 use crate::pacing::{self, POLL, Pass};
 
 const BATCH_ROWS_MAX: usize = 250;
@@ -37,8 +38,8 @@ impl DeadLetters {
     async fn drive(&self, id: u128) {
         if let Err(error) = Box::pin(self.run_once(id)).await {
             let note = |task: &mut Task| task.failure = Some(error.message.clone());
-            let saved = self.update(id, &note).await.is_ok();
-            tracing::debug!(%error, saved, "a dead-letter task will be retried");
+            drop(self.update(id, &note).await);
+            report_request_error(error.class, &error);
             sleep(POLL).await;
         }
     }
@@ -118,7 +119,7 @@ impl DeadLetters {
                         // Leave room for clients.
                         rows_limit = rows_max.div_ceil(2);
                     }
-                    pass.retry(error.message);
+                    pass.retry(error.class, error.message);
                 }
             }
             if saved.elapsed() >= SAVE_INTERVAL {

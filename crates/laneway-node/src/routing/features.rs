@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::{AtLeader, Router, Verb};
 use crate::api::{ErrorClass, ErrorCode, FeatureSupport, RequestError};
+use crate::background::{report_error, report_request_error};
 
 /// The level is a registry entry, which binaries of every level can read.
 const TABLE: Table = tables::FEATURE_LEVEL;
@@ -184,12 +185,12 @@ impl Router {
             match self.stored_level() {
                 Some((level, _)) if level > pinned => match self.pin(level).await {
                     Ok(support) => pinned = support.min,
-                    Err(error) => tracing::debug!(error, "cannot pin the feature level yet"),
+                    Err(error) => report_error(error),
                 },
                 Some(_) => {}
                 None if self.replicas.leads(PartitionId::CATALOG) => {
                     if let Err(error) = self.raise_level(RaiseLevel::IfUnset).await {
-                        tracing::debug!(%error, "cannot set the feature level yet");
+                        report_request_error(error.class, error);
                     }
                 }
                 None => pause = BOOTSTRAP_POLL,

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{AtLeader, Router};
 use crate::api::RequestError;
+use crate::background::report_request_error;
 use crate::memory::{MemoryCharge, MemoryKind};
 
 /// How often a node that is full tells the leaders of its groups.
@@ -85,7 +86,10 @@ impl Router {
             .map(|group| timeout(REPORT_EVERY, report(group)))
             .collect();
         // The next round repeats a report that failed.
-        drop(join_all(reports).await);
+        let replies = join_all(reports).await;
+        for error in replies.into_iter().flatten().filter_map(Result::err) {
+            report_request_error(error.class, error);
+        }
     }
 
     /// What fills this node's memory for stored state, if that is full.

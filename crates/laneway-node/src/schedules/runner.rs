@@ -18,7 +18,7 @@ use super::delivery::Target;
 use super::progress::Progress;
 use super::{Missed, Schedules, Stored, Timing, wall_time};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::background::{Runner, Task};
+use crate::background::{Runner, Task, report_request_error};
 use crate::pacing::POLL;
 
 /// A longer delay is an outage, after which `missed` applies. A shorter one, such as a failover, skips no
@@ -310,6 +310,7 @@ impl Driver {
     async fn on_failure(&mut self, error: RequestError) -> Duration {
         self.schedules.counters.failures.fetch_add(1, Ordering::Relaxed);
         self.failures = self.failures.saturating_add(1);
+        report_request_error(error.class, &error);
         let is_transient = matches!(error.class, ErrorClass::Unavailable | ErrorClass::OutcomeUnknown);
         if !is_transient || self.failures >= ATTEMPTS_BEFORE_REPORT {
             if let Some((stored, _)) = &self.current {

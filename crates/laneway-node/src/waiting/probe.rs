@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Query, Waiters};
 use crate::api::RequestError;
+use crate::background::report_request_error;
 use crate::routing::AtLeader;
 
 /// Between two probes while the local replica keeps up.
@@ -108,6 +109,7 @@ impl Waiters {
                 },
             )
             .await
+            .inspect_err(|error| report_request_error(error.class, error))
             .ok()?;
         for (key, count) in report.answer.ready {
             self.board.publish(partition, &key, count);

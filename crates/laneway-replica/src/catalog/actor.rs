@@ -1,4 +1,5 @@
-//! The catalog's side of the driver. Its commands need no planning, so they are proposed as they come.
+//! The catalog's actor, which implements [`Replica`] for the shared driver. Unlike a partition, it looks
+//! nothing up before it proposes a command, so it only batches the queued ones into an entry.
 
 use std::ops::DerefMut;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use laneway_storage::codec;
 use tokio::sync::oneshot;
 
 use super::CatalogHandle;
-use super::fence::passes;
+use super::fence::passes_fence;
 use crate::driver::{Caller, Depth, Driver, Event, LogPosition, Recovery, Replica, apply_entries};
 use crate::open_error::OpenError;
 use crate::options::{NodeLimits, NodeSettings};
@@ -68,7 +69,7 @@ impl Replica for RunningCatalog {
             let fence = self.handle.fence();
             let (commands, callers) = std::iter::from_fn(|| self.driver.dequeue())
                 .filter_map(|(command, caller)| match fence {
-                    Some(fence) if !passes(&command) => {
+                    Some(fence) if !passes_fence(&command) => {
                         drop(caller?.answer(Err(fence.error())));
                         None
                     }
@@ -116,6 +117,7 @@ impl Replica for RunningCatalog {
             .version
             .send_if_modified(|known| std::mem::replace(known, version) != version);
         let Some(proposal) = proposal else { return };
+        debug_assert_eq!(replies.len(), proposal.callers.len(), "one reply per caller");
         let position = at.in_partition(PartitionId::CATALOG);
         for (answer, caller) in replies.into_iter().zip(proposal.callers) {
             if let Some(caller) = caller {

@@ -1,4 +1,5 @@
-//! A task that makes the catalog delete idle unlisted queues and old records of group deletions.
+//! A background task on the catalog's leader. It deletes idle *unlisted* queues, which consumers created by
+//! naming them and nobody pushed to or configured, and old records of deleted consumer groups.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,6 +10,7 @@ use laneway_core::time::WallTime;
 
 use super::CatalogHandle;
 use crate::clock::{Clock, ClusterClock};
+use crate::internal::report_request_error;
 
 /// Also the time that consumers get to renew their queues after the cluster was down.
 const PERIOD: Duration = Duration::from_secs(600);
@@ -22,13 +24,12 @@ pub(crate) async fn run(catalog: Arc<CatalogHandle>, clock: Arc<ClusterClock>) {
         tokio::time::sleep(PERIOD).await;
         let now = WallTime(clock.wall_us());
         for _ in 0..COMMANDS_PER_PERIOD_MAX {
-            let is_due = catalog.serving.load(Ordering::Acquire) && catalog.machine().has_expired_rows(now);
-            if !is_due
-                || catalog
-                    .propose(CatalogCommand::Groups(GroupCommand::Expire))
-                    .await
-                    .is_err()
-            {
+            if !(catalog.serving.load(Ordering::Acquire) && catalog.machine().has_expired_rows(now)) {
+                break;
+            }
+            let expire = CatalogCommand::Groups(GroupCommand::Expire);
+            if let Err(error) = catalog.propose(expire).await {
+                report_request_error(error.class, error);
                 break;
             }
         }

@@ -1,4 +1,5 @@
-//! Reads the cluster's fence (see `crate::fence`) from the catalog, and says which commands pass it.
+//! Reads the *fence* from the catalog, and says which commands a fenced catalog still accepts. A cluster is
+//! fenced, and serves no clients, once a standby takes its place (see `crate::fence`).
 
 use std::sync::atomic::Ordering;
 
@@ -20,6 +21,7 @@ impl CatalogHandle {
         self.fence.current.subscribe()
     }
 
+    /// The fence is stored under the cluster's id, which a new node learns only when it joins.
     pub fn set_cluster_id(&self, id: u64) {
         self.fence.cluster_id.store(id, Ordering::SeqCst);
         self.refresh_fence();
@@ -50,7 +52,7 @@ impl CatalogHandle {
 }
 
 /// Whether a fenced catalog accepts the command. Nodes must still restart and move, and backups are audited.
-pub(super) fn passes(command: &CatalogCommand) -> bool {
+pub(super) fn passes_fence(command: &CatalogCommand) -> bool {
     match command {
         CatalogCommand::Registry(write) => [
             tables::ARCHIVE_FENCE,

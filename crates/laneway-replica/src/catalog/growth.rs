@@ -1,4 +1,5 @@
-//! The partition count, which the catalog stores in its registry, and the slot table that follows from it.
+//! Publishes the slot table, which maps slots to partitions, whenever a split raises the partition count. The
+//! catalog stores that count as a [`Growth`] in its *registry*, a set of key-value tables.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ pub const GROWTH_TABLE: Table = tables::GROWTH;
 #[derive(Debug)]
 pub(crate) struct Published {
     pub(crate) table: Arc<SlotTable>,
-    /// Catalog changes up to this version may have been acknowledged without the newest partitions.
+    /// The catalog's version when the table was published. A new partition serves only once it has reached
+    /// that version, because earlier changes were acknowledged without waiting for it.
     pub(crate) catalog_version: u64,
 }
 

@@ -1,4 +1,6 @@
-//! The keys of the newest registry writes, so that a reader can follow a table without scanning it.
+//! Remembers which keys of the catalog's *registry*, its key-value tables, were written last. A reader such
+//! as the scheduler can then follow a table without scanning it. Each write raises its table's *revision* by
+//! one.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Applies committed entries in log order, and tracks the applied position.
+//! Applies the entries that Raft has committed, in log order, and tracks the applied position. The partition
+//! or catalog executes each entry's commands, and calls back here to find the callers that wait for them.
 
 use std::sync::atomic::Ordering;
 

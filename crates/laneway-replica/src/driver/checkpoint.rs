@@ -90,6 +90,12 @@ pub(super) fn handle<R: Replica>(replica: &mut R, message: CheckpointMsg<R::Mach
         CheckpointMsg::Abandon => abandon(replica),
         CheckpointMsg::Written(name) => {
             let driver = replica.driver();
+            let previous = driver.checkpoint.as_ref().map(|previous| previous.index);
+            let applied = driver.applied.map(|applied| applied.index);
+            assert!(
+                (previous..=applied).contains(&Some(name.index)),
+                "cuts must ascend"
+            );
             let common = driver.handle.common();
             common.checkpoint_index.store(name.index, Ordering::Release);
             driver.checkpoint = Some(name);

@@ -1,4 +1,5 @@
-//! Decides how many entries may be in flight, and how soon one may follow another.
+//! Sets a leader's pipeline *depth*: how many entries may be in flight (proposed but not applied), and how
+//! soon one may follow another.
 //!
 //! Overlapping entries hides network and disk latency, but each costs CPU on every replica. The shortest
 //! recent commit measures that latency, and the average's excess over it shows how busy the nodes are.

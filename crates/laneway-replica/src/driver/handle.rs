@@ -1,4 +1,5 @@
-//! What the handles of partitions and of the catalog share. A handle outlives restarts of its actor.
+//! What `PartitionHandle` and `CatalogHandle` share. Other tasks use a *handle* to send requests to a
+//! replica's actor and to read its status. It stays valid while the supervisor replaces that actor.
 
 use std::fmt;
 use std::sync::Arc;

@@ -41,6 +41,7 @@ pub(super) fn serve_if_caught_up<R: Replica>(replica: &mut R) {
     }
     let last = replica.machine().stamps();
     let driver = replica.driver();
+    assert!(!driver.has_in_flight(), "no proposal outlives its term");
     driver.time.become_leader(&*driver.clock, last);
     driver.serving_term = Some(term);
     driver.handle.common().serving.store(true, Ordering::Release);

@@ -1,4 +1,5 @@
-//! Charges a replica to the node's memory account, and rejects requests that would not fit.
+//! Charges a replica to the node's memory account (`crate::memory`). A follower cannot reject a committed
+//! entry, so the leader rejects requests that would not fit here or on a follower that reports being full.
 
 use std::time::Duration;
 
@@ -89,6 +90,7 @@ impl<R: Replica> Driver<R> {
         (!self.is_memory_short()).then_some(charge)
     }
 
+    /// Applies the limit for the kind of growth: requests that also free memory may use a reserve.
     fn admit(&self, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
         let full_node = match growth {
             Growth::None | Growth::Urgent(_) => None,

@@ -69,7 +69,9 @@ impl<R: Replica> Driver<R> {
 
     /// The stamps that an entry would get now; `None` unless this replica serves.
     pub(crate) fn peek_stamps(&self) -> Option<Stamps> {
-        self.time.peek(&*self.clock)
+        let stamps = self.time.peek(&*self.clock);
+        assert_eq!(stamps.is_some(), self.is_serving(), "only a leader has stamps");
+        stamps
     }
 
     /// The stamps for the next entry; `None` if nothing is queued or no entry may be proposed now.
@@ -80,11 +82,12 @@ impl<R: Replica> Driver<R> {
         self.time.next(&*self.clock)
     }
 
-    /// Proposes the entry that `encode` returns, with one caller per command. Does nothing without commands.
+    /// Proposes the entry that `encode` returns, if it has any commands. Call it only after `next_stamps`.
     pub(crate) fn propose(&mut self, callers: Vec<Option<Caller<R>>>, encode: impl FnOnce(Origin) -> Bytes) {
-        let (Some(term), Some(group)) = (self.serving_term, &self.group) else {
-            return;
-        };
+        let (term, group) = self
+            .serving_term
+            .zip(self.group.as_ref())
+            .expect("only a serving leader proposes");
         if callers.is_empty() {
             return;
         }

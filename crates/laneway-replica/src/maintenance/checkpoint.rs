@@ -1,4 +1,6 @@
-//! Writes checkpoints. A snapshot is a copy of a full checkpoint's rows, plus links to the partition's files.
+//! The maintenance thread's side of a checkpoint: it fetches the machine's rows from the actor and writes
+//! them. To *export* a snapshot, it also copies the rows and the partition's files into a directory for
+//! sending. See `docs/internals/snapshots.md`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use laneway_storage::dedup::DedupFileName;
 use laneway_storage::snapshot::{Generation, OutgoingSnapshot};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
-use super::{ROWS_WAIT, Round, RoundError};
+use super::{Maintainer, ROWS_WAIT, StepError};
 use crate::driver::{CheckpointMsg, CheckpointPart, Handle, Msg};
 use crate::partition::{PartitionHandle, Stores};
 use crate::supervisor::AnyReplica;
@@ -20,7 +22,7 @@ pub(super) struct Written {
     /// Bytes of its files.
     pub(super) bytes: u64,
     /// The result of exporting the snapshot, if one was requested.
-    pub(super) exported: Result<(), RoundError>,
+    pub(super) exported: Result<(), StepError>,
 }
 
 /// A checkpoint being written, and the same rows for a snapshot.
@@ -35,7 +37,7 @@ impl Writers {
         &mut self,
         key: &K,
         row: Option<&R>,
-    ) -> Result<(), RoundError> {
+    ) -> Result<(), StepError> {
         let (key, row) = (codec::encode(key), row.map(codec::encode));
         self.own.row(&key, row.as_deref())?;
         if let Some(copy) = &mut self.copy {
@@ -44,7 +46,7 @@ impl Writers {
         Ok(())
     }
 
-    fn finish(self, name: &CheckpointName, dedup: Vec<DedupFileName>) -> Result<Manifest, RoundError> {
+    fn finish(self, name: &CheckpointName, dedup: Vec<DedupFileName>) -> Result<Manifest, StepError> {
         let (applied, membership) = ((name.index, name.term, name.leader), name.membership.clone());
         let manifest = self.own.finish(applied, membership.clone(), dedup.clone())?;
         if let Some(copy) = self.copy {
@@ -54,17 +56,17 @@ impl Writers {
     }
 }
 
-impl Round {
+impl Maintainer {
     /// Writes a checkpoint under the replica's file lock, and a snapshot if `export` names a directory.
     pub(super) async fn checkpoint(
         &self,
         replica: &AnyReplica,
         export: Option<&Path>,
-    ) -> Result<Written, RoundError> {
+    ) -> Result<Written, StepError> {
         let (context, disk) = (replica.context(), &replica.handle().link.disk);
         let _lock = disk.lock().await;
         if disk.is_superseded() {
-            return Err(RoundError::Superseded);
+            return Err(StepError::Superseded);
         }
         let dir = Generation::find(&*context.vfs, &context.dir)?.dir;
         let (store, _) = CheckpointStore::open(Arc::clone(&context.vfs), dir.clone(), replica.id())?;
@@ -74,7 +76,7 @@ impl Round {
                 Ok(())
             }
             AnyReplica::Partition(partition, _) => {
-                let stores = partition.stores().map_err(|_| RoundError::NoActor)?;
+                let stores = partition.stores().map_err(|_| StepError::NoActor)?;
                 let epoch = partition.gate.epoch();
                 let manifest = self.write(&**partition, &store, export).await?;
                 let faults = export.and(context.settings.pipeline_faults.as_ref());
@@ -99,17 +101,17 @@ impl Round {
         handle: &impl Handle,
         store: &CheckpointStore,
         export: Option<&Path>,
-    ) -> Result<Manifest, RoundError> {
+    ) -> Result<Manifest, StepError> {
         let id = handle.common().id;
-        let full = export.is_some() || store.wants_full() || self.needs_full.get(&id) == Some(&true);
+        let full = export.is_some() || store.wants_full() || self.needs_full.contains(&id);
         let send = |message| handle.cast(Msg::Checkpoint(message));
         let (writer, mut parts) = mpsc::unbounded_channel();
         if !send(CheckpointMsg::Begin { full, writer }) {
-            return Err(RoundError::NoActor);
+            return Err(StepError::NoActor);
         }
         let write = async {
             let CheckpointPart::Cut(name, stores) = next(&mut parts).await? else {
-                return Err(RoundError::NoActor);
+                return Err(StepError::NoActor);
             };
             // The snapshot's receiver will need the log from here on.
             if export.is_some() {
@@ -124,7 +126,7 @@ impl Round {
             loop {
                 send(CheckpointMsg::Step);
                 let CheckpointPart::Rows(step) = next(&mut parts).await? else {
-                    return Err(RoundError::NoActor);
+                    return Err(StepError::NoActor);
                 };
                 for (key, row) in step.rows {
                     writers.row(&key, row.as_ref())?;
@@ -153,23 +155,24 @@ impl Round {
     }
 }
 
-/// Fails after a split since `epoch`: the receiver would replay it without the child's payloads.
+/// Adds the payloads to the snapshot. Fails if a split has changed the partition's `epoch` since the
+/// checkpoint, because the receiver would replay that split without the payloads that moved.
 fn export_payloads(
     partition: &PartitionHandle,
     stores: &Stores,
     epoch: u16,
     into: &Path,
-) -> Result<(), RoundError> {
+) -> Result<(), StepError> {
     stores.payloads.export(into)?;
     if partition.gate.epoch() != epoch {
-        return Err(RoundError::NotExported(
+        return Err(StepError::NotExported(
             "the partition was split meanwhile".to_owned(),
         ));
     }
     Ok(())
 }
 
-async fn next<T>(parts: &mut UnboundedReceiver<T>) -> Result<T, RoundError> {
+async fn next<T>(parts: &mut UnboundedReceiver<T>) -> Result<T, StepError> {
     let part = tokio::time::timeout(ROWS_WAIT, parts.recv()).await;
-    part.ok().flatten().ok_or(RoundError::NoActor)
+    part.ok().flatten().ok_or(StepError::NoActor)
 }

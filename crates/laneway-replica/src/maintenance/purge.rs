@@ -12,7 +12,7 @@ use laneway_core::ids::PartitionId;
 use laneway_raft::Group;
 use laneway_storage::wal::SegmentInfo;
 
-use super::Round;
+use super::Maintainer;
 use crate::supervisor::AnyReplica;
 
 /// The longest wait for a group to purge its log. A later round tries again.
@@ -24,7 +24,7 @@ const KEPT_DIVISOR: usize = 4;
 /// The free space above the reserve, in segments, below which nothing is held for the archive.
 const HOLD_MARGIN_SEGMENTS: u64 = 4;
 
-impl Round {
+impl Maintainer {
     /// Purges the entries that the last checkpoint had to keep and that are no longer needed. Otherwise an
     /// idle group, which writes no checkpoints, would hold old segments for ever.
     pub(super) async fn purge_deferred(&self) {
@@ -65,11 +65,9 @@ impl Round {
         } else {
             self.limit_for_followers(partition, index)?
         };
-        let upto = self
-            .snapshots()
-            .purge_limit(partition)
-            .map_or(upto, |held| upto.min(held));
-        let upto = self.limit_for_archive(partition, upto)?;
+        let held = self.snapshots().purge_limit(partition).unwrap_or(u64::MAX);
+        let upto = self.limit_for_archive(partition, upto.min(held))?;
+        assert!(upto <= index.min(held), "a purge must not pass a cut");
         (upto >= self.work.wal.first_index(partition)).then_some(upto)
     }
 

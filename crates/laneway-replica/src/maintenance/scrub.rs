@@ -1,4 +1,5 @@
-//! Reads every backlog and dedup file once after a replica opens, in small steps, to find corruption early.
+//! The *scrub* reads every backlog and dedup file once after a replica opens, and verifies its checksums, to
+//! find corruption early. The maintenance thread runs it in small steps.
 //!
 //! A damaged file does not stop its partition: only requests that need its bytes fail. The node's readiness,
 //! status and metrics report it until the file is no longer needed.
@@ -11,6 +12,7 @@ use laneway_core::ids::PartitionId;
 use laneway_storage::ScrubCursor;
 
 use crate::partition::{PartitionHandle, Stores};
+use crate::snapshot::SnapshotHub;
 
 /// Bytes read for the scrub in one round, of all partitions together: 40 MiB per second.
 const SCRUB_ROUND_BYTES_MAX: u64 = 8 * 1024 * 1024;
@@ -56,7 +58,7 @@ impl Scrubs {
     }
 
     /// Continues the scrubs, and logs new damage, whether a scrub or a request found it.
-    pub(super) fn round<'a>(&mut self, partitions: impl Iterator<Item = &'a Arc<PartitionHandle>>) {
+    pub(super) fn round(&mut self, partitions: &[Arc<PartitionHandle>], snapshots: &SnapshotHub) {
         let mut left = SCRUB_ROUND_BYTES_MAX;
         for partition in partitions {
             let Ok(stores) = partition.stores() else { continue };
@@ -68,7 +70,11 @@ impl Scrubs {
                 *scrub = Scrub::new(&stores);
             }
             left = left.saturating_sub(scrub.step(left));
-            for damaged in stores.damaged() {
+            let damaged = stores.damaged();
+            if damaged.is_empty() {
+                snapshots.forget_damage(partition.id);
+            }
+            for damaged in damaged {
                 if self.logged.insert(damaged.file.clone()) {
                     tracing::error!(
                         partition = %partition.id,

@@ -1,4 +1,5 @@
-//! Writes the files of a requested snapshot. `SnapshotHub` then seals and holds it.
+//! Writes a snapshot's files on the maintenance thread, when a lagging follower or a backup needs one.
+//! `crate::snapshot` then verifies and sends them. See `docs/internals/snapshots.md`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,11 +8,11 @@ use laneway_core::ids::PartitionId;
 use laneway_storage::snapshot::OutgoingSnapshot;
 
 use super::checkpoint::Written;
-use super::{Round, RoundError};
+use super::{Maintainer, StepError};
 use crate::snapshot::{SnapshotHub, SnapshotRequest, UnsealedSnapshot};
 use crate::supervisor::AnyReplica;
 
-impl Round {
+impl Maintainer {
     pub(super) fn snapshots(&self) -> &Arc<SnapshotHub> {
         &self.work.catalog.context().snapshots
     }
@@ -55,7 +56,7 @@ impl Round {
         }
     }
 
-    async fn export_to(&mut self, replica: &AnyReplica, dir: &Path) -> Result<(), RoundError> {
+    async fn export_to(&mut self, replica: &AnyReplica, dir: &Path) -> Result<(), StepError> {
         let id = replica.id();
         match self.checkpoint(replica, Some(dir)).await {
             Ok(Written { bytes, exported }) => {
@@ -65,7 +66,7 @@ impl Round {
             Err(error) => {
                 let reason = error.to_string();
                 self.record_checkpoint(id, Err(error));
-                Err(RoundError::NotExported(reason))
+                Err(StepError::NotExported(reason))
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Applies committed entries: first to the machine, then to the stores. Callers get their replies last.
+//! Applies a partition's committed entries, on every replica. The machine executes each command, and returns
+//! the changes to make in the payload and dedup stores. The leader then replies to the waiting callers.
 
 use std::sync::atomic::Ordering;
 
@@ -64,16 +65,16 @@ impl Running {
         let effects = self.machine.begin_entry(stamps);
         self.record_effects(effects);
         let stamps = self.machine.stamps();
-        let place = EntryBlob {
+        let entry_blob = EntryBlob {
             blob: &blob,
             location: self.context.wal.locate(self.id, position.index),
             blob_at: u64::from(blob_at),
         };
         match proposal {
-            Some(proposal) => self.apply_and_reply(proposal, position, commands, stamps, &place),
+            Some(proposal) => self.apply_and_reply(proposal, position, commands, stamps, &entry_blob),
             None => {
                 for command in commands {
-                    self.apply_command(command, stamps, &place);
+                    self.apply_command(command, stamps, &entry_blob);
                 }
                 self.charge_memory();
             }
@@ -93,13 +94,14 @@ impl Running {
         at: LogPosition,
         commands: Vec<Command>,
         stamps: Stamps,
-        place: &EntryBlob<'_>,
+        entry_blob: &EntryBlob<'_>,
     ) {
         let position = at.in_partition(self.id);
         // The new partition has no quorum until the followers have applied the split.
         let is_split = matches!(commands[..], [Command::Split(_)]);
-        let apply = |command| self.apply_command(command, stamps, place);
+        let apply = |command| self.apply_command(command, stamps, entry_blob);
         let answers: Vec<_> = commands.into_iter().map(apply).collect();
+        debug_assert_eq!(answers.len(), proposal.callers.len(), "one reply per caller");
         self.charge_memory();
         if (self.publish_ready() || is_split)
             && let Some(group) = self.driver.group()
@@ -127,7 +129,7 @@ impl Running {
         }
     }
 
-    fn apply_command(&mut self, command: Command, stamps: Stamps, place: &EntryBlob<'_>) -> Reply {
+    fn apply_command(&mut self, command: Command, stamps: Stamps, entry_blob: &EntryBlob<'_>) -> Reply {
         self.touch_consumed_by(&command);
         self.record_group_deletion(&command);
         self.prepare_adopted_split(&command);
@@ -148,7 +150,7 @@ impl Running {
             "a split must not drop payloads before its child is written"
         );
         if let (Some(journal), Some(journaled)) = (&mut self.journal, journaled) {
-            journal.applied(journaled, reply.clone(), &changes, place.blob);
+            journal.applied(journaled, reply.clone(), &changes, entry_blob.blob);
         }
         for change in changes {
             if let (
@@ -158,14 +160,16 @@ impl Running {
                 },
             ) = (push, &change)
             {
-                let place = if is_mixed { ANSWER_IS_KEPT } else { *offset_first };
+                // The push row lets a later leader recognize a retry
+                // (`docs/internals/push-deduplication.md`).
+                let offset = if is_mixed { ANSWER_IS_KEPT } else { *offset_first };
                 let seconds = self.limits.push_row_seconds();
                 self.stores
                     .dedup
-                    .insert_for(*queue, key, place, stamps.wall, seconds);
+                    .insert_for(*queue, key, offset, stamps.wall, seconds);
             }
             if let Some(change) = self.defer_release(change) {
-                self.store(&change, stamps, place);
+                self.store(&change, stamps, entry_blob);
             }
         }
         self.record_effects(effects);
@@ -175,7 +179,7 @@ impl Running {
         reply
     }
 
-    fn store(&self, change: &StoreChange, stamps: Stamps, place: &EntryBlob<'_>) {
+    fn store(&self, change: &StoreChange, stamps: Stamps, entry_blob: &EntryBlob<'_>) {
         let payloads = &self.stores.payloads;
         match *change {
             StoreChange::Stored {
@@ -186,10 +190,10 @@ impl Running {
                 block,
                 dedup,
             } => {
-                let location = place
+                let location = entry_blob
                     .location
                     .expect("an entry that is being applied is in the WAL");
-                let at = location.body_at + place.blob_at + u64::from(block.at);
+                let at = location.body_at + entry_blob.blob_at + u64::from(block.at);
                 let place_in_wal = WalBlock {
                     segment: location.segment,
                     at,
@@ -202,7 +206,7 @@ impl Running {
                     self.handle.stored.receiver_count() > 0
                 });
                 if dedup {
-                    let frames = place
+                    let frames = entry_blob
                         .blob
                         .slice(block.at as usize..(block.at + block.bytes) as usize);
                     self.store_dedup_rows(queue, lane, offset_first, stamps, &frames);

@@ -1,4 +1,6 @@
-//! A partition's handle, and the requests that the rest of the node sends through it.
+//! [`PartitionHandle`], through which the rest of the node reaches a partition's actor. `ask` submits a
+//! write, an [`Ask`], and waits until it is applied. `look` and its variants read the machine inside the
+//! actor. The terms of a push are in `docs/internals/push-deduplication.md`.
 
 use std::any::Any;
 use std::fmt;
@@ -31,7 +33,7 @@ use crate::error::RequestError;
 use crate::options::NodeLimits;
 use crate::position::At;
 
-type Look = Box<dyn FnOnce(&Running) -> Box<dyn Any + Send> + Send>;
+type ReadFn = Box<dyn FnOnce(&Running) -> Box<dyn Any + Send> + Send>;
 
 /// How long a start waits for the whole log to be applied, which may take an election.
 const APPLY_AT_START_MAX: Duration = Duration::from_secs(30);
@@ -228,7 +230,7 @@ impl PartitionHandle {
         self.first_missing(gaps).await
     }
 
-    /// Lanes that seemed to lack messages at the start.
+    /// Takes the lanes whose payloads seemed to be missing when the checkpoint was loaded.
     pub fn take_gaps(&self) -> Vec<LaneId> {
         std::mem::take(&mut *self.gaps.lock())
     }
@@ -293,7 +295,7 @@ impl PartitionHandle {
     }
 
     /// Erased, so that the channel is compiled once rather than once per caller.
-    async fn look_erased(&self, look: Look) -> Result<Box<dyn Any + Send>, RequestError> {
+    async fn look_erased(&self, look: ReadFn) -> Result<Box<dyn Any + Send>, RequestError> {
         let (reply, answer) = oneshot::channel();
         let look = Box::new(move |running: &Running| {
             // Sending fails only if the caller is gone.
@@ -332,7 +334,7 @@ impl PartitionHandle {
         self.look(look_at).await
     }
 
-    /// [`Self::read_index`], then [`Self::look`].
+    /// A linearizable read: [`Self::read_index`], then [`Self::look`].
     pub async fn look_linear<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Running) -> T + Send + 'static,

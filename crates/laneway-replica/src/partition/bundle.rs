@@ -1,5 +1,7 @@
-//! Plans *bundles*: one partition's share of a transaction's acks and pushes. A transaction over several
-//! partitions is first prepared in each, and then finished. One of them, the *decider*, decides its outcome.
+//! Turns a *bundle*, one partition's share of a transaction's acks and pushes, into a command for the log.
+//!
+//! A transaction over several partitions uses two-phase commit: it is prepared in each, and then finished.
+//! One of them, the *decider*, records whether it commits.
 
 use std::sync::Arc;
 
@@ -55,6 +57,8 @@ impl Running {
         self.plan_admitted_bundle(ask, draft)
     }
 
+    /// Marks the duplicates and places the other payloads. A prepared transaction carries its payloads in the
+    /// command, because the machine must keep them until the commit.
     fn plan_admitted_bundle(&mut self, ask: BundleAsk, draft: &mut Draft) -> Plan {
         let mut planned = Vec::with_capacity(ask.pushes.len());
         for push in ask.pushes {

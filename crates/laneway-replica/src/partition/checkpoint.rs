@@ -1,4 +1,5 @@
-//! What a partition's checkpoint holds besides the rows of its machine.
+//! Captures what a partition's checkpoint holds besides its machine: the payloads' locations and the dedup
+//! rows. It also decides which dedup rows may expire. See `docs/internals/snapshots.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,6 +37,7 @@ impl Running {
             .chain(message_queues.map(|queue| (queue.queue_id(), SendItem::result_window_seconds(true))))
     }
 
+    /// The wall time before which no dedup row is needed any more.
     fn dedup_from(&self) -> WallTime {
         let seconds = self
             .dedup_windows()

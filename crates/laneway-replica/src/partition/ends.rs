@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// A signal for each id that a request waits for.
@@ -20,7 +20,7 @@ pub struct EndWatch<'a> {
 impl Ends {
     /// Call before reading the record. A snapshot or split signals nothing, so also poll the record.
     pub fn watch(&self, id: u128) -> EndWatch<'_> {
-        let signal = Some(self.lock().entry(id).or_default().subscribe());
+        let signal = Some(self.0.lock().entry(id).or_default().subscribe());
         EndWatch {
             ends: self,
             id,
@@ -30,11 +30,10 @@ impl Ends {
 
     /// Returns whether a request on this node waits for it.
     pub(super) fn signal(&self, id: u128) -> bool {
-        self.lock().get(&id).is_some_and(|signal| signal.send(()).is_ok())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u128, watch::Sender<()>>> {
-        self.0.lock()
+        self.0
+            .lock()
+            .get(&id)
+            .is_some_and(|signal| signal.send(()).is_ok())
     }
 }
 
@@ -49,7 +48,7 @@ impl EndWatch<'_> {
 
 impl Drop for EndWatch<'_> {
     fn drop(&mut self) {
-        let mut signals = self.ends.lock();
+        let mut signals = self.ends.0.lock();
         self.signal = None;
         if signals.get(&self.id).is_some_and(watch::Sender::is_closed) {
             signals.remove(&self.id);
@@ -72,6 +71,6 @@ mod tests {
         second.ended().await;
         assert!(ends.signal(1));
         drop(second);
-        assert!(ends.lock().is_empty());
+        assert!(ends.0.lock().is_empty());
     }
 }

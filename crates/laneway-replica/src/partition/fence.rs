@@ -1,4 +1,5 @@
-//! Enforces the cluster's fence (see `crate::fence`): a fenced leader proposes nothing for clients or tasks.
+//! Enforces the *fence*, which stops a cluster from serving once a standby takes its place (see
+//! `crate::fence`). A fenced partition's leader rejects the writes of clients and background tasks.
 
 use std::sync::atomic::Ordering;
 

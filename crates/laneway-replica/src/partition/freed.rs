@@ -1,6 +1,6 @@
-//! Predicts whether an ack in the entry being built frees a lane, so that a claim can follow in that entry.
-//!
-//! A wrong guess costs one empty claim.
+//! Saves a commit when a consumer acks and asks for more at once. A leader normally proposes no *claim*, a
+//! request to lease messages, while every lane is leased. These checks predict that an ack in the `draft`,
+//! the entry being built, frees a lane, so that the claim can follow it. A wrong guess costs one empty claim.
 
 use laneway_core::command::Command;
 use laneway_core::ids::QueueId;

@@ -1,7 +1,8 @@
-//! Drains a partition's work before its leader proposes a split.
+//! Drains a partition's work before its leader proposes a *split*, which moves some of its slots to a new
+//! partition, the *child*. Every write passes the [`SplitGate`], which counts it or makes it wait.
 //!
-//! It first lets transactions and redrive batches finish without starting new ones, then does the same for
-//! all writes. Safety does not depend on this: it only spares clients errors and unknown outcomes.
+//! The leader first lets transactions and redrive batches finish without starting new ones, then does the
+//! same for all writes. Safety does not depend on this: it only spares clients errors and unknown outcomes.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU16, AtomicUsize};

@@ -1,7 +1,8 @@
-//! Lets more requests join an entry before it is proposed.
+//! Delays a leader's next entry briefly, so that more requests share its commit.
 //!
 //! The actor yields for as long as that brings new requests, so an idle node adds no delay. It first wakes
-//! long polls that a queued push will satisfy: their claims then share its entry, which saves a commit.
+//! the long polls that a queued push will satisfy. Their *claims*, requests to lease messages, then join its
+//! entry.
 
 use laneway_core::command::Command;
 use laneway_core::internal::jobs::JobOperation;

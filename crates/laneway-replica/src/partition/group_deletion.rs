@@ -1,5 +1,6 @@
 //! Records when this partition applied each deletion of a consumer group. If a waiting pop registers the
-//! group again, it resumes from that time. The stamps are dedup rows, so they are checkpointed and expire.
+//! group again, it resumes from that time (see `propagator.rs`), and so misses no message pushed since. The
+//! times are kept in the dedup store, only because its rows are checkpointed and expire by themselves.
 
 use laneway_core::catalog::GROUP_DELETION_SECONDS;
 use laneway_core::command::Command;

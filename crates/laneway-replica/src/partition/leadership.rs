@@ -1,4 +1,5 @@
-//! How a partition reacts to its driver's events, most of which are changes of leadership.
+//! How a partition reacts to the events of its driver (`crate::driver`), mostly changes of leadership. It
+//! starts or stops the leader's timers, and tells long polls again which queues have messages.
 
 use super::running::Running;
 use crate::driver::Event;

@@ -1,4 +1,5 @@
-//! Charges a partition to the node's memory account, and estimates what each request would add.
+//! Charges a partition to the node's memory account (`crate::memory`). It also estimates each request's
+//! [`Growth`], the bytes that it would add, so that the leader can reject it before proposing it.
 
 use laneway_core::command::Command;
 use laneway_core::internal::Growth;

@@ -1,4 +1,6 @@
-//! Plans the commands of message queues: looks up duplicates, and puts the payloads into the entry.
+//! Prepares a message queue's commands on the leader, before they are proposed. It marks the sends that are
+//! duplicates, because `apply` may not read the dedup store, and copies the other payloads into the `draft`,
+//! the entry being built. `plan.rs` does the same for lane queues.
 
 use bytes::Bytes;
 use laneway_core::command::{Block, Command};
@@ -117,6 +119,8 @@ impl Running {
         self.overlay.stored(key).is_some() || self.machine.is_reserved(key.0)
     }
 
+    /// The earlier result of this item, if it is a retry (of a stored or a duplicate send) or its dedup id is
+    /// known.
     pub(super) fn stored_result(&self, item: &SendItem, now: WallTime) -> Result<Option<Sent>, RequestError> {
         let retried = |duplicate| {
             (

@@ -1,4 +1,5 @@
-//! Recovers a partition's machine and stores from disk.
+//! Loads a partition's machine and stores from its checkpoint, at a start or after its actor has failed.
+//! `driver/open.rs` calls this, and then replays the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use laneway_storage::payload::{PayloadOptions, PayloadStore};
 use super::gather::Gathering;
 use super::overlay::Overlay;
 use super::ready::Readiness;
-use super::state::Releases;
+use super::state::DeferredDeletes;
 use super::timers::Timers;
 use super::{OpenError, Running, Stores};
 use crate::driver::{Driver, Recovery};
@@ -50,7 +51,7 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
     let before = handle.gate.set_epoch(epoch);
     // A replica that ran before may reopen on a snapshot that includes splits which it never applied.
     if handle.applied_index.load(Ordering::Acquire) > 0 {
-        context.forks.skipped(id, before, epoch);
+        context.forks.mark_skipped(id, before, epoch);
     }
     Ok(Running {
         id,
@@ -66,7 +67,7 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
         gathering: Gathering::default(),
         backlogged: false,
         timers: Timers::default(),
-        releases: Releases::new(),
+        releases: DeferredDeletes::new(),
         retention_scan: LaneScan::new(None),
         journal,
     })

@@ -1,5 +1,6 @@
-//! The dedup keys, request ids and lane tails of the entries that are planned but not applied yet. Planning
-//! consults them before the machine and the stores. See `docs/internals/push-deduplication.md`.
+//! The *overlay* holds the dedup keys, request ids and lane tails (next offsets) of the leader's entries that
+//! are not applied yet. The stores lack those, so the search for duplicates looks here first. See
+//! `docs/internals/push-deduplication.md`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -43,6 +44,11 @@ impl Overlay {
     /// The key's predicted offset and stamp: `None` if no plan stores it, `Some(None)` if they are unknown.
     pub(super) fn stored(&self, key: DedupKey) -> Option<Option<(Offset, WallTime)>> {
         self.keys.get(&key).map(|(_, place)| *place)
+    }
+
+    /// Whether an entry in flight stores the key, and not the one being built.
+    pub(super) fn is_in_earlier_entry(&self, key: DedupKey) -> bool {
+        self.keys.get(&key).is_some_and(|(entry, _)| *entry != self.entry)
     }
 
     pub(super) fn in_flight(&self, request: &RequestKey) -> bool {

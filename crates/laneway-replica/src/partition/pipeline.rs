@@ -1,4 +1,6 @@
-//! Decides which requests may be proposed while earlier entries are in flight.
+//! Decides which requests a leader may propose while earlier entries are *in flight*: proposed, but not
+//! applied. A request's *plan* is what the leader looks up for it (`plan.rs`), such as whether a push is a
+//! duplicate.
 //!
 //! **Invariant.** No plan depends on another entry in flight, because Raft may reject one entry and accept
 //! the next. A request that would depend on one waits at the head of the queue until none is in flight.

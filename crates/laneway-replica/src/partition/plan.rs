@@ -1,5 +1,7 @@
-//! *Planning*: the leader turns a request into a command, resolving all that needs a disk or a clock so that
-//! `apply` is deterministic. Most of it finds duplicate pushes; see `docs/internals/push-deduplication.md`.
+//! *Planning*: the leader turns a request into a command of the `draft`, the entry being built. It resolves
+//! all that needs a disk or a clock, so that `apply` is deterministic. Most of this finds duplicate pushes;
+//! `docs/internals/push-deduplication.md` has the cases, and defines push rows, kept answers and mixed
+//! pushes.
 
 use std::borrow::Cow;
 
@@ -255,6 +257,10 @@ impl Running {
     }
 
     fn look_up(&self, key: DedupKey, not_before: WallTime) -> Result<Lookup, RequestError> {
+        debug_assert!(
+            !self.overlay.is_in_earlier_entry(key),
+            "no plan may depend on an entry in flight"
+        );
         match self.overlay.stored(key) {
             Some(Some((offset, wall))) => return Ok(Lookup::Stored(offset, wall)),
             Some(None) => return Ok(Lookup::Pending),

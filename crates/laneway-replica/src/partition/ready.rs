@@ -1,4 +1,6 @@
-//! Publishes how much each consumer could claim from this partition (see `crate::ready`), to wake long polls.
+//! Tells this node's long polls how much each consumer could lease from this partition (see `crate::ready`).
+//! Applying an entry marks, or *touches*, the queues and groups that it affects, and only those are
+//! recounted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +12,8 @@ use laneway_core::reply::Effect;
 use super::Running;
 use crate::ready::{Consumer, ReadyKey, ReadySink};
 
-/// Above this count, other nodes already know of enough work to keep their long polls busy.
+/// The leader announces a commit at once if it brings work for long polls on other nodes. Above this count
+/// they already have enough, and learn of it with the next append.
 const ANNOUNCE_COUNT_MAX: usize = 64;
 
 pub(super) struct Readiness {

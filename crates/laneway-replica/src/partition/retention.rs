@@ -1,4 +1,6 @@
-//! Retention: the leader proposes to delete old messages and to reclaim empty lanes.
+//! Enforces the retention of lane queues. About once a second the leader scans some lanes. It proposes
+//! *trims*, which delete old messages by moving a lane's head, and *reclaims* (deletes) lanes that have long
+//! been empty.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +57,7 @@ impl Running {
         }
     }
 
+    /// Adds the lane to `pass` if it is due to be trimmed or reclaimed.
     fn check_lane(&self, lane: LaneId, view: LaneView<'_>, pass: &mut Pass) -> Visit {
         let retains = self
             .machine

@@ -1,4 +1,5 @@
-//! The state of a partition's actor, and how it batches queued requests into entries.
+//! [`Running`], the state of a partition's actor, and how its leader batches queued requests into a [`Draft`]
+//! of the next entry. The shared driver (`crate::driver`) calls it, and the other files here add its methods.
 
 use std::ops::DerefMut;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use super::overlay::Overlay;
 use super::pipeline::allows_pipelining;
 use super::plan::Plan;
 use super::ready::Readiness;
-use super::state::{Releases, Request};
+use super::state::{DeferredDeletes, Request};
 use super::timers::Timers;
 use super::{Ask, Caller, LogPosition, OpenError, PartitionHandle, PartitionMsg, Stores};
 use crate::admission::overloaded;
@@ -38,7 +39,6 @@ use crate::position::At;
 use crate::replica::ReplicaContext;
 use crate::stores::StoresCut;
 
-/// The state of a partition's actor.
 pub struct Running {
     pub id: PartitionId,
     pub machine: PartitionMachine,
@@ -55,7 +55,7 @@ pub struct Running {
     /// The last entry had no room for all queued requests.
     pub(super) backlogged: bool,
     pub(super) timers: Timers,
-    pub(super) releases: Releases,
+    pub(super) releases: DeferredDeletes,
     /// Where the next retention pass continues.
     pub(super) retention_scan: LaneScan,
     /// Records applied commands for debugging; off by default.
@@ -118,6 +118,11 @@ impl Replica for Running {
         offload(self.handle.link.admission.bytes_in_flight(), || {
             while let Some(stamps) = self.driver.next_stamps() {
                 let draft = self.draft_entry(stamps);
+                assert_eq!(
+                    draft.commands.len(),
+                    draft.callers.len(),
+                    "one caller per command"
+                );
                 let entry = Entry {
                     stamps,
                     commands: draft.commands,
@@ -194,6 +199,7 @@ impl Running {
         self.backlogged && oldest().is_some_and(|caller| caller.waited() > wait_max)
     }
 
+    /// Takes requests from the queue until the entry is full, or the next one has to wait.
     fn draft_entry(&mut self, stamps: Stamps) -> Draft {
         let bytes_max = self.limits.entry_bytes_max as usize;
         let (mut draft, fence_error) = (Draft::new(stamps), self.fence_error());
@@ -329,6 +335,7 @@ pub(super) struct Draft {
     pub(super) commands: Vec<Command>,
     /// One for each command.
     pub(super) callers: Vec<Option<Caller>>,
+    /// The payloads of all commands, which refer to them as *blocks*: ranges of these bytes.
     pub(super) blob: BytesMut,
     pub(super) bytes: usize,
 }

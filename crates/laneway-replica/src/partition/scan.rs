@@ -1,4 +1,5 @@
-//! Reads that walk over lanes. Each step is one actor message, so other work is handled in between.
+//! Runs a read over many lanes, such as a listing, without blocking the partition. Each step is one message
+//! to the actor, so it handles other requests in between.
 
 use laneway_core::ids::LaneId;
 use laneway_core::partition::{LaneScan, LaneView, Visit};

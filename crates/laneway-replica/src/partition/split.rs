@@ -1,5 +1,6 @@
-//! The actor's part of a split. Every replica *forks* the new partition, the child, by writing its directory
-//! durably before it applies the split's entry.
+//! Applies a *split*, which moves some of a partition's slots to a new partition, the *child*. Applying it
+//! drops the moved lanes here, so every replica first *forks* the child: it durably writes the child's
+//! directory.
 
 use std::time::Duration;
 
@@ -79,7 +80,8 @@ impl Running {
         self.apply(entries, done);
     }
 
-    /// Call before applying `command`. A split whose child already exists raises the epoch without a fork.
+    /// Call before applying `command`. After a recovery, a partition may *adopt* a split whose child already
+    /// exists. That raises its split epoch (see `gate.rs`) without a fork.
     pub(super) fn prepare_adopted_split(&mut self, command: &Command) {
         if let Command::Recovery(RecoveryCommand::AdoptSplit(split)) = command
             && self.machine.check_split(*split).is_ok()

@@ -1,4 +1,6 @@
-//! The replica's part of the state store: plans transactions, delays freeing values, and publishes timers.
+//! A partition's part of the *state store*, which holds KV entries, permits, timers and stream rows. It turns
+//! transactions with such operations into commands, keeps replaced values readable for a while, and publishes
+//! when the next timer is due. [`Ask::Bundle`] carries the same transaction's acks and pushes.
 
 use std::collections::VecDeque;
 
@@ -33,7 +35,7 @@ pub(crate) struct StateAsk {
 }
 
 /// Deletions of values that are not passed on to the payload store yet, each with its monotonic time.
-pub(super) type Releases = VecDeque<(u64, StoreChange)>;
+pub(super) type DeferredDeletes = VecDeque<(u64, StoreChange)>;
 
 impl PartitionHandle {
     /// [`Self::ask`] for a transaction on lane queues. `has_acks` says whether any of its parts acks.

@@ -1,4 +1,5 @@
-//! The handles of all partitions. A handle is created on first use, and outlives the replicas behind it.
+//! The table of all partitions' handles, by id. A handle is created on first use and never removed, so tasks
+//! can keep it while replicas move. A partition is *hosted* while this node has a replica of it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

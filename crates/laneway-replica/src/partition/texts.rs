@@ -1,6 +1,6 @@
-//! Limits the memory of error texts and dead letters' ids, which come in commands that are never rejected.
-//!
-//! When memory is short, the leader shortens them. `apply` cannot, because all replicas must store the same.
+//! Limits the memory that acks and nacks can take with their error texts and transaction ids, which dead
+//! letters store. Those requests must succeed on a full node, so the leader shortens the texts when memory is
+//! short. `apply` cannot do that, because all replicas must store the same.
 
 use laneway_core::command::{Ack, Command, Nack, NackContext};
 use laneway_core::controls::ControlCommand;

@@ -1,5 +1,6 @@
-//! Makes the leader propose a tick when a deadline passes, because a machine's time advances only with
-//! entries. The timer itself changes no state. See `docs/internals/time.md`.
+//! Makes an idle leader propose a *tick*, an empty command, when a lease or delay ends, because a machine's
+//! time advances only with entries. It also proposes *sweeps*, which drop the rows of deleted queues in small
+//! steps. The timer itself changes no state. See `docs/internals/time.md`.
 
 use std::time::Duration;
 

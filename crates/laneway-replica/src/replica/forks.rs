@@ -1,4 +1,6 @@
-//! Tracks each *fork*, a split's new partition on this node, from writing its directory until it is open.
+//! Tracks each *fork*: the new partition, or *child*, that a split copies from its parent on this node. The
+//! parent's actor writes its directory, and `replicas/forks.rs` opens it. In between, the child may refer to
+//! WAL segments without a store that says so, and maintenance must release none.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +17,7 @@ use crate::open_error::OpenError;
 
 #[derive(Debug)]
 pub(crate) struct Forks {
+    /// The partition count before any split.
     pub(crate) initial: u16,
     pub(crate) state: watch::Sender<State>,
     /// Held while the directory of a child is created, from its parent or empty.
@@ -83,8 +86,9 @@ impl Forks {
         Ok(written?)
     }
 
-    /// Queues the children that `parent` got between two epochs for opening. They may need this node's vote.
-    pub(crate) fn skipped(&self, parent: PartitionId, from: u16, to: u16) {
+    /// Queues the children that `parent` got while the partition count rose `from` one value `to` another, if
+    /// a snapshot made it skip those splits. They open empty, because their groups may need this node's vote.
+    pub(crate) fn mark_skipped(&self, parent: PartitionId, from: u16, to: u16) {
         let table = SlotTable::new(self.initial, to);
         for child in (from..to.min(SLOTS))
             .map(PartitionId)

@@ -1,4 +1,6 @@
-//! Opens the replicas that splits add to this node.
+//! Opens the new partitions, or *children*, that splits add to this node. Usually the local replica of the
+//! parent writes a child's directory, a *fork* (`partition/split.rs`). Otherwise the child starts empty, and
+//! gets a snapshot from its leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +11,7 @@ use laneway_storage::{FileError, failpoint};
 
 use super::Replicas;
 use super::hosting::on_disk;
+use crate::internal::report_error;
 use crate::open_error::OpenError;
 use crate::replica::Stage;
 
@@ -30,6 +33,7 @@ impl Replicas {
                 failpoint::hit("split-child-opened");
                 if let Err(error) = &opened {
                     tracing::warn!(partition = %child, %error, "a new partition did not open, will retry");
+                    report_error(error);
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 forks.set(child, opened.is_err().then_some(stage));
@@ -40,7 +44,8 @@ impl Replicas {
         }
     }
 
-    /// Fails if a local split has yet to create `id`. That copy counts towards the moved messages' quorum.
+    /// Fails if a local split has yet to create `id`. Opening it empty would lose this node's copy of the
+    /// moved messages, on which their quorum relies.
     pub(super) fn check_no_fork_pending(&self, id: PartitionId) -> Result<(), OpenError> {
         let forks = &self.context.forks;
         if id.0 < forks.initial || self.partition(id).is_some() {

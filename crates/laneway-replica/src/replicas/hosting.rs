@@ -1,6 +1,8 @@
-//! Opens and deletes replicas while the node runs.
+//! Opens and deletes replicas while the node runs, as partitions move between nodes.
 //!
-//! Writing the [`Tombstone`] commits a deletion. The log and directory are removed next, or after a crash.
+//! Writing a [`Tombstone`] file commits a deletion. The log and directory are removed next, or after a crash.
+//! The file keeps the log's last position, the *vote floor*: if the replica returns empty, it must not vote
+//! for a candidate that lacks entries which it once acknowledged.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -197,6 +199,7 @@ fn recover_tombstone(context: &ReplicaContext, id: PartitionId) -> Result<Option
     Ok(Some(tombstone))
 }
 
+/// Runs `work` on a blocking thread.
 pub(super) async fn on_disk<T: Send + 'static>(
     context: &ReplicaContext,
     id: PartitionId,

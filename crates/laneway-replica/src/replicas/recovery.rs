@@ -1,4 +1,6 @@
-//! Makes a replica the only voter of a group that lost its quorum, while the node keeps running.
+//! The steps on disk of an operator's recovery from a lost quorum: make one replica the only voter of its
+//! group, or recreate a partition that has none left. The node keeps running; its `cluster/recovery/` calls
+//! these.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -37,9 +39,9 @@ impl Replicas {
         self.context.forks.settled()
     }
 
-    /// Appends `forced` to the log, which ended at `last` when the caller chose this replica.
-    ///
-    /// Fails without a change if the group has had another leader since. Not cancel safe.
+    /// Appends the entries that make this replica the only voter. The position is where its log ended when
+    /// the caller chose it. Fails without a change if the group has had another leader since. Not cancel
+    /// safe.
     #[doc(hidden)]
     pub async fn force_group(
         &self,

@@ -136,7 +136,7 @@ impl Replicas {
             storage: Arc::clone(&context.storage),
             table: Arc::clone(&table),
             catalog,
-            runtime: tokio::runtime::Handle::current(),
+
             checkpoint_bytes: Arc::clone(&checkpoint_bytes),
         })
         .map_err(|source| StartError::Io("starting a thread", source))?;

@@ -165,6 +165,21 @@ async fn damaged_data_is_sent_only_after_waiting_for_an_intact_leader() {
         .expect_err("another node led in between");
 }
 
+#[tokio::test]
+async fn wait_for_an_intact_leader_starts_again_once_the_damage_is_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let replicas = start_with_small_wal(dir.path().join("data")).await;
+    let (hub, partition) = (&replicas.context.snapshots, &replicas.partitions()[0]);
+    partition.until_serving().await.unwrap();
+    let refused_at = Instant::now();
+    hub.damaged.lock().insert(partition.id, refused_at);
+    while !hub.damaged.lock().is_empty() {
+        assert!(refused_at.elapsed().as_secs() < 30, "the old wait still counts");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    replicas.stop_groups().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undetected_damage_is_found_before_it_is_sent() {
     let dir = tempfile::tempdir().unwrap();

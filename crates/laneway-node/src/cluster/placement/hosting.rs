@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::{CALL_TIMEOUT, Cluster};
 use crate::api::RequestError;
+use crate::background::report_error;
 use crate::routing::{AtLeader, Confirm, Verb};
 
 /// Replicas that are copied to one node at a time.
@@ -147,13 +148,10 @@ impl Cluster {
                 if voters.remove(&us) && self.router.why_unavailable(partition).is_some() {
                     let is_member = true;
                     let open = |voter| self.open_at(node_number(voter), OpenReplica { partition, is_member });
-                    join_all(
-                        voters
-                            .into_iter()
-                            .filter(|voter| self.is_responding(*voter))
-                            .map(open),
-                    )
-                    .await;
+                    let responding = voters.into_iter().filter(|voter| self.is_responding(*voter));
+                    if join_all(responding.map(open)).await.contains(&false) {
+                        report_error(format_args!("a voter cannot open partition {partition}"));
+                    }
                 }
             }
         }
@@ -198,7 +196,8 @@ impl Cluster {
                     Ok(true) => tracing::info!(partition = %id, "deleted a replica"),
                     Ok(false) => {}
                     Err(error) => {
-                        tracing::warn!(partition = %id, %error, "cannot delete a replica, will retry at the next start")
+                        tracing::warn!(partition = %id, %error, "cannot delete a replica, will retry at the next start");
+                        report_error(error);
                     }
                 }
             }

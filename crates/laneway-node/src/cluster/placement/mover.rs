@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Cluster, OpenReplica};
 use crate::api::NodeState;
+use crate::background::report_error;
 use crate::routing::join::join_all;
 use crate::routing::layout::{Assignment, Layout};
 
@@ -56,7 +57,9 @@ impl Mover {
             };
             steps.push(async move {
                 if let Ok(Err(error)) = timeout(STEP_TIMEOUT, step.run()).await {
-                    tracing::debug!(partition = %id, %error, "replica move failed, will retry");
+                    if cluster.replicas.leads(id) {
+                        report_error(format_args!("cannot move a replica of partition {id}: {error}"));
+                    }
                 }
             });
         }

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use super::bucket::{Bucket, Decision, Throttling};
 use super::{Key, Limit, TABLE, live_entry};
 use crate::api::RequestError;
+use crate::background::report_request_error;
 use crate::lanes::Lanes;
 use crate::routing::AtLeader;
 
@@ -43,7 +44,9 @@ impl Lanes {
         loop {
             let begin = async {
                 while self.in_term(&partition, |_, _| ()).is_ok() {
-                    if self.registry().sync(TABLE).await.is_ok() {
+                    if let Err(error) = self.registry().sync(TABLE).await {
+                        report_request_error(error.class, error);
+                    } else {
                         let revision = self.registry().revision(TABLE);
                         drop(self.in_term(&partition, |term, _| term.revision = term.revision.min(revision)));
                         break;

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Credit, Handler, Options, Outcome, Task};
-use crate::background::{self, Backoff, Runner};
+use crate::background::{self, Backoff, Runner, report_request_error};
 use crate::budget::{Charge, ResponseBudget};
 use crate::messages::{Messages, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction};
 
@@ -83,7 +83,8 @@ impl Consumer {
             };
             if self.is_running() {
                 for task in handler.start(&mut batch, credit.permit, charge).await {
-                    tasks.spawn(Arc::clone(&self).process(task));
+                    let process = Arc::clone(&self).process(task);
+                    tasks.spawn(self.runner.count_errors(self.kind, process));
                 }
             }
             let release = |received: ReceivedMessage| (received.receipt, SettleAction::Release);
@@ -111,7 +112,7 @@ impl Consumer {
         match result {
             Ok(batch) => (!batch.is_empty()).then_some((batch, charge)),
             Err(error) => {
-                tracing::debug!(queue = self.name, %error, "cannot receive for a delivery");
+                report_request_error(error.code.class(), format_args!("{}: {error}", self.name));
                 sleep(PAUSE_MIN).await;
                 None
             }

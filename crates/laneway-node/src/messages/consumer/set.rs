@@ -32,7 +32,7 @@ pub struct Consumers<H> {
 }
 
 impl<H: Handler> Consumers<H> {
-    /// `budget` pays for the messages that they receive. `runner` counts their panics under `kind`.
+    /// `budget` pays for the messages that they receive. `runner` counts their failures under `kind`.
     pub fn new(messages: &Messages, budget: &ResponseBudget, runner: &Runner, kind: Task) -> Self {
         Self {
             messages: messages.clone(),

@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Visibility;
 use super::run::{Consumer, PAUSE_MIN};
+use crate::background::report_request_error;
 use crate::messages::{Error, Receipt, SettleAction, SettleError, SettleRequest};
 
 /// How long the extended messages of a node that died stay hidden.
@@ -62,7 +63,7 @@ impl Consumer {
                 let Some(error) = results.next().and_then(Result::err).map(Error::from) else {
                     return false;
                 };
-                tracing::debug!(queue = self.name, %error, "cannot settle a delivery");
+                report_request_error(error.code.class(), format_args!("{}: {error}", self.name));
                 is_complete &= error.code.is_retryable();
                 error.code.is_retryable()
             });

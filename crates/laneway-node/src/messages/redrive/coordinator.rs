@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::Task;
 use super::step::{DeadLetterStep, Step, Stepped};
 use crate::api::RequestError;
+use crate::background::report_request_error;
 use crate::messages::{Error, Messages, REDRIVE_RATE_DEFAULT, RedriveCounts, ResourceId};
 use crate::pacing::{self, POLL, Pass};
 use crate::routing::{AtLeader, Route};
@@ -71,7 +72,7 @@ impl Messages {
             let Some((route, ())) = turn else {
                 let finish = AdminAction::Change(queue, QueueAction::FinishRedrive(id, counts));
                 if let Err(error) = self.administer(None, finish).await {
-                    tracing::debug!(redrive = %id, %error, "the end of a redrive is not recorded yet");
+                    report_request_error(error.code.class(), error);
                     sleep(POLL).await;
                 }
                 continue;
@@ -87,7 +88,7 @@ impl Messages {
                     pass.advance(None, 0, rate);
                 }
                 Ok(Stepped::Moved(moved)) => pass.advance(Some(()), moved, rate),
-                Err(error) => pass.retry(error.message),
+                Err(error) => pass.retry(error.code.class(), error.message),
             }
             self.redrive_waits.lock().insert(id, pass.waiting_for());
         }

@@ -1,4 +1,7 @@
-//! Rejects requests that were routed by a slot table from before a split, and may be at the wrong partition.
+//! Rejects requests that were routed by a slot table from before a split, and so may be at the wrong
+//! partition. A partition's *epoch* is the partition count after its last split. It is checked before and
+//! after a request, because a split may be applied in between. This is unrelated to the cluster's fence
+//! (`crate::fence`).
 
 use laneway_core::ids::PartitionId;
 
