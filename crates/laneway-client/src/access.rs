@@ -1,8 +1,6 @@
 //! API keys and the audit trail.
 
-use laneway_wire::access::{
-    ApiKey, AuditList, AuditPage, CreateKey, CreatedKey, IssuedKey, KeyDetails, KeyList, KeyPage, NewKey,
-};
+use laneway_wire::access::{AuditPage, IssuedKey, KeyDetails, KeyPage, NewKey};
 
 use crate::path::{push_query, push_segment};
 use crate::{Client, ClientError};
@@ -24,22 +22,11 @@ pub struct AuditQuery {
 
 impl Client {
     /// Creates an API key. Pass the returned token to [`Client::with_token`].
-    pub async fn create_key(&self, key: &CreateKey) -> Result<CreatedKey, ClientError> {
-        self.post("/v1/keys", key).await
-    }
-
-    /// Lists all API keys that the caller manages.
-    pub async fn keys(&self) -> Result<Vec<ApiKey>, ClientError> {
-        self.all_pages("/v1/keys", |page: KeyList| (page.keys, page.next_cursor))
-            .await
-    }
-
-    /// Like [`Client::create_key`], for a key that may also hold single permissions.
     pub async fn issue_key(&self, key: &NewKey) -> Result<IssuedKey, ClientError> {
         self.post("/v1/keys", key).await
     }
 
-    /// Like [`Client::keys`], with each key's single permissions.
+    /// Lists all API keys that the caller manages.
     pub async fn key_details(&self) -> Result<Vec<KeyDetails>, ClientError> {
         self.all_pages("/v1/keys", |page: KeyPage| (page.keys, page.next_cursor))
             .await
@@ -52,12 +39,7 @@ impl Client {
         self.delete(&path).await
     }
 
-    /// Lists audit events, newest first.
-    pub async fn audit(&self, query: &AuditQuery) -> Result<AuditList, ClientError> {
-        self.get(&audit_path(query, None)).await
-    }
-
-    /// Like [`Client::audit`], with each event's category. `category` selects `data` or `management` events.
+    /// Lists audit events, newest first. `category` selects `data` or `management` events.
     pub async fn audit_page(
         &self,
         query: &AuditQuery,
@@ -67,7 +49,7 @@ impl Client {
     }
 }
 
-fn audit_path(query: &AuditQuery, category: Option<&str>) -> String {
+pub(crate) fn audit_path(query: &AuditQuery, category: Option<&str>) -> String {
     let mut path = "/v1/audit".to_owned();
     let limit = query.limit.map(|limit| limit.to_string());
     for (name, value) in [

@@ -5,10 +5,9 @@ use std::sync::{MutexGuard, PoisonError};
 
 use laneway_wire::Int;
 use laneway_wire::controls::{
-    Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, LaneControls, LaneControlsPatch, LanePage,
-    PurgeLanesRequest, PurgeLanesResponse, TaskAction, TaskRequest,
+    DeadLetterTask, DeadLetterTasks, LaneControls, LaneControlsPatch, LanePage, PurgeLanesRequest,
+    PurgeLanesResponse, TaskAction, TaskRequest,
 };
-use laneway_wire::queues::WithOnExhausted;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -43,33 +42,9 @@ impl Client {
         self.patch_controls(queue, patch, patch.retry_backoff_ms).await
     }
 
-    pub async fn controls(&self, queue: &str) -> Result<Controls, ClientError> {
-        self.get(&(queue_path(queue) + "/controls")).await
-    }
-
-    /// Pauses or resumes a queue, or changes its backoff or lease expiry limit.
-    pub async fn set_controls(&self, queue: &str, patch: &ControlsPatch) -> Result<Controls, ClientError> {
-        self.patch_controls(queue, patch, patch.retry_backoff_ms).await
-    }
-
-    /// Like [`Self::controls`], and tells whether the queue parks.
-    pub async fn control_details(&self, queue: &str) -> Result<WithOnExhausted<Controls>, ClientError> {
-        self.get(&(queue_path(queue) + "/controls")).await
-    }
-
-    /// Like [`Self::set_controls`], and can switch parking on or off.
-    pub async fn set_controls_with(
-        &self,
-        queue: &str,
-        patch: &WithOnExhausted<ControlsPatch>,
-    ) -> Result<WithOnExhausted<Controls>, ClientError> {
-        self.patch_controls(queue, patch, patch.settings.retry_backoff_ms)
-            .await
-    }
-
     /// The broker stores a retry delay of 0 like none at all, for which workers back off. So the client
     /// remembers it.
-    async fn patch_controls<T: DeserializeOwned>(
+    pub(crate) async fn patch_controls<T: DeserializeOwned>(
         &self,
         queue: &str,
         patch: &impl Serialize,

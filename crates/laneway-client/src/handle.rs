@@ -27,8 +27,7 @@ impl Cluster {
         self.queue(Kind::Lane, name)
     }
 
-    /// The message queue with this name. Create it with
-    /// [`Client::create_message_queue`](crate::Client::create_message_queue).
+    /// The message queue with this name. Create it with [`crate::Client::declare_message_queue`].
     pub fn message_queue(&self, name: &str) -> Queue {
         self.queue(Kind::Message, name)
     }

@@ -1,7 +1,7 @@
 //! The caller, and dead letters of every kind of queue. A `kind` is `lane`, `message` or `realm`.
 
 use laneway_wire::failures::LetterDetailsPage;
-use laneway_wire::inspect::{Caller, ErrorGroups, Letters, ResolveRequest, ResolveResponse};
+use laneway_wire::inspect::{Caller, ErrorGroups, ResolveRequest, ResolveResponse};
 use laneway_wire::queues::PAGE_MAX;
 
 use crate::path::push_query;
@@ -19,17 +19,7 @@ impl Client {
             .await
     }
 
-    /// A page of the dead letters that one queue holds, newest first.
-    pub async fn letters(
-        &self,
-        kind: &str,
-        queue: &str,
-        cursor: Option<&str>,
-    ) -> Result<Letters, ClientError> {
-        self.get(&page_path(kind, queue, cursor)).await
-    }
-
-    /// Like [`Self::letters`], with each one's recent failures. A broker before 0.4 keeps none.
+    /// A page of the dead letters that one queue holds, newest first, with their recent failures.
     pub async fn letters_with_failures(
         &self,
         kind: &str,
@@ -60,7 +50,7 @@ impl Client {
     }
 }
 
-fn page_path(kind: &str, queue: &str, cursor: Option<&str>) -> String {
+pub(crate) fn page_path(kind: &str, queue: &str, cursor: Option<&str>) -> String {
     let mut path = letters_path("messages", kind, queue);
     push_query(&mut path, "limit", &PAGE_MAX.to_string());
     if let Some(cursor) = cursor {

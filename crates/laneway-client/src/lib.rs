@@ -43,6 +43,7 @@ mod queue;
 mod quotas;
 mod recovery;
 mod redrive;
+mod released;
 mod schedules;
 mod state;
 mod status;

@@ -1,36 +1,34 @@
 //! Message queues (`/v1`).
 
-mod details;
-mod jobs;
 mod messages;
 mod redrives;
 mod subscriptions;
 
-use laneway_wire::queues::{PAGE_MAX, PurgeResponse, Queue, QueuePage, QueueRequest};
+use laneway_wire::queues::{PAGE_MAX, PurgeResponse, QueueInfo, QueueInfoPage, QueueSettings};
 use serde::de::DeserializeOwned;
 
 use crate::path::{push_query, push_segment};
 use crate::{Client, ClientError};
 
-const QUEUES: &str = "/v1/queues";
+pub(crate) const QUEUES: &str = "/v1/queues";
 
 /// A handle to one message queue. The client's request id, if it has one, is sent as the idempotency key.
 #[derive(Clone, Debug)]
 pub struct MessageQueue {
-    client: Client,
-    path: String,
+    pub(crate) client: Client,
+    pub(crate) path: String,
 }
 
 impl Client {
     /// Creates a message queue, or returns the existing one if its settings are the same.
-    pub async fn create_message_queue(&self, queue: &QueueRequest) -> Result<Queue, ClientError> {
-        self.post(QUEUES, queue).await
+    pub async fn declare_message_queue(&self, settings: &QueueSettings) -> Result<QueueInfo, ClientError> {
+        self.post(QUEUES, settings).await
     }
 
-    /// Lists all message queues, by name.
-    pub async fn message_queues(&self) -> Result<Vec<Queue>, ClientError> {
-        self.all_pages(QUEUES, |page: QueuePage| (page.queues, page.next_cursor))
-            .await
+    /// Lists all message queues by name, without their tags and SQS attributes.
+    pub async fn describe_message_queues(&self) -> Result<Vec<QueueInfo>, ClientError> {
+        let split = |page: QueueInfoPage| (page.queues, page.next_cursor);
+        self.all_pages(QUEUES, split).await
     }
 
     /// A handle to the message queue with this name or id. It sends no request.
@@ -68,13 +66,13 @@ impl Client {
 }
 
 impl MessageQueue {
-    /// Reads the queue's settings and counts.
-    pub async fn get(&self) -> Result<Queue, ClientError> {
+    /// Reads all settings and counts.
+    pub async fn describe(&self) -> Result<QueueInfo, ClientError> {
         self.client.get(&self.path).await
     }
 
-    /// Changes the settings that `changes` names.
-    pub async fn update(&self, changes: &QueueRequest) -> Result<Queue, ClientError> {
+    /// Changes the given settings, and keeps the others.
+    pub async fn configure(&self, changes: &QueueSettings) -> Result<QueueInfo, ClientError> {
         self.client.patch(&self.path, changes).await
     }
 
@@ -90,7 +88,7 @@ impl MessageQueue {
             .await
     }
 
-    fn path(&self, segments: &[&str]) -> String {
+    pub(crate) fn path(&self, segments: &[&str]) -> String {
         let mut path = self.path.clone();
         for segment in segments {
             push_segment(&mut path, segment);

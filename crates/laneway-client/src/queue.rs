@@ -12,12 +12,7 @@ impl Client {
         self.get("/api/v1/resources/queues").await
     }
 
-    /// One queue with its lanes; a refusal with status 404 when there is none.
-    pub async fn queue(&self, name: &str) -> Result<QueueDetail<'static>, ClientError> {
-        self.get(&queue_path(name)).await
-    }
-
-    /// [`Self::queue`], and whether its list of lanes is truncated.
+    /// One queue with its lanes, and whether their list is truncated. Fails with status 404 if there is none.
     pub async fn queue_with_lane_count(
         &self,
         name: &str,

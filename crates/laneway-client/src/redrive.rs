@@ -1,9 +1,7 @@
 //! Dead letters: listing, replaying, deleting.
 
 use laneway_wire::dead_letters::ReplayOptions;
-use laneway_wire::{
-    DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayDestination, ReplayResponse,
-};
+use laneway_wire::{DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayResponse};
 
 use crate::path::{push_query, push_segment};
 use crate::{Client, ClientError};
@@ -48,14 +46,6 @@ pub enum DeadLetter {
 }
 
 impl Client {
-    /// Lists dead letters, newest first.
-    pub async fn dead_letters(
-        &self,
-        query: &DeadLetterQuery,
-    ) -> Result<DeadLetterList<'static>, ClientError> {
-        self.dead_letters_in(query, &DeadLetterScope::default()).await
-    }
-
     /// Lists the dead letters within `scope`, newest first. A cluster below feature level 3 ignores the
     /// scope.
     pub async fn dead_letters_in(
@@ -89,17 +79,8 @@ impl Client {
     }
 
     /// Puts a dead letter back at its lane's tail and removes its row, in one step, or pushes it to another
-    /// lane or with another payload first; a refusal with status 404 when there is no such row.
-    pub async fn replay(
-        &self,
-        dead_letter: &DeadLetter,
-        to: &ReplayDestination<'_>,
-    ) -> Result<ReplayResponse<'static>, ClientError> {
-        self.post(&replay_path(dead_letter), to).await
-    }
-
-    /// Like [`Self::replay`], and can deliver the message to the failed group alone. A node of release 0.2
-    /// ignores that option.
+    /// lane or with another payload first; a refusal with status 404 when there is no such row. A node of
+    /// release 0.2 ignores the option to deliver it to the failed group alone.
     pub async fn replay_with(
         &self,
         dead_letter: &DeadLetter,
@@ -133,7 +114,7 @@ impl Client {
     }
 }
 
-fn replay_path(dead_letter: &DeadLetter) -> String {
+pub(crate) fn replay_path(dead_letter: &DeadLetter) -> String {
     match dead_letter {
         DeadLetter::Message {
             lane_id,

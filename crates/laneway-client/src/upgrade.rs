@@ -1,6 +1,6 @@
 //! Rolling upgrades.
 
-use laneway_wire::{FeaturesResponse, FinalizeDetails, FinalizeResponse};
+use laneway_wire::{FeaturesResponse, FinalizeDetails};
 
 use crate::{Client, ClientError};
 
@@ -11,12 +11,6 @@ impl Client {
     }
 
     /// Raises the feature level to the members' highest, which ends rollback. Idempotent. Needs an admin.
-    pub async fn finalize_upgrade(&self) -> Result<FinalizeResponse, ClientError> {
-        let level = self.finalize_upgrade_with_notes().await?.level;
-        Ok(FinalizeResponse { level })
-    }
-
-    /// Like [`Self::finalize_upgrade`], and also returns what the cluster keeps from before the upgrade.
     pub async fn finalize_upgrade_with_notes(&self) -> Result<FinalizeDetails, ClientError> {
         self.post("/admin/v1/cluster/finalize", &serde_json::Map::new())
             .await

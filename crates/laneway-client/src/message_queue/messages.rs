@@ -1,10 +1,11 @@
-//! Sending, receiving, settling and peeking.
+//! Sending, receiving, settling, rescheduling and peeking.
 
 use std::time::Duration;
 
 use laneway_wire::queues::{
-    MessageState, Nack, NackRequest, PeekPage, ReceiptsRequest, ReceiveRequest, ReceiveResponse, SendMessage,
-    SendRequest, SendResponse, SettleResponse, VisibilityChange, VisibilityRequest,
+    JobBatch, JobMessage, MessageState, Nack, NackRequest, PeekedJobPage, ReceiptsRequest, ReceiveRequest,
+    ReceiveResponse, RescheduleRequest, Rescheduled, SendResponse, SettleResponse, VisibilityChange,
+    VisibilityRequest,
 };
 
 use super::MessageQueue;
@@ -12,11 +13,12 @@ use crate::ClientError;
 use crate::path::push_query;
 
 impl MessageQueue {
-    /// Sends 1 to 100 messages. Each can fail alone, so check every result.
-    pub async fn send(&self, messages: Vec<SendMessage>) -> Result<SendResponse, ClientError> {
-        self.client
-            .post(&self.path(&["messages"]), &SendRequest { messages })
-            .await
+    /// Sends 1 to 100 messages. Each can fail alone, so check every result. An invalid control fails the
+    /// whole request, and nothing is stored.
+    pub async fn send_jobs(&self, messages: Vec<JobMessage>) -> Result<SendResponse, ClientError> {
+        let mut batch = JobBatch::default();
+        batch.messages = messages;
+        self.client.post(&self.path(&["messages"]), &batch).await
     }
 
     /// Receives messages, and hides them until they are settled or their visibility timeout ends.
@@ -58,17 +60,32 @@ impl MessageQueue {
             .await
     }
 
+    /// Deletes a waiting message. Fails with `in_flight` if it is being worked on, and with
+    /// `message_not_found` if it is gone.
+    pub async fn cancel(&self, message_id: &str) -> Result<(), ClientError> {
+        self.client.delete(&self.path(&["messages", message_id])).await
+    }
+
+    /// Moves a waiting message to another time. Fails like [`Self::cancel`].
+    pub async fn reschedule(
+        &self,
+        message_id: &str,
+        to: &RescheduleRequest,
+    ) -> Result<Rescheduled, ClientError> {
+        self.client.patch(&self.path(&["messages", message_id]), to).await
+    }
+
     /// Lists up to `limit` messages in the order sent, without receiving them.
-    pub async fn peek(
+    pub async fn peek_jobs(
         &self,
         state: Option<MessageState>,
         limit: u32,
         cursor: Option<&str>,
-    ) -> Result<PeekPage, ClientError> {
+    ) -> Result<PeekedJobPage, ClientError> {
         self.client.get(&self.peek_path(state, limit, cursor)).await
     }
 
-    pub(super) fn peek_path(&self, state: Option<MessageState>, limit: u32, cursor: Option<&str>) -> String {
+    pub(crate) fn peek_path(&self, state: Option<MessageState>, limit: u32, cursor: Option<&str>) -> String {
         let mut path = self.path(&["messages"]);
         push_query(&mut path, "limit", &limit.to_string());
         if let Some(state) = state {

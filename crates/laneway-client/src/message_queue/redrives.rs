@@ -1,29 +1,18 @@
 //! Moving messages out of a dead-letter queue.
 
 use laneway_wire::dead_letters::RedriveDetails;
-use laneway_wire::queues::{Redrive, RedriveOptions, RedrivePage, RedriveRequest};
+use laneway_wire::queues::{Redrive, RedriveOptions, RedrivePage};
 
 use super::MessageQueue;
 use crate::ClientError;
 
 impl MessageQueue {
-    /// Starts moving this dead-letter queue's messages in the background. Drops those older than their
-    /// destination's retention.
-    pub async fn start_redrive(&self, request: &RedriveRequest) -> Result<Redrive, ClientError> {
-        self.client.post(&self.path(&["redrives"]), request).await
-    }
-
-    /// Like [`Self::start_redrive`], with a choice of what happens to expired messages.
+    /// Starts moving this dead-letter queue's messages in the background.
     pub async fn start_redrive_with(&self, options: &RedriveOptions) -> Result<Redrive, ClientError> {
         self.client.post(&self.path(&["redrives"]), options).await
     }
 
-    /// Reads a redrive's progress.
-    pub async fn redrive(&self, id: &str) -> Result<Redrive, ClientError> {
-        self.client.get(&self.path(&["redrives", id])).await
-    }
-
-    /// Like [`Self::redrive`], with what the redrive is waiting for.
+    /// Reads a redrive's progress, and what it is waiting for.
     pub async fn redrive_details(&self, id: &str) -> Result<RedriveDetails, ClientError> {
         self.client.get(&self.path(&["redrives", id])).await
     }

@@ -1,8 +1,7 @@
 //! Webhook subscriptions.
 
 use laneway_wire::queues::{
-    Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,
-    SubscriptionRequest, SubscriptionSpec,
+    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
 };
 use laneway_wire::stuck::SubscriptionRetry;
 
@@ -11,30 +10,6 @@ use crate::ClientError;
 
 impl MessageQueue {
     /// Makes the broker POST this queue's messages to a URL.
-    pub async fn subscribe(&self, request: &SubscriptionRequest) -> Result<Subscription, ClientError> {
-        self.client.post(&self.path(&["subscriptions"]), request).await
-    }
-
-    /// Reads one subscription.
-    pub async fn subscription(&self, id: &str) -> Result<Subscription, ClientError> {
-        self.client.get(&self.path(&["subscriptions", id])).await
-    }
-
-    /// Lists subscriptions, oldest first.
-    pub async fn subscriptions(&self) -> Result<Vec<Subscription>, ClientError> {
-        let split = |page: SubscriptionPage| (page.subscriptions, page.next_cursor);
-        self.client.all_pages(&self.path(&["subscriptions"]), split).await
-    }
-
-    /// Pauses or resumes a subscription.
-    pub async fn pause_subscription(&self, id: &str, paused: bool) -> Result<Subscription, ClientError> {
-        let patch = SubscriptionPatch { paused: Some(paused) };
-        self.client
-            .patch(&self.path(&["subscriptions", id]), &patch)
-            .await
-    }
-
-    /// Like [`Self::subscribe`], and can set secret headers.
     pub async fn subscribe_with(&self, spec: &SubscriptionSpec) -> Result<SubscriptionDetails, ClientError> {
         self.client.post(&self.path(&["subscriptions"]), spec).await
     }
