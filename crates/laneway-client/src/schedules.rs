@@ -13,12 +13,12 @@ impl Client {
         if spec.paused.is_some() {
             return self.put(&path(name), spec).await;
         }
+        // Release 0.3 rejects the parameter. The slower way below also serves a key that cannot read levels.
+        let has_parameter = || async { self.features().await.is_ok_and(|features| features.level >= 4) };
         match self.put(&(path(name) + "?keepPaused=true"), spec).await {
-            Err(ClientError::Refused(refusal))
-                if refusal.status == 400 && refusal.message.contains("keepPaused") => {}
+            Err(ClientError::Refused(refusal)) if refusal.status == 400 && !has_parameter().await => {}
             result => return result,
         }
-        // A broker of release 0.3 lacks the parameter.
         let mut spec = spec.clone();
         spec.paused = match self.schedule(name).await {
             Ok(old) => old.spec.paused,

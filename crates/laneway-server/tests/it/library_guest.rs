@@ -80,9 +80,16 @@ async fn read_request(caller: &mut TcpStream) -> Option<String> {
 async fn put_leaves_a_schedule_paused_also_on_a_broker_that_cannot_keep_it() {
     let (_dir, broker, admin) = start().await;
     admin.expect(201, r#"POST /v1/queues {"name":"q"}"#).await;
-    let unknown = r#"{"error":"unknown query parameter \"keepPaused\"","code":"bad_request"}"#;
-    let old = move |line: &str| line.contains("keepPaused").then_some((400, unknown));
-    for (name, url) in [("new", broker.url.clone()), ("old", proxy(&admin, old).await)] {
+    let level_3 = (200, r#"{"level":3,"nodes":[]}"#);
+    let mut urls = vec![("new", broker.url.clone())];
+    for (name, features) in [("old", level_3), ("old-and-hidden", (403, "{}"))] {
+        let old = move |line: &str| match line.contains("keepPaused") {
+            true => Some((400, "{}")),
+            false => line.contains("/features").then_some(features),
+        };
+        urls.push((name, proxy(&admin, old).await));
+    }
+    for (name, url) in urls {
         let (client, mut spec) = (Client::new(&url).unwrap(), ScheduleSpec::every(3600, "q", "1"));
         for (given, expected) in [
             (None, false),
