@@ -2,7 +2,7 @@
 
 use laneway_wire::access::{AuditPage, IssuedKey, KeyDetails, KeyPage, NewKey};
 
-use crate::path::{push_query, push_segment};
+use crate::path::{push_given, push_segment};
 use crate::{Client, ClientError};
 
 /// Selects a page of audit events.
@@ -52,17 +52,16 @@ impl Client {
 pub(crate) fn audit_path(query: &AuditQuery, category: Option<&str>) -> String {
     let mut path = "/v1/audit".to_owned();
     let limit = query.limit.map(|limit| limit.to_string());
-    for (name, value) in [
-        ("action", &query.action),
-        ("category", &category.map(str::to_owned)),
-        ("target", &query.target),
-        ("since", &query.since),
-        ("limit", &limit),
-        ("cursor", &query.cursor),
-    ] {
-        if let Some(value) = value {
-            push_query(&mut path, name, value);
-        }
-    }
+    push_given(
+        &mut path,
+        [
+            ("action", query.action.as_deref()),
+            ("category", category),
+            ("target", query.target.as_deref()),
+            ("since", query.since.as_deref()),
+            ("limit", limit.as_deref()),
+            ("cursor", query.cursor.as_deref()),
+        ],
+    );
     path
 }

@@ -11,7 +11,7 @@ use laneway_wire::controls::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::path::{push_query, push_segment};
+use crate::path::{push_given, push_query, push_segment};
 use crate::queue::queue_path;
 use crate::{Client, ClientError};
 
@@ -67,16 +67,15 @@ impl Client {
     pub async fn lanes(&self, queue: &str, query: &LaneQuery) -> Result<LanePage, ClientError> {
         let mut path = format!("{}/lanes?offset={}", queue_path(queue), query.skip);
         let limit = query.limit.map(|limit| limit.to_string());
-        for (name, value) in [
-            ("search", &query.search),
-            ("consumerGroup", &query.group),
-            ("state", &query.state),
-            ("limit", &limit),
-        ] {
-            if let Some(value) = value {
-                push_query(&mut path, name, value);
-            }
-        }
+        push_given(
+            &mut path,
+            [
+                ("search", query.search.as_deref()),
+                ("consumerGroup", query.group.as_deref()),
+                ("state", query.state.as_deref()),
+                ("limit", limit.as_deref()),
+            ],
+        );
         self.get(&path).await
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use laneway_wire::controls::TaskAction;
 use laneway_wire::dead_letters::{BulkRequest, BulkTask, BulkTasks, LetterReplay, ReplayedLetter};
 
-use crate::path::{push_query, push_segment};
+use crate::path::{push_given, push_segment};
 use crate::{Client, ClientError};
 
 /// A task first counts its dead letters, which reads a whole dead-letter queue.
@@ -71,10 +71,6 @@ fn path(segments: &[&str], queue: Option<&str>, kind: Option<&str>) -> String {
     for segment in segments {
         push_segment(&mut path, segment);
     }
-    for (name, value) in [("queue", queue), ("kind", kind)] {
-        if let Some(value) = value {
-            push_query(&mut path, name, value);
-        }
-    }
+    push_given(&mut path, [("queue", queue), ("kind", kind)]);
     path
 }

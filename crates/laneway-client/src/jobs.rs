@@ -14,7 +14,7 @@ use laneway_wire::workflows::{
 use serde::de::DeserializeOwned;
 
 use crate::handle::whole_seconds;
-use crate::path::{push_query, push_segment};
+use crate::path::{push_given, push_query, push_segment};
 use crate::{Client, ClientError};
 
 const JOBS: &str = "/v1/jobs";
@@ -42,15 +42,14 @@ impl DeleteRecordsQuery {
             "olderThan",
             &whole_seconds(self.older_than).to_string(),
         );
-        for (name, value) in [
-            ("queue", self.queue.as_deref()),
-            ("dryRun", self.dry_run.then_some("true")),
-            ("cursor", self.cursor.as_deref()),
-        ] {
-            if let Some(value) = value {
-                push_query(&mut path, name, value);
-            }
-        }
+        push_given(
+            &mut path,
+            [
+                ("queue", self.queue.as_deref()),
+                ("dryRun", self.dry_run.then_some("true")),
+                ("cursor", self.cursor.as_deref()),
+            ],
+        );
         path
     }
 }
@@ -155,10 +154,6 @@ fn path(base: &str, segments: &[&str]) -> String {
 
 fn page_path(mut path: String, state: Option<&str>, limit: usize, cursor: Option<&str>) -> String {
     push_query(&mut path, "limit", &limit.to_string());
-    for (name, value) in [("state", state), ("cursor", cursor)] {
-        if let Some(value) = value {
-            push_query(&mut path, name, value);
-        }
-    }
+    push_given(&mut path, [("state", state), ("cursor", cursor)]);
     path
 }

@@ -4,7 +4,7 @@ use laneway_wire::dead_letters::LetterReplay;
 use laneway_wire::lookup::FoundMessage;
 
 use crate::handle::Kind;
-use crate::path::{push_query, push_segment};
+use crate::path::{push_given, push_segment};
 use crate::{Client, ClientError, Cluster, LanewayError, Queue};
 
 impl Client {
@@ -20,11 +20,7 @@ impl Client {
     ) -> Result<FoundMessage, ClientError> {
         let mut path = String::from("/v1/messages");
         push_segment(&mut path, id);
-        for (name, value) in [("queue", queue), ("kind", kind)] {
-            if let Some(value) = value {
-                push_query(&mut path, name, value);
-            }
-        }
+        push_given(&mut path, [("queue", queue), ("kind", kind)]);
         self.get(&path).await
     }
 }

@@ -14,6 +14,15 @@ pub(crate) fn push_query(path: &mut String, name: &str, value: &str) {
     push_encoded(path, value);
 }
 
+/// Like [`push_query`], for each parameter that has a value.
+pub(crate) fn push_given<const N: usize>(path: &mut String, parameters: [(&str, Option<&str>); N]) {
+    for (name, value) in parameters {
+        if let Some(value) = value {
+            push_query(path, name, value);
+        }
+    }
+}
+
 fn push_encoded(path: &mut String, text: &str) {
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {

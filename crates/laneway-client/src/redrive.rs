@@ -3,7 +3,7 @@
 use laneway_wire::dead_letters::ReplayOptions;
 use laneway_wire::{DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayResponse};
 
-use crate::path::{push_query, push_segment};
+use crate::path::{push_given, push_query, push_segment};
 use crate::{Client, ClientError};
 
 /// Which dead letters to list.
@@ -54,15 +54,14 @@ impl Client {
         scope: &DeadLetterScope,
     ) -> Result<DeadLetterList<'static>, ClientError> {
         let mut path = String::from("/api/v1/dlq");
-        for (name, value) in [
-            ("partition", &scope.lane),
-            ("from", &scope.from),
-            ("to", &scope.to),
-        ] {
-            if let Some(value) = value {
-                push_query(&mut path, name, value);
-            }
-        }
+        push_given(
+            &mut path,
+            [
+                ("partition", scope.lane.as_deref()),
+                ("from", scope.from.as_deref()),
+                ("to", scope.to.as_deref()),
+            ],
+        );
         if let Some(queue) = &query.queue {
             push_query(&mut path, "queue", queue);
         }
