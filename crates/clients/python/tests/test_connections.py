@@ -1,9 +1,14 @@
-"""A client needs a bounded number of files, however many calls wait."""
+"""How many connections a client opens, and what it says if it can open none."""
 
+import socket
 import subprocess
 import sys
+from contextlib import ExitStack
 
+import pytest
 from conftest import WAIT
+
+import laneway
 
 PROGRAM = """
 import asyncio, os, resource, sys
@@ -55,3 +60,19 @@ asyncio.run(main(laneway.AsyncClient(url)))
 
 def test_many_waits_leave_files_for_the_program_its_sends_and_its_workers(url, name):
     subprocess.run([sys.executable, "-c", PROGRAM, url, name], check=True, timeout=2 * WAIT)
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_without_a_broker_the_warning_and_the_error_name_the_address_and_the_remedy(nodes, caplog):
+    with ExitStack() as stack:
+        # A port that is bound and does not listen refuses connections.
+        ports = [stack.enter_context(socket.socket()) for _ in range(nodes)]
+        for port in ports:
+            port.bind(("127.0.0.1", 0))
+        urls = [f"http://127.0.0.1:{port.getsockname()[1]}" for port in ports]
+        client = stack.enter_context(laneway.Client(urls, delivery_timeout=0.5))
+        with pytest.raises(laneway.UnavailableError) as raised:
+            client.message_queue("q").send(1)
+    [warning] = caplog.messages
+    for text in (warning, str(raised.value)):
+        assert all(part in text for part in [*urls, "laneway dev", "LANEWAY_URL"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import os
 import random
@@ -20,6 +21,8 @@ from yarl import URL
 
 from . import _durations, _errors, _json
 from ._errors import LanewayError, NotFoundError, UnavailableError
+
+_log = logging.getLogger("laneway")
 
 URL_DEFAULT = "127.0.0.1:6632"
 # The broker remembers a message queue's idempotency keys for twice as long.
@@ -39,6 +42,8 @@ _SHORT_POLLS_MAX = 8
 
 _BACKOFF_MIN = 0.05
 _BACKOFF_MAX = 2.0
+
+_NO_BROKER = "start a broker with `laneway dev`, or set LANEWAY_URL to the address of one"
 
 _QUEUE_IN_PATH = re.compile(r"(?:/queues/|[?&]queue=)([^/?&]+)")
 
@@ -131,6 +136,8 @@ class Transport:
         self._calls = asyncio.Semaphore(_CALLS_MAX)
         self.long_polls = asyncio.Semaphore(_LONG_POLLS_MAX)
         self.short_polls = asyncio.Semaphore(_SHORT_POLLS_MAX)
+        # The nodes that no connection has reached since any node last responded.
+        self._unreachable: set[Node] = set()
 
     def check_usable(self) -> None:
         if self._is_closed:
@@ -189,16 +196,17 @@ class Transport:
                 allow_redirects=False,
             ) as response:
                 status, content = response.status, await response.read()
+            self._unreachable.clear()
             if 200 <= status < 300:
                 return None if status == 204 else content.decode() if is_text else _json.decode(content)
             error = _errors.of_response(status, _error_body(content))
         except aiohttp.ClientConnectorCertificateError as cause:
             error = LanewayError(f"{node.url}: {cause.certificate_error}", "certificate")
         except aiohttp.ClientConnectorError as cause:
-            error = UnavailableError(f"cannot connect to {node.url}: {cause.os_error}", "connect", None, True)
+            error = self._cannot_connect(node, cause.os_error)
         except aiohttp.ConnectionTimeoutError:
             avoid_for = _AVOID_AFTER_TIMEOUT
-            error = UnavailableError(f"cannot connect to {node.url}: timed out", "connect", None, True)
+            error = self._cannot_connect(node, "timed out")
         except asyncio.TimeoutError:
             avoid_for = _AVOID_AFTER_TIMEOUT
             error = UnavailableError(f"{node.url} did not respond in {seconds:g} s", "timeout", None, True)
@@ -211,6 +219,18 @@ class Transport:
             node.avoid_until = max(node.avoid_until, monotonic() + avoid_for)
         # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
         raise error
+
+    def _cannot_connect(self, node: Node, cause: object) -> LanewayError:
+        """Warns when the last node fails too, because retries would hide that until the delivery timeout."""
+        is_news = node not in self._unreachable
+        self._unreachable.add(node)
+        if len(self._unreachable) < len(self.nodes):
+            return UnavailableError(f"cannot connect to {node.url}: {cause}", "connect", None, True)
+        others = "".join(f" or {each.url}" for each in self.nodes if each is not node)
+        text = f"cannot connect to {node.url}{others}: {cause}; {_NO_BROKER}"
+        if is_news:
+            _log.warning("%s", text)
+        return UnavailableError(text, "connect", None, True)
 
     async def call(
         self,
@@ -266,10 +286,10 @@ class Transport:
         response = await self.call("POST", path, body, is_idempotent=is_idempotent, takes_turn=takes_turn)
         return response["results"][0]
 
-    async def list_all(self, path: str, field: str) -> list[dict[str, Any]]:
+    async def list_all(self, path: str, field: str) -> list[Any]:
         """The items of every page of a `/v1` listing."""
         page = await self.call("GET", f"{path}?limit=100")
-        items: list[dict[str, Any]] = page[field]
+        items: list[Any] = page[field]
         while cursor := page["nextCursor"]:
             page = await self.call("GET", f"{path}?limit=100&cursor={escape(cursor)}")
             items += page[field]
