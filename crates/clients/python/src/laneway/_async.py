@@ -134,7 +134,7 @@ class AsyncClient:
     def message_queue(self, name: str) -> AsyncMessageQueue:
         return AsyncMessageQueue(self, name)
 
-    async def find_message(self, id: str) -> dict[str, Any] | None:
+    async def find_message(self, id: str) -> wire.FoundMessage | None:
         """The body, state, attempts and errors of the message whose send returned `id`, in any queue.
 
         None if nothing is known of it, as after its ack in a message queue.
@@ -156,14 +156,14 @@ class AsyncClient:
     def topic(self, name: str) -> AsyncTopic:
         return AsyncTopic(self, name)
 
-    async def topics(self) -> list[dict[str, Any]]:
+    async def topics(self) -> list[wire.Topic]:
         """The `info` of every topic."""
         return await self._transport.list_all("/v1/topics", "topics")
 
     def schedule(self, name: str) -> AsyncSchedule:
         return AsyncSchedule(self._transport, name)
 
-    async def schedules(self) -> list[dict[str, Any]]:
+    async def schedules(self) -> list[wire.Schedule]:
         """The `info` of every schedule."""
         return await self._transport.list_all("/v1/schedules", "schedules")
 
@@ -295,15 +295,15 @@ class AsyncLaneQueue(BaseLaneQueue):
         elif "retry_delay" in settings:
             self._transport.settings.retried_at_once.discard(self.name)
 
-    async def info(self) -> dict[str, Any]:
+    async def info(self) -> wire.QueueDetailWithLaneCount:
         """The broker's description of the queue, with its lanes and counts."""
-        return dict(await self._transport.call("GET", self._path()))
+        return cast("wire.QueueDetailWithLaneCount", await self._transport.call("GET", self._path()))
 
     async def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
         """The newest dead letters of all groups."""
         return await _dead_letters.find(self._transport, "lane", self.name, None, limit)
 
-    async def find_message(self, id: str) -> dict[str, Any] | None:
+    async def find_message(self, id: str) -> wire.FoundMessage | None:
         """Like the client's `find_message`, in this queue and its dead letters."""
         return await _lookup.find_message(self._transport, id, "lane", self.name)
 
@@ -320,6 +320,7 @@ class AsyncLaneQueue(BaseLaneQueue):
         """Limits all workers of a consumer group together. `None` removes the limit."""
         method, path = "DELETE" if rate is None else "PUT", self._rate_path(group)
         await _jobs.set_limits(
+            self._transport,
             self.name,
             Limits(rate),
             lambda with_burst: self._transport.call(method, path, _jobs.encode_rate(rate, with_burst)),
@@ -437,7 +438,7 @@ class AsyncMessageQueue(BaseMessageQueue):
         if settings.get("dead_letter_on_expiry") and "dead_letter_queue" not in settings:
             raise ValueError("dead_letter_on_expiry needs dead_letter_queue")
         try:
-            existing = await self.info()
+            existing: Mapping[str, Any] = await self.info()
         except NotFoundError:
             existing = {}
         fifo = bool(settings.get("fifo", existing.get("type") == "fifo"))
@@ -457,7 +458,7 @@ class AsyncMessageQueue(BaseMessageQueue):
             if not await self._create_or_match(fifo, body) and body:
                 await self._transport.call("PATCH", self._path, body)
 
-        await _jobs.set_limits(self.name, limits, write)
+        await _jobs.set_limits(self._transport, self.name, limits, write)
 
     async def _create_for_jobs(self, retries: bool = True) -> bool:
         """Creates the queue with a backoff, an attempt limit and a dead-letter queue, unless it exists.
@@ -491,18 +492,18 @@ class AsyncMessageQueue(BaseMessageQueue):
         _check_fifo(await self.info(), fifo)
         return False
 
-    async def info(self) -> dict[str, Any]:
+    async def info(self) -> wire.Queue:
         """The broker's description of the queue, with its settings and `approximate` counts."""
-        return dict(await self._transport.call("GET", self._path))
+        return cast("wire.Queue", await self._transport.call("GET", self._path))
 
     async def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
         """This queue's newest messages in its dead-letter queue, or if it has none, those in itself."""
-        if not (redrive := (await self.info())["redrive"]):
+        if not (redrive := (await self.info()).get("redrive")):
             return await _dead_letters.find(self._transport, "message", self.name, None, limit)
         dead = await self._client.message_queue(redrive["deadLetterQueue"]).info()
         return await _dead_letters.find(self._transport, "message", dead["name"], self.name, limit)
 
-    async def find_message(self, id: str) -> dict[str, Any] | None:
+    async def find_message(self, id: str) -> wire.FoundMessage | None:
         """Like the client's `find_message`, in this queue and its dead letters."""
         return await _lookup.find_message(self._transport, id, "message", self.name)
 

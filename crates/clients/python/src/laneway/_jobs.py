@@ -11,14 +11,14 @@ from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING
 
 from . import _durations
-from ._errors import LanewayError
+from ._levels import at_level
 from ._pickles import with_default_fields
+from ._transport import Transport
 
 if TYPE_CHECKING:
     from . import _wire as wire
 
 _log = logging.getLogger("laneway")
-_NO_BURSTS = ("unknown field `burst`", "burst needs feature level")
 # For a period this long, a rate is often meant as a quota, which even pacing is not.
 _LONG_PERIOD_SECONDS = 3600
 
@@ -78,21 +78,30 @@ def encode_limits(limits: Limits, with_burst: bool) -> wire.QueueLimits:
     return body
 
 
-async def set_limits(queue: str, limits: Limits | None, write: Callable[[bool], Awaitable[object]]) -> None:
-    """Calls `write` with bursts, and again without them if the cluster has none and no rate needs one."""
+async def set_limits(
+    transport: Transport, queue: str, limits: Limits | None, write: Callable[[bool], Awaitable[object]]
+) -> None:
+    """Calls `write` with bursts, or without them if the cluster has none and no rate needs one."""
     rates = [each.rate for each in (limits, limits and limits.per_key) if each and each.rate]
-    try:
+
+    async def with_bursts() -> None:
         await write(True)
-    except LanewayError as error:
-        has_no_bursts = any(text in str(error) for text in _NO_BURSTS)
-        if not has_no_bursts or any(rate.burst not in (None, rate.count) for rate in rates):
-            raise
+        _warn_of_pacing(queue, rates)
+
+    async def without_bursts() -> None:
         await write(False)
         if any(rate.burst is None for rate in rates):
             _log.warning(
                 "the rate of %r allows a burst of its count until it is set again at feature level 4", queue
             )
-        return
+
+    if rates and all(rate.burst in (None, rate.count) for rate in rates):
+        await at_level(transport, 4, with_bursts, without_bursts)
+    else:
+        await with_bursts()
+
+
+def _warn_of_pacing(queue: str, rates: list[Rate]) -> None:
     for rate in rates:
         # The broker has accepted `per`, which it also takes as text.
         if rate.burst is None and isinstance(rate.per, (int, float)) and rate.per >= _LONG_PERIOD_SECONDS:

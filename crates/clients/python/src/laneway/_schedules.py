@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Literal, cast
 
 from . import _durations, _json
 from ._errors import LanewayError
+from ._levels import at_level
 from ._message import Sent
 from ._transport import Transport, escape, new_id
+
+if TYPE_CHECKING:
+    from . import _wire as wire
 
 
 class AsyncSchedule:
@@ -35,7 +39,7 @@ class AsyncSchedule:
         priority: int | None = None,
         ttl: int | timedelta | None = None,
         unique_key: str | None = None,
-    ) -> dict[str, Any]:
+    ) -> wire.Schedule:
         """Creates or replaces it, and returns its `info`. With a `lane`, `queue` is a lane queue.
 
         Without `paused`, a paused schedule stays paused.
@@ -51,28 +55,29 @@ class AsyncSchedule:
         every = _durations.whole_seconds(every)
         times = _json.given(cron=cron, every=every, timeZone=time_zone, missed=missed, paused=paused)
         body = times | _json.given(queue=queue, lane=lane, message=message)
-        if paused is None:
-            try:
-                return dict(await self._transport.call("PUT", f"{self._path}?keepPaused=true", body))
-            except LanewayError as error:
-                # A broker of release 0.3 lacks the parameter.
-                if error.status != 400 or "keepPaused" not in str(error):
-                    raise
-            body["paused"] = await self._is_paused()
-        return dict(await self._transport.call("PUT", self._path, body))
+        if paused is not None:
+            return await self._put(body)
+
+        async def read_and_put() -> wire.Schedule:
+            return await self._put(body | {"paused": await self._is_paused()})
+
+        return await at_level(self._transport, 4, lambda: self._put(body, "?keepPaused=true"), read_and_put)
+
+    async def _put(self, body: object, query: str = "") -> wire.Schedule:
+        return cast("wire.Schedule", await self._transport.call("PUT", self._path + query, body))
 
     async def _is_paused(self) -> bool:
         try:
-            return bool((await self.info())["paused"])
+            return bool((await self.info()).get("paused"))
         except LanewayError as error:
             # A key may have the permission to manage schedules, and not the one to read them.
             if error.status not in (403, 404):
                 raise
             return False
 
-    async def info(self) -> dict[str, Any]:
+    async def info(self) -> wire.Schedule:
         """The broker's description of it, with `nextRuns`, `lastRunAt` and `lastError`."""
-        return dict(await self._transport.call("GET", self._path))
+        return cast("wire.Schedule", await self._transport.call("GET", self._path))
 
     async def run(self) -> Sent:
         """Sends the message once more, now."""

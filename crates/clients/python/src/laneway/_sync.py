@@ -41,6 +41,8 @@ from ._workflows import WorkflowOptions
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from . import _wire as wire
+
 T = TypeVar("T")
 P = ParamSpec("P")
 
@@ -80,7 +82,7 @@ class Client:
     def message_queue(self, name: str) -> MessageQueue:
         return MessageQueue(self, name)
 
-    def find_message(self, id: str) -> dict[str, Any] | None:
+    def find_message(self, id: str) -> wire.FoundMessage | None:
         """The body, state, attempts and errors of the message whose send returned `id`, in any queue.
 
         None if nothing is known of it, as after its ack in a message queue.
@@ -102,14 +104,14 @@ class Client:
     def topic(self, name: str) -> Topic:
         return Topic(self, lambda client: client.topic(name))
 
-    def topics(self) -> list[dict[str, Any]]:
+    def topics(self) -> list[wire.Topic]:
         """The `info` of every topic."""
         return self._run(AsyncClient.topics)
 
     def schedule(self, name: str) -> Schedule:
         return Schedule(self, lambda client: client.schedule(name))
 
-    def schedules(self) -> list[dict[str, Any]]:
+    def schedules(self) -> list[wire.Schedule]:
         """The `info` of every schedule."""
         return self._run(AsyncClient.schedules)
 
@@ -310,7 +312,7 @@ class LaneQueue(BaseLaneQueue):
         """Creates the queue, or changes the given settings of an existing one."""
         self._client._run(lambda client: client.lane_queue(self.name).create(**settings))
 
-    def info(self) -> dict[str, Any]:
+    def info(self) -> wire.QueueDetailWithLaneCount:
         """The broker's description of the queue, with its lanes and counts."""
         return self._client._run(lambda client: client.lane_queue(self.name).info())
 
@@ -318,7 +320,7 @@ class LaneQueue(BaseLaneQueue):
         """The newest dead letters of all groups."""
         return self._client._run(lambda client: client.lane_queue(self.name).dead_letters(limit))
 
-    def find_message(self, id: str) -> dict[str, Any] | None:
+    def find_message(self, id: str) -> wire.FoundMessage | None:
         """Like the client's `find_message`, in this queue and its dead letters."""
         return self._client._run(lambda client: client.lane_queue(self.name).find_message(id))
 
@@ -407,7 +409,7 @@ class MessageQueue(BaseMessageQueue):
         """Creates the queue, or changes the given settings of an existing one."""
         self._client._run(lambda client: client.message_queue(self.name).create(**settings))
 
-    def info(self) -> dict[str, Any]:
+    def info(self) -> wire.Queue:
         """The broker's description of the queue, with its settings and `approximate` counts."""
         return self._client._run(lambda client: client.message_queue(self.name).info())
 
@@ -415,7 +417,7 @@ class MessageQueue(BaseMessageQueue):
         """This queue's newest messages in its dead-letter queue, or if it has none, those in itself."""
         return self._client._run(lambda client: client.message_queue(self.name).dead_letters(limit))
 
-    def find_message(self, id: str) -> dict[str, Any] | None:
+    def find_message(self, id: str) -> wire.FoundMessage | None:
         """Like the client's `find_message`, in this queue and its dead letters."""
         return self._client._run(lambda client: client.message_queue(self.name).find_message(id))
 

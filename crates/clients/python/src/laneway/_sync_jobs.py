@@ -12,6 +12,7 @@ from ._message import Message
 from ._workflows import JobCall, JobState, Plan, WorkflowOptions
 
 if TYPE_CHECKING:
+    from . import _wire as wire
     from ._sync import Client
 
 P = ParamSpec("P")
@@ -29,7 +30,7 @@ class JobHandle(Generic[R]):
         """It existed before the call that returned this handle."""
         self._client, self._convert = client, convert
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> wire.Job:
         """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
         return self._client._run(lambda client: client.job(self.id).status())
 
@@ -55,11 +56,11 @@ class WorkflowHandle:
         """It existed before the call that returned this handle."""
         self._client = client
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> wire.Workflow:
         """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
         return self._client._run(lambda client: client.workflow_handle(self.id).status())
 
-    def wait(self, timeout: float | timedelta | None = None) -> dict[str, Any]:
+    def wait(self, timeout: float | timedelta | None = None) -> wire.Workflow:
         """Returns the `status` once it has ended or is parked. A `TimeoutError` cancels nothing."""
         return self._client._run(lambda client: client.workflow_handle(self.id).wait(timeout))
 
@@ -67,10 +68,10 @@ class WorkflowHandle:
         """Also stops its running jobs. False if it has already succeeded."""
         return self._client._run(lambda client: client.workflow_handle(self.id).cancel())
 
-    def jobs(self, step: str, state: JobState | None = None) -> Iterator[dict[str, Any]]:
+    def jobs(self, step: str, state: JobState | None = None) -> Iterator[wire.Job]:
         """The `status` of each job of a step, in the order added."""
 
-        def page(cursor: str) -> tuple[list[dict[str, Any]], str | None]:
+        def page(cursor: str) -> tuple[list[wire.Job], str | None]:
             return self._client._run(lambda via: via.workflow_handle(self.id)._page(step, state, cursor))
 
         cursor: str | None = ""
@@ -80,7 +81,7 @@ class WorkflowHandle:
 
     def results(self, step: str) -> Iterator[Any]:
         """The JSON results of the step's jobs that have succeeded, in the order added."""
-        return (job["result"] for job in self.jobs(step, "succeeded"))
+        return (job.get("result") for job in self.jobs(step, "succeeded"))
 
     def __repr__(self) -> str:
         return f"WorkflowHandle(id={self.id!r})"

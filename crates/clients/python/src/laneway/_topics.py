@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 from . import _json, _tracing
 from ._errors import LanewayError
@@ -12,6 +12,7 @@ from ._producer import TopicProducer
 from ._transport import escape
 
 if TYPE_CHECKING:
+    from . import _wire as wire
     from ._async import AsyncClient, AsyncLaneQueue, AsyncMessageQueue
     from ._sync import LaneQueue, MessageQueue
 
@@ -33,8 +34,8 @@ class AsyncTopic:
                 raise
             await self._transport.call("PATCH", self._path, body)
 
-    async def info(self) -> dict[str, Any]:
-        return dict(await self._transport.call("GET", self._path))
+    async def info(self) -> wire.Topic:
+        return cast("wire.Topic", await self._transport.call("GET", self._path))
 
     async def delete(self) -> None:
         """Also deletes its subscriptions and their backlogs."""
@@ -110,7 +111,7 @@ class AsyncTopic:
         body = {"filter": None if filter is None else dict(filter), **_json.given(filterScope=filter_scope)}
         await self._transport.call("PATCH", f"{self._path}/subscriptions/{escape(id)}", body)
 
-    async def subscriptions(self) -> list[dict[str, Any]]:
+    async def subscriptions(self) -> list[wire.TopicSubscription]:
         """The broker's description of each, with its `id`, `backlog` and `lastError`."""
         return await self._transport.list_all(f"{self._path}/subscriptions", "subscriptions")
 

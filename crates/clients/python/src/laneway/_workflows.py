@@ -17,10 +17,12 @@ from ._send import MessageSendOptions, check_names, message_item
 from ._transport import Transport, escape, new_id
 
 if TYPE_CHECKING:
+    from . import _wire as wire
     from ._async import AsyncClient
 
 T = TypeVar("T")
 R = TypeVar("R", covariant=True)
+S = TypeVar("S", "wire.Job", "wire.Workflow")
 
 JobState = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
 When = Literal["succeeded", "failed", "ended"]
@@ -134,7 +136,7 @@ async def _within(seconds: float, request: Awaitable[T]) -> T:
     return await asyncio.wait_for(request, None if seconds == math.inf else seconds)
 
 
-class _Record:
+class _Record(Generic[S]):
     _collection: str
     _unfinished: tuple[str, ...]
 
@@ -144,9 +146,9 @@ class _Record:
         """It existed before the call that returned this handle."""
         self._transport, self._path = transport, _path(self._collection, id)
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> S:
         """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
-        return dict(await self._transport.call("GET", self._path))
+        return cast(S, await self._transport.call("GET", self._path))
 
     async def cancel(self) -> bool:
         """Also stops what is running. False if it has already succeeded."""
@@ -158,7 +160,7 @@ class _Record:
             return False
         return True
 
-    async def _wait(self, timeout: float | timedelta | None) -> dict[str, Any]:
+    async def _wait(self, timeout: float | timedelta | None) -> S:
         seconds = math.inf if timeout is None else _durations.seconds(timeout)
         if not seconds >= 0:
             raise ValueError("timeout must not be negative")
@@ -185,15 +187,15 @@ class _Record:
                     return status
         raise TimeoutError(f"the {self._collection[:-1]} {self.id} has not ended after {seconds:g} s")
 
-    async def _long_poll(self, left: float) -> dict[str, Any]:
+    async def _long_poll(self, left: float) -> S:
         wait = math.ceil(min(left, _WAIT_SECONDS_MAX))
         path, seconds = f"{self._path}?waitTime={wait}", wait + self._transport.settings.attempt_timeout
         async with self._transport.long_polls:
-            return dict(
-                await _within(left, self._transport.call("GET", path, seconds=seconds, takes_turn=False))
+            return cast(
+                S, await _within(left, self._transport.call("GET", path, seconds=seconds, takes_turn=False))
             )
 
-    async def _short_poll(self) -> dict[str, Any]:
+    async def _short_poll(self) -> S:
         """Waiting for a long poll instead would leave a result unread for as long as other jobs run."""
         async with self._transport.short_polls:
             status = await self.status()
@@ -205,7 +207,7 @@ class _Record:
         return f"{type(self).__name__}(id={self.id!r})"
 
 
-class AsyncJobHandle(_Record, Generic[R]):
+class AsyncJobHandle(_Record["wire.Job"], Generic[R]):
     """A job that was sent. `client.job(id)` makes one in any process."""
 
     _collection, _unfinished = "jobs", ("waiting", "ready", "running")
@@ -224,7 +226,7 @@ class AsyncJobHandle(_Record, Generic[R]):
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
         job = await self._wait(timeout)
         if job["state"] != "succeeded":
-            why = "".join(f": {job[name]}" for name in ("reason", "error") if job[name])
+            why = "".join(f": {text}" for text in (job["reason"], job["error"]) if text)
             ended = "failed" if job["state"] == "failed" else f"was {job['state']}"
             error = JobError(f"the job {self.id} {ended}{why}", f"job_{job['state']}")
             error.job_id, error.state = self.id, job["state"]
@@ -233,16 +235,16 @@ class AsyncJobHandle(_Record, Generic[R]):
         return self._convert(job["result"]) if self._convert else cast(R, job["result"])
 
 
-class AsyncWorkflowHandle(_Record):
+class AsyncWorkflowHandle(_Record["wire.Workflow"]):
     """A workflow that was started. `client.workflow_handle(id)` makes one in any process."""
 
     _collection, _unfinished = "workflows", ("running",)
 
-    async def wait(self, timeout: float | timedelta | None = None) -> dict[str, Any]:
+    async def wait(self, timeout: float | timedelta | None = None) -> wire.Workflow:
         """Returns the `status` once it has ended or is parked. A `TimeoutError` cancels nothing."""
         return await self._wait(timeout)
 
-    async def jobs(self, step: str, state: JobState | None = None) -> AsyncIterator[dict[str, Any]]:
+    async def jobs(self, step: str, state: JobState | None = None) -> AsyncIterator[wire.Job]:
         """The `status` of each job of a step, in the order added."""
         cursor: str | None = ""
         while cursor is not None:
@@ -257,7 +259,7 @@ class AsyncWorkflowHandle(_Record):
 
     async def _page(
         self, step: str, state: JobState | None, cursor: str
-    ) -> tuple[list[dict[str, Any]], str | None]:
+    ) -> tuple[list[wire.Job], str | None]:
         query = "".join(
             f"&{name}={escape(text)}" for name, text in [("state", state), ("cursor", cursor)] if text
         )
