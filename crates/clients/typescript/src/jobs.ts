@@ -2,11 +2,13 @@
 
 import { types } from 'node:util';
 
-import { LanewayError, checkInteger, checkOptions, invalid } from './errors.js';
+import { checkInteger, checkOptions, invalid } from './errors.js';
+import { needsOlderForm } from './features.js';
 import { toSeconds } from './queue.js';
+import type { Transport } from './transport.js';
 import type * as wire from './wire.js';
 
-const NO_BURSTS = /unknown field `burst`|burst needs feature level/;
+const BURST_LEVEL = 4;
 
 /** For a period this long, a rate is often meant as a quota, which even pacing is not. */
 const LONG_PERIOD_SECONDS = 3_600;
@@ -66,6 +68,7 @@ export function encodeLimits(limits: Limits, withBurst: boolean): wire.QueueLimi
  * @internal
  */
 export async function setLimits(
+  transport: Transport,
   limits: Limits | null | undefined,
   warnOnce: (kind: string, text: string) => void,
   write: (withBurst: boolean) => Promise<unknown>,
@@ -74,8 +77,8 @@ export async function setLimits(
   try {
     await write(true);
   } catch (error) {
-    const hasNoBursts = error instanceof LanewayError && NO_BURSTS.test(error.message);
-    if (!hasNoBursts || rates.some(({ count, burst }) => (burst ?? count) !== count)) throw error;
+    const hasOlderForm = rates.length > 0 && rates.every(({ count, burst }) => (burst ?? count) === count);
+    if (!hasOlderForm || !(await needsOlderForm(transport, error, BURST_LEVEL))) throw error;
     await write(false);
     if (rates.some(({ count, burst }) => burst !== count))
       warnOnce('no bursts', 'the rate allows a burst of its count until it is set again at feature level 4');

@@ -118,7 +118,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     const parameter = [checkName('a group', group), this.name];
     if (rate === null) await this.transport.call(`DELETE ${RATE}`, { parameter });
     else
-      await setLimits({ rate }, this.warnOnce, (withBurst) =>
+      await setLimits(this.transport, { rate }, this.warnOnce, (withBurst) =>
         this.transport.call(`PUT ${RATE}`, { parameter, body: encodeRate(rate, withBurst) }),
       );
   }

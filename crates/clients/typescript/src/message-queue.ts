@@ -162,7 +162,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     };
     // A dead letter keeps its age, so its queue gets the longest retention.
     if (deadLetterQueue) await this.#createOrMatch(deadLetterQueue, type, { retention: RETENTION_SECONDS_MAX });
-    await setLimits(limits, this.warnOnce, async (withBurst) => {
+    await setLimits(this.transport, limits, this.warnOnce, async (withBurst) => {
       if (limits && !withBurst) body.limits = encodeLimits(limits, withBurst);
       if (await this.#createOrMatch(this.name, type, body)) return;
       if (Object.values(body).some((value) => value !== undefined))

@@ -2,7 +2,8 @@
 
 import { randomUUID } from 'node:crypto';
 
-import { AuthError, InvalidRequestError, NotFoundError, checkName, checkOptions } from './errors.js';
+import { AuthError, NotFoundError, checkName, checkOptions } from './errors.js';
+import { needsOlderForm } from './features.js';
 import type { ScheduleInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
 import type { Sent } from './producer.js';
@@ -11,6 +12,8 @@ import type { MessageSendOptions } from './send-options.js';
 import type { Transport } from './transport.js';
 import type { ScheduleSpec } from './wire.js';
 
+/** At this level no node is of release 0.3, which lacks the parameter `keepPaused`. */
+const KEEP_PAUSED_LEVEL = 4;
 const MESSAGE_OPTIONS = ['attributes', 'group', 'priority', 'ttlMs', 'uniqueKey'] as const;
 
 export interface ScheduleSettings extends Pick<
@@ -60,9 +63,9 @@ export class Schedule<T = unknown> {
     try {
       return await put(rest.paused ?? undefined);
     } catch (error) {
-      // A broker of release 0.3 lacks the parameter.
-      if (!(error instanceof InvalidRequestError) || !error.message.includes('keepPaused')) throw error;
-      return put(rest.paused ?? (await this.#isPaused()));
+      if (typeof rest.paused === 'boolean' || !(await needsOlderForm(this.#transport, error, KEEP_PAUSED_LEVEL)))
+        throw error;
+      return put(await this.#isPaused());
     }
   }
 

@@ -60,6 +60,8 @@ export interface Request<R extends keyof Routes> {
   signal?: AbortSignal;
   /** Whether the response may be plain text. */
   allowsText?: boolean;
+  /** Whether a node's health with the status 503 is a response too. */
+  allowsUnready?: boolean;
   /** Whether `call` starts it at once, however many calls are in flight. */
   isUnlimited?: boolean;
 }
@@ -169,7 +171,11 @@ export class Transport {
     const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
       const { status, text, isText } = await this.#fetch(node, route, request, limitMs);
-      const body = request.allowsText && isText && status === 200 ? text : parseResponse(status, text, this.codec);
+      const isUnready = request.allowsUnready && status === 503;
+      const body =
+        request.allowsText && isText && status === 200
+          ? text
+          : parseResponse(isUnready ? 200 : status, text, this.codec);
       return { body: body as Routes[R]['response'], text };
     } catch (error) {
       if (error instanceof UnavailableError && !request.signal?.aborted) {

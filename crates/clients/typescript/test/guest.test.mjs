@@ -9,6 +9,12 @@ import * as testing from 'laneway/testing';
 
 import { NO_LEADER, connect, createQueue, drain, isSend, range, startProxy, until } from './support.mjs';
 
+/** Responds as a broker before 0.5 does. Without a level, the key may not read it. */
+function oldLevel(path, level) {
+  if (path === '/health') return { status: 200, body: { status: 'healthy' } };
+  if (path === '/api/v1/cluster/features') return level ? { status: 200, body: { level } } : { status: 403 };
+}
+
 const OVERLOADED = { status: 503, body: { error: 'nothing was done', code: 'overloaded' } };
 
 test('each handler starts with the asynchronous context of the caller of run', async (t) => {
@@ -125,9 +131,8 @@ for (const broker of ['new', 'old']) {
   test(`put leaves a schedule paused on the ${broker} broker`, async (t) => {
     let mayRead = true;
     const proxy = await startProxy(t, ({ path, body }) => {
-      if (broker === 'old' && path.includes('keepPaused'))
-        return { status: 400, body: { error: 'unknown query parameter "keepPaused"' } };
-      return body || mayRead ? undefined : { status: 403 };
+      if (broker === 'old' && path.includes('keepPaused')) return { status: 400 };
+      return oldLevel(path, 3) ?? (body || mayRead ? undefined : { status: 403 });
     });
     const { queue } = await createQueue(connect(t), 'standard');
     const schedule = connect(t, { urls: proxy.url }).schedule(broker);
@@ -138,12 +143,26 @@ for (const broker of ['new', 'old']) {
   });
 }
 
-for (const [status, error] of [
-  [400, 'unknown field `burst`'],
-  [409, 'burst needs feature level 4'],
+test('a refusal is final if the cluster has the level, whatever its text says', async (t) => {
+  const refusal = { status: 400, body: { error: 'unknown field `burst`, keepPaused' } };
+  const unready = (path) => (path === '/health' ? { status: 503, body: { featureLevel: 4 } } : { status: 403 });
+  for (const level of [(path) => oldLevel(path, 4), unready]) {
+    const proxy = await startProxy(t, ({ path, body }) => (body ? refusal : level(path)));
+    const client = connect(t, { urls: proxy.url });
+    await assert.rejects(client.laneQueue('q').setRate('g', { count: 1, perSeconds: 1 }), { status: 400 });
+    await assert.rejects(client.schedule('s').put(1, { queue: 'q', cron: '@daily' }), { status: 400 });
+    assert.equal(proxy.requests.filter(({ body }) => body).length, 2);
+  }
+});
+
+for (const [status, level] of [
+  [400, undefined],
+  [409, 3],
 ]) {
   test(`a cluster that rejects bursts with ${status} takes only rates that need none`, async (t) => {
-    const proxy = await startProxy(t, ({ body }) => (body.includes('burst') ? { status, body: { error } } : undefined));
+    const proxy = await startProxy(t, ({ path, body }) =>
+      body.includes('burst') ? { status } : oldLevel(path, level),
+    );
     const warnings = [];
     const client = connect(t, { urls: proxy.url, logger: { warn: (text) => warnings.push(text) } });
     const { queue: lanes } = await createQueue(client, 'lane');

@@ -1,0 +1,29 @@
+/** Asks the broker for the cluster's feature level. */
+
+import { LanewayError, UnavailableError } from './errors.js';
+import type { Transport } from './transport.js';
+
+/** The level that any key may read. A broker before 0.5 reports none, and a proxy may hide the route. */
+export async function publicLevel(transport: Transport): Promise<number | undefined> {
+  try {
+    const health = await transport.attempt('GET /health', { allowsUnready: true });
+    return (health as { featureLevel?: number }).featureLevel;
+  } catch (error) {
+    if (error instanceof UnavailableError && error.code !== 'bad_response') throw error;
+    return undefined;
+  }
+}
+
+/**
+ * Whether a request that needs `level` was refused, and is worth repeating in its older form. That is also so if the level
+ * is unknown, because a broker before 0.5 tells it only to a key that may monitor the cluster.
+ */
+export async function needsOlderForm(transport: Transport, error: unknown, level: number): Promise<boolean> {
+  if (!(error instanceof LanewayError) || (error.status !== 400 && error.status !== 409)) return false;
+  try {
+    const known = (await publicLevel(transport)) ?? (await transport.attempt('GET /api/v1/cluster/features', {})).level;
+    return known < level;
+  } catch {
+    return true;
+  }
+}
