@@ -99,7 +99,7 @@ async function serve({ modules, queues, options, forks, startTimeoutMs }: Plan):
     await Promise.all([pool?.close(), flushSends()]);
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
   };
-  await runUntilSignal({ run, stop });
+  await runUntilSignal({ run, stop }, (text) => log('WARNING', text, {}));
 }
 
 /** It does not wait for the event loop to empty, because a module may hold connections of its own. */

@@ -82,6 +82,7 @@ export class Client {
       timeoutMs: checkInteger('timeoutMs', options.timeoutMs ?? 10_000, 1, 600_000),
       deliveryTimeoutMs: checkInteger('deliveryTimeoutMs', options.deliveryTimeoutMs ?? 60_000, 1, 60_000),
       codec: new Codec(bigints, warn),
+      warn,
     });
     this.#context = { transport, buffer, workers: new Map(), warn };
   }

@@ -91,7 +91,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
 
   /** Runs the declared jobs until SIGTERM, SIGINT or `client.close()`. */
   async workJobs(options: WorkOptions = {}): Promise<void> {
-    await runUntilSignal(this.jobWorker(options));
+    await runUntilSignal(this.jobWorker(options), this.#jobs.context.warn);
   }
 
   /** Like `workJobs`, for an application that handles signals itself. */

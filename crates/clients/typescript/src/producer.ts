@@ -189,9 +189,7 @@ export class Producer {
     const requestId = randomUUID();
     try {
       if (performance.now() >= deadline) {
-        throw new UnavailableError('the delivery timeout passed behind earlier sends; nothing was stored', {
-          code: 'delivery_timeout',
-        });
+        throw this.#transport.timedOut('the delivery timeout passed behind earlier sends; nothing was stored');
       }
       await this.#transport.retry({ deadline, node, repeatable: false }, async (picked, outcomeUnknown) => {
         try {

@@ -16,6 +16,9 @@ import type { Source } from './worker/source.js';
 const PAGE_SIZE = 100;
 const TASK_POLL_MS = 100;
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
+const WAIT_NOTICE = 'waiting for unfinished handlers; press Ctrl-C again to quit at once';
+/** An idle worker stops sooner. */
+const WAIT_NOTICE_MS = 1_000;
 /** @internal */
 export const WORK_OPTIONS = [
   'concurrency',
@@ -107,7 +110,7 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
 
   /** Runs `handler` for each message until SIGTERM, SIGINT or `client.close()`. A second signal has its usual effect. */
   async work(handler: Handler<T>, ...options: Options): Promise<void> {
-    await runUntilSignal(this.worker(handler, ...options));
+    await runUntilSignal(this.worker(handler, ...options), this.#context.warn);
   }
 
   /** Like `work`, for an application that handles signals itself. */
@@ -222,15 +225,18 @@ export function createWorker(
 }
 
 /** @internal */
-export async function runUntilSignal(worker: Worker): Promise<void> {
-  const stop = (): void => {
+export async function runUntilSignal(worker: Worker, warn: (text: string) => void): Promise<void> {
+  let notice: NodeJS.Timeout | undefined;
+  const stop = (received?: NodeJS.Signals): void => {
     for (const signal of SIGNALS) process.off(signal, stop);
     worker.stop();
+    if (received === 'SIGINT') notice = setTimeout(warn, WAIT_NOTICE_MS, WAIT_NOTICE);
   };
   for (const signal of SIGNALS) process.on(signal, stop);
   try {
     await worker.run();
   } finally {
+    clearTimeout(notice);
     stop();
   }
 }

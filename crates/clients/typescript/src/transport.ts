@@ -30,6 +30,7 @@ const RESPONSE_BYTES_MAX = 256 << 20;
 const CALLS_MAX = 128;
 /** These failures precede the request, so it was not applied. */
 const CONNECT_FAILURE = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
+const NO_BROKER_REMEDY = 'start a broker with `laneway dev`, or set LANEWAY_URL to the address of one';
 const TLS_FAILURE = /CERT|^UNABLE_TO_|^ERR_SSL_WRONG_VERSION/;
 
 export interface TransportOptions {
@@ -40,6 +41,8 @@ export interface TransportOptions {
   deliveryTimeoutMs: number;
   /** @internal */
   codec: Codec;
+  /** @internal */
+  warn: (text: string) => void;
 }
 
 type Part<R extends keyof Routes, K extends string> = Routes[R] extends Record<K, infer T> ? T : never;
@@ -83,6 +86,8 @@ interface Node {
   readonly basePath: string;
   readonly pool: Pool;
   avoidUntil: number;
+  /** Why its latest request could not connect. */
+  connectFailure?: string | undefined;
 }
 
 export class Transport {
@@ -95,11 +100,13 @@ export class Transport {
   /** With the second, the broker creates no lane queue that has the name of a message queue. */
   readonly #headers: Record<string, string> = { 'content-type': 'application/json', 'laneway-check-kind': '1' };
   readonly #calls = new Semaphore(CALLS_MAX);
+  readonly #warn: (text: string) => void;
+  #hasWarned = false;
   #current: number;
   #closed = false;
 
   /** @internal */
-  constructor({ urls, token, caFile, timeoutMs, deliveryTimeoutMs, codec }: TransportOptions) {
+  constructor({ urls, token, caFile, timeoutMs, deliveryTimeoutMs, codec, warn }: TransportOptions) {
     if (urls.length === 0) throw invalid('urls is empty');
     if (token) {
       if (!/^[!-~]+$/.test(token)) throw invalid('the token must consist of visible ASCII characters');
@@ -122,10 +129,22 @@ export class Transport {
     this.#timeoutMs = timeoutMs;
     this.deliveryTimeoutMs = deliveryTimeoutMs;
     this.codec = codec;
+    this.#warn = warn;
   }
 
   get nodeCount(): number {
     return this.#nodes.length;
+  }
+
+  /** Names each address and the remedy, if the latest request to every node could not connect. */
+  get outage(): string | undefined {
+    const failures = this.#nodes.map((node) => node.connectFailure);
+    return failures.every(Boolean) ? [...failures, NO_BROKER_REMEDY].join('; ') : undefined;
+  }
+
+  /** The error of a call whose time ran out before its first attempt. */
+  timedOut(text: string): UnavailableError {
+    return new UnavailableError(this.outage ? `${text}; ${this.outage}` : text, { code: 'delivery_timeout' });
   }
 
   /** Whether both reach the same nodes with the same token. */
@@ -210,6 +229,10 @@ export class Transport {
         if (!transient || (outcomeUnknown && retry.atMostOnce) || performance.now() + delayMs >= deadline) {
           throw outcomeUnknown ? new OutcomeUnknownError(error, retry.repeatable) : error;
         }
+        if (!this.#hasWarned && this.outage) {
+          this.#hasWarned = true;
+          this.#warn(this.outage);
+        }
         await sleep(delayMs);
       }
     }
@@ -223,9 +246,7 @@ export class Transport {
     request: Request<R>,
   ): Promise<Routes[R]['response']> {
     if (!(await connections.acquire(deadline - performance.now())))
-      throw new UnavailableError("the delivery timeout passed behind the client's other calls", {
-        code: 'delivery_timeout',
-      });
+      throw this.timedOut("the delivery timeout passed behind the client's other calls");
     try {
       return await this.attempt(route, request);
     } finally {
@@ -269,13 +290,18 @@ export class Transport {
     const timer = setTimeout(exchange.abort, limitMs);
     request.signal?.addEventListener('abort', exchange.abort);
     try {
-      return await exchange.response;
+      const response = await exchange.response;
+      node.connectFailure = undefined;
+      this.#hasWarned = false;
+      return response;
     } catch (cause) {
       const system = (cause as NodeJS.ErrnoException).code ?? '';
       const [code, what] = classify(cause as SystemError, exchange.isAborted);
       const detail = code === 'timeout' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
       const maybeApplied = method !== 'GET' && (code === 'timeout' || code === 'connection');
-      throw new UnavailableError(`${what} ${node.origin}: ${detail}`, { code, maybeApplied, cause });
+      const text = `${what} ${node.origin}: ${detail}`;
+      node.connectFailure = code === 'connect' ? text : undefined;
+      throw new UnavailableError(this.outage ?? text, { code, maybeApplied, cause });
     } finally {
       clearTimeout(timer);
       request.signal?.removeEventListener('abort', exchange.abort);

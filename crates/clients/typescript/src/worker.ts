@@ -60,6 +60,7 @@ export interface WorkerSettings {
 }
 
 export class QueueWorker<R> implements Worker {
+  readonly #transport: Transport;
   readonly #source: Source<R>;
   readonly #handler: Handler;
   readonly #settings: WorkerSettings;
@@ -88,6 +89,7 @@ export class QueueWorker<R> implements Worker {
   #turnAt = 0;
   #tickedAt = 0;
   #warnedAt = -Infinity;
+  #wasOutage = false;
   #scheduled = false;
   #stoppedAt: number | undefined;
   #flushUntil = Infinity;
@@ -97,6 +99,7 @@ export class QueueWorker<R> implements Worker {
   #scope!: AsyncResource;
 
   constructor(transport: Transport, source: Source<R>, handler: Handler, settings: WorkerSettings) {
+    this.#transport = transport;
     this.#source = source;
     this.#handler = handler;
     this.#settings = settings;
@@ -410,6 +413,10 @@ export class QueueWorker<R> implements Worker {
       return false;
     }
     const transient = error instanceof UnavailableError || (error instanceof LanewayError && error.retryable);
+    // With several nodes, only the failure of the last one names the remedy.
+    const isOutage = this.#transport.outage !== undefined;
+    if (isOutage && !this.#wasOutage) this.#warnedAt = -Infinity;
+    this.#wasOutage = isOutage;
     if (performance.now() - this.#warnedAt >= WARN_INTERVAL_MS && this.#finish) {
       this.#warnedAt = performance.now();
       this.#warn(`a request failed${transient ? ' and is retried' : ''}: ${textOf(error)}`);

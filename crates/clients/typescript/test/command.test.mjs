@@ -155,6 +155,15 @@ test('a stop kills a child after the shutdown timeout, and returns its job', asy
   assert.equal((await handle.status()).state, 'ready');
 });
 
+test('a worker that waits after Ctrl-C says so, and a second one ends it', async (t) => {
+  const worker = start(t, 'jobs.mjs');
+  await pidOf(await worker.send('wait', { file: worker.file }));
+  worker.child.kill('SIGINT');
+  await until(() => worker.log.includes('press Ctrl-C again'));
+  worker.child.kill('SIGINT');
+  assert.deepEqual(await worker.exit, [null, 'SIGINT']);
+});
+
 test('a module may change the folder', async (t) => {
   const { send } = start(t, 'moving.cjs', 'jobs.mjs', '--processes', '1');
   assert(await (await send('pid')).result({ timeoutMs: 60_000 }));

@@ -102,6 +102,26 @@ for (const [outage, fault] of Object.entries({ refused: NO_LEADER, lost: 'lose' 
   });
 }
 
+for (const nodes of [1, 2]) {
+  test(`when none of ${nodes} nodes runs, a warning and each error name the addresses and the remedy`, async (t) => {
+    const gone = await Promise.all(range(nodes).map(() => startProxy(t)));
+    for (const { close } of gone) close();
+    const urls = gone.map(({ url }) => url);
+    const explains = (text) => [...urls, '`laneway dev`', 'LANEWAY_URL'].every((part) => text.includes(part));
+    const warnings = [];
+    const options = { urls, deliveryTimeoutMs: 500, logger: { warn: (text) => warnings.push(text) } };
+    const queue = connect(t, options).laneQueue('nowhere');
+    // The later ones wait behind the first request of their lane.
+    for (const { reason } of await Promise.allSettled(range(1_001).map((n) => queue.send(n))))
+      assert(explains(reason.message), reason.message);
+    assert.deepEqual(warnings.splice(0).map(explains), [true]);
+
+    void connect(t, options).messageQueue('nowhere').worker(assert.fail).run();
+    await until(() => warnings.length >= nodes);
+    assert(explains(warnings[nodes - 1]), warnings.join());
+  });
+}
+
 test('hold waits, renews and releases', async (t) => {
   const proxy = await startProxy(t);
   const client = connect(t, { urls: proxy.url });
