@@ -15,14 +15,19 @@ pub mod history {
 }
 
 /// Due times, priorities, unique keys, expiry and limits of message queues.
-pub mod jobs {
-    pub use crate::messages::jobs::*;
+pub mod controls {
+    pub use crate::messages::controls::*;
     pub use crate::messages::limits::*;
     pub use crate::messages::metadata::{Flag, Park, Setting, SettingValue};
     pub use crate::messages::queue::standard_slot;
 }
 
-/// Job records and workflows.
+/// The records of jobs.
+pub mod jobs {
+    pub use crate::messages::jobs::*;
+}
+
+/// Workflows and their steps.
 pub mod workflows {
     pub use crate::messages::workflows::*;
 }

@@ -1,6 +1,6 @@
 //! A message for a message queue, as `/v1` and transactions take it.
 
-use laneway_node::internal::{Due, Job, Unique};
+use laneway_node::internal::{Controls, Due, Outgoing, Unique};
 use laneway_node::messages::{Attribute, NewMessage};
 use laneway_wire::queues as wire;
 
@@ -20,20 +20,20 @@ pub(crate) fn due(delay: Option<u32>, deliver_at: Option<&str>) -> Result<Option
     }
 }
 
-pub(crate) fn new_message(message: wire::JobMessage) -> Result<(NewMessage, Job), String> {
+pub(crate) fn new_message(message: wire::JobMessage) -> Result<Outgoing, String> {
     if message.on_duplicate.is_some() && message.unique_key.is_none() {
         return Err("onDuplicate needs a uniqueKey".to_owned());
     }
     let replaces = message.on_duplicate == Some(wire::OnDuplicate::Replace);
-    let job = Job {
+    let controls = Controls {
         due: due(message.delay, message.deliver_at.as_deref())?,
         priority: message.priority.unwrap_or(0),
         unique: message.unique_key.map(|key| Unique { key, replaces }),
         ttl_ms: message.ttl.map(|seconds| u64::from(seconds) * 1000),
-        keep_seconds: message.keep,
-        ..Job::default()
+        ..Controls::default()
     };
     let attributes = message.attributes.into_iter();
+    let keep_seconds = message.keep;
     let message = NewMessage {
         body: message.body.into(),
         attributes: attributes
@@ -43,5 +43,9 @@ pub(crate) fn new_message(message: wire::JobMessage) -> Result<(NewMessage, Job)
         dedup_id: message.dedup_id,
         ..NewMessage::default()
     };
-    Ok((message, job))
+    Ok(Outgoing {
+        message,
+        controls,
+        keep_seconds,
+    })
 }

@@ -1,6 +1,6 @@
 //! Items that other Laneway crates need. They may change in any release.
 
-pub use laneway_core::internal::jobs::{Due, Flag, Limit, Once, Rate, Unchanged};
+pub use laneway_core::internal::controls::{Due, Flag, Limit, Once, Rate, Unchanged};
 pub use laneway_replica::internal::PipelineFaults;
 pub use laneway_storage::release_free_pages;
 pub use laneway_storage::wal::Wal;
@@ -21,8 +21,11 @@ pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::rates::GroupRate;
 pub use crate::lanes::reports::page::Page;
-pub use crate::messages::jobs::job::{Job, Unique};
-pub use crate::messages::jobs::status::{JobCounts, JobState, Wait};
+pub use crate::messages::controls::request::{Controls, Unique};
+pub use crate::messages::controls::status::{ControlCounts, ControlView, Wait};
+pub use crate::messages::jobs::context::Delivered;
+pub use crate::messages::receive::ReceiveMode;
+pub use crate::messages::send::{Accepted, Outgoing};
 pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::node::routing::Routing;
@@ -79,18 +82,22 @@ pub mod state {
     };
 }
 
-/// Jobs with records, and workflows.
+/// Jobs, which are messages with a record.
+pub mod jobs {
+    pub use laneway_core::internal::jobs::*;
+
+    pub use crate::messages::jobs::context::JobContext;
+    pub use crate::messages::jobs::delete::DeletedBatch;
+    pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
+}
+
+/// Workflows and their steps.
 pub mod workflows {
     pub use laneway_core::internal::workflows::{
-        JobEnd, JobId, JobRecord, JobState, JobView, Member, Plan, RecordFilter, RecordKind, StepCounts,
-        StepPlan, StepState, When, Workflow, WorkflowId, WorkflowState,
+        Member, Plan, StepCounts, StepPlan, StepState, When, Workflow, WorkflowId, WorkflowState,
     };
 
-    pub use crate::messages::records::{
-        Delivered, JobContext, JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX,
-    };
     pub use crate::messages::workflows::create::{StepJob, StepRequest, WorkflowRequest};
-    pub use crate::messages::workflows::delete::DeletedBatch;
     pub use crate::messages::workflows::read::WorkflowStatus;
 }
 

@@ -7,6 +7,7 @@
 mod adapter;
 mod attempt;
 pub(crate) mod consumer;
+pub(crate) mod controls;
 pub(crate) mod counts;
 mod dead_letter;
 mod error;
@@ -24,13 +25,12 @@ pub(crate) mod peek;
 pub(crate) mod peek_scan;
 mod queues;
 mod realm_format;
-mod receive;
-pub(crate) mod records;
+pub(crate) mod receive;
 pub(crate) mod redrive;
 mod reject;
 mod routed;
 mod sealing;
-mod send;
+pub(crate) mod send;
 mod send_order;
 mod settle;
 mod spans;
@@ -81,8 +81,8 @@ pub struct Messages {
     waiters: Arc<Waiters>,
     quotas: Arc<Quotas>,
     keyring: Arc<Keyring>,
-    dispatchers: Arc<jobs::dispatch::Dispatchers>,
-    throttling: Arc<jobs::status::Throttling>,
+    dispatchers: Arc<controls::dispatch::Dispatchers>,
+    throttling: Arc<controls::status::Throttling>,
     peeks: Arc<peek::RateLimiter>,
     redrive_waits: Arc<redrive::coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
@@ -121,7 +121,7 @@ impl Messages {
             Box::pin(upkeep::round(owner, partition))
         });
         runner.on_partition_leaders(Task::ScheduledMessages, replicas, self, |owner, partition| {
-            Box::pin(jobs::scheduled::round(&owner.replicas, partition))
+            Box::pin(controls::scheduled::round(&owner.replicas, partition))
         });
         runner.spawn(Task::Redrives, self, Self::coordinate_redrives);
     }

@@ -25,7 +25,6 @@ use laneway_core::ids::{BundleId, LaneId, MessageId, Offset};
 use laneway_core::internal::state::{
     Action, CursorMove, Key, Kind, Operation, Record, TimerMessage, Verdict,
 };
-use laneway_core::internal::workflows::JobId;
 use laneway_core::reply::AckedItem;
 use laneway_core::settings::GroupStart;
 use laneway_core::time::WallTime;
@@ -41,8 +40,9 @@ use crate::budget;
 use crate::encryption::is_sealed;
 use crate::lanes::Lanes;
 use crate::lanes::annotations::Annotations;
+use crate::messages::Messages;
+use crate::messages::send::Accepted;
 use crate::messages::transaction::{MessageOp, MessageRollback};
-use crate::messages::{Messages, SentMessage};
 use crate::routing::unreadable;
 
 /// The KV namespace of the progress of schedules. It sorts before every namespace that a client can name.
@@ -207,9 +207,7 @@ pub struct Committed {
     /// How many messages each cursor move settled.
     pub settled: Vec<u64>,
     /// By index in [`StateRequest::messages`]. A send is missing if its queue was deleted during the commit.
-    pub sent: BTreeMap<usize, SentMessage>,
-    /// The ids of the sends that are jobs, by the same index.
-    pub jobs: BTreeMap<usize, JobId>,
+    pub sent: BTreeMap<usize, Accepted>,
 }
 
 /// Why a transaction changed nothing.
@@ -270,20 +268,11 @@ impl<'a> StateStore<'a> {
             let grant = budget::reserve_exactly(bytes).await?;
             let mut transacted = self.0.transact_with_state(request, state).await?;
             if let Ok(Committed {
-                acks,
-                results,
-                sent,
-                jobs,
-                ..
+                acks, results, sent, ..
             }) = &mut transacted.outcome
             {
-                let duplicates = jobs
-                    .iter()
-                    .filter(|(at, _)| sent.get(at).is_some_and(|sent| sent.duplicate));
-                let unsure: Vec<_> = duplicates.map(|(_, id)| *id).collect();
-                if !unsure.is_empty() {
-                    let missing = Box::pin(self.0.messages.missing_jobs(unsure)).await;
-                    jobs.retain(|_, id| !missing.contains(id));
+                if sent.values().any(Accepted::is_duplicate_job) {
+                    Box::pin(self.0.messages.confirm_duplicates(sent.values_mut().collect())).await;
                 }
                 if !state.messages.is_empty() {
                     self.0

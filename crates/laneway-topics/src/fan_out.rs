@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use laneway_node::internal::Job;
+use laneway_node::internal::Controls;
 use laneway_node::internal::consumer::Outcome;
 use laneway_node::memory::{MemoryCharge, MemoryKind};
 use laneway_node::messages::{DeadLetterInfo, Error, ErrorCode, NewMessage, Queue, QueueRef, ResourceId};
@@ -273,31 +273,32 @@ impl Topics {
         for (at, delivery) in deliveries.iter().enumerate() {
             let record = &delivery.notification.record;
             let fits_raw = !is_dead || record.message.attributes.len() <= QUEUE_ATTRIBUTES_MAX;
-            let job = Job {
+            let controls = Controls {
                 encrypts: record.is_encrypted,
                 dead_letter: match destination {
                     Destination::Subscriber => None,
                     Destination::DeadLetterQueue(infos) => infos.get(at).cloned().map(Box::new),
                 },
-                ..Job::default()
+                ..Controls::default()
             };
             match self
                 .for_queue(&queue.project, *delivery, delivery.target.raw && fits_raw)
                 .await
             {
-                Ok(copy) => copies.push((copy, job)),
+                Ok(copy) => copies.push((copy, controls)),
                 Err(error) => return vec![Err(error); deliveries.len()],
             }
         }
         let send = async {
             let is_fifo_queue = self.messages().resolve(queue).await?.is_fifo();
-            for ((copy, job), delivery) in copies.iter_mut().zip(deliveries) {
+            for ((copy, controls), delivery) in copies.iter_mut().zip(deliveries) {
                 set_group(copy, delivery, is_fifo_queue, destination);
-                if job.dead_letter.is_some() {
+                if controls.dead_letter.is_some() {
                     copy.dedup_id = Some(Mark::for_copy(*delivery).to_string());
                 }
             }
-            self.messages().send_jobs(queue, copies, None).await
+            let copies = copies.into_iter().map(Into::into).collect();
+            self.messages().send_outgoing(queue, copies, None).await
         };
         in_time(deliveries.len(), Box::pin(send)).await
     }

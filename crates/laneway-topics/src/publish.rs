@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use laneway_node::internal::Job;
+use laneway_node::internal::Controls;
 use laneway_node::memory::{MemoryCharge, MemoryKind};
 use laneway_node::messages::{MessageId, NewMessage, SentMessage};
 
@@ -39,7 +39,7 @@ struct Plan {
 /// The records of a publish, for the inbox.
 #[derive(Default)]
 struct Records {
-    messages: Vec<(NewMessage, Job)>,
+    messages: Vec<(NewMessage, Controls)>,
     charges: Vec<MemoryCharge>,
 }
 
@@ -165,7 +165,7 @@ impl Publisher {
 
     /// A topic is one tenant of the standard inbox, so that topics take turns, or one group of the FIFO
     /// inbox.
-    fn to_inbox(&self, mut record: Record) -> (NewMessage, Job) {
+    fn to_inbox(&self, mut record: Record) -> (NewMessage, Controls) {
         let lane = Some(self.topic.id.to_string());
         if !self.topic.is_fifo() {
             // The project's standard topics share the inbox, and with it one set of dedup ids.
@@ -197,7 +197,7 @@ impl Publisher {
 
     async fn store(
         &self,
-        mut messages: Vec<(NewMessage, Job)>,
+        mut messages: Vec<(NewMessage, Controls)>,
         key: Option<&str>,
     ) -> Result<Vec<Result<SentMessage>>> {
         if messages.is_empty() {
@@ -216,7 +216,7 @@ impl Publisher {
         let (mut results, count) = (Vec::new(), messages.len());
         while !messages.is_empty() {
             let mut sum = 0;
-            let is_over = |(message, _): &(NewMessage, Job)| {
+            let is_over = |(message, _): &(NewMessage, Controls)| {
                 sum += message.body.len();
                 sum > SEND_BYTES_MAX
             };

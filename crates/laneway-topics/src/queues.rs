@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use laneway_node::internal::Job;
+use laneway_node::internal::Controls;
 use laneway_node::messages::{
     Error, Messages, NewMessage, NewQueue, Queue, QueueKey, QueuePatch, QueueRef, QueueType, ResourceId,
     SentMessage,
@@ -120,9 +120,14 @@ impl Topics {
     pub(crate) async fn store(
         &self,
         queue: &Queue,
-        messages: Vec<(NewMessage, Job)>,
+        messages: Vec<(NewMessage, Controls)>,
         key: Option<&str>,
     ) -> Result<Vec<Result<SentMessage, Error>>, Error> {
-        Box::pin(self.messages().send_jobs(&QueueRef::from(queue), messages, key)).await
+        let (queue, batch) = (QueueRef::from(queue), messages.into_iter().map(Into::into));
+        let results = self
+            .messages()
+            .send_outgoing(&queue, batch.collect(), key)
+            .await?;
+        Ok(results.into_iter().map(|result| Ok(result?.sent)).collect())
     }
 }

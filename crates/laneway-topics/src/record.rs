@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use laneway_node::internal::Job;
+use laneway_node::internal::Controls;
 use laneway_node::messages::{Message, MessageId, NewMessage, ResourceId, WallTime};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
@@ -79,16 +79,16 @@ impl Record {
         }
     }
 
-    pub(crate) fn to_message(&self) -> (NewMessage, Job) {
+    pub(crate) fn to_message(&self) -> (NewMessage, Controls) {
         let message = NewMessage {
             body: codec::encode(self).into(),
             ..NewMessage::default()
         };
-        let job = Job {
+        let controls = Controls {
             encrypts: self.is_encrypted,
-            ..Job::default()
+            ..Controls::default()
         };
-        (message, job)
+        (message, controls)
     }
 }
 
@@ -160,12 +160,12 @@ impl Notification {
 
 impl Delivery<'_> {
     /// The message for the subscription's backlog. A FIFO backlog is one group, and drops a repeat.
-    pub(crate) fn to_backlog(self, is_fifo: bool) -> (NewMessage, Job) {
+    pub(crate) fn to_backlog(self, is_fifo: bool) -> (NewMessage, Controls) {
         let own = Record::of(self.notification, vec![self.target.clone()]);
-        let (mut message, job) = own.to_message();
+        let (mut message, controls) = own.to_message();
         message.group_id = is_fifo.then(|| "all".to_owned());
         message.dedup_id = is_fifo.then(|| self.notification.stamp.id.to_string());
-        (message, job)
+        (message, controls)
     }
 }
 

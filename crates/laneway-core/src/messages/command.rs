@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::jobs::JobOperation;
-use super::workflows::{DeleteRecords, WorkflowCommand};
+use super::controls::ControlOp;
+use super::jobs::DeleteRecords;
+use super::workflows::WorkflowCommand;
 use super::{
     Age, DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, Idempotency, Position, Queue, Receipt, ResourceId,
     Sent,
@@ -58,22 +59,22 @@ impl MessageCommand {
         };
         match operation {
             Operation::Send(send)
-            | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)) => {
+            | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)) => {
                 send.lanes.iter_mut().map(|lane| &mut lane.block).collect()
             }
-            Operation::Job(JobOperation::Report(_, values)) => values.iter_mut().flatten().collect(),
+            Operation::Control(ControlOp::Report(_, values)) => values.iter_mut().flatten().collect(),
             Operation::DeadLetter { messages, .. } => {
                 messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
             Operation::Import(import)
             | Operation::ImportUnexpired(import)
-            | Operation::Job(JobOperation::Import(import, ..)) => {
+            | Operation::Control(ControlOp::Import(import, ..)) => {
                 import.messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
-            Operation::Job(JobOperation::Requeue(copies)) => {
+            Operation::Control(ControlOp::Requeue(copies)) => {
                 copies.iter_mut().map(|copy| &mut copy.block).collect()
             }
-            Operation::Transfer(transfers) | Operation::Job(JobOperation::Transfer(transfers, _)) => {
+            Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 transfers
                     .iter_mut()
                     .filter_map(|moved| Some(&mut moved.to.as_mut()?.1))
@@ -96,15 +97,15 @@ impl MessageCommand {
             | Operation::HoldV2 { .. }
             | Operation::HoldDeadLetters { .. }
             | Operation::FinishBatch(_)
-            | Operation::Job(
-                JobOperation::Receive(..)
-                | JobOperation::Fence(_)
-                | JobOperation::Cancel(_)
-                | JobOperation::Expire
-                | JobOperation::Supersede
-                | JobOperation::SettleExpired(_)
-                | JobOperation::Retention(_)
-                | JobOperation::ForgetSource(_),
+            | Operation::Control(
+                ControlOp::Receive(..)
+                | ControlOp::Fence(_)
+                | ControlOp::Cancel(_)
+                | ControlOp::Expire
+                | ControlOp::Supersede
+                | ControlOp::SettleExpired(_)
+                | ControlOp::Retention(_)
+                | ControlOp::ForgetSource(_),
             ) => Vec::new(),
         }
     }
@@ -154,7 +155,7 @@ pub enum Operation {
     Intervene(Vec<(Position, MessageAction)>),
     /// Needs feature level 3.
     #[doc(hidden)]
-    Job(JobOperation),
+    Control(ControlOp),
 }
 
 /// Deletes a message, unless it was received again since the receipt was issued.

@@ -5,8 +5,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::jobs::{JOBS_MAX, Unchanged};
-use super::workflows::{RECORDS_MAX, WorkflowReply};
+use super::controls::{CONTROLLED_MAX, Unchanged};
+use super::jobs::RECORDS_MAX;
+use super::workflows::WorkflowReply;
 use super::{BATCH_MESSAGES_MAX, Imported, Position, TRACKED_MESSAGES_MAX};
 use crate::ids::{LaneId, Offset, ParseIdError};
 use crate::parking::Intervened;
@@ -57,8 +58,10 @@ pub enum Rejection {
     #[error("too many idempotency keys are remembered; retry later or without a key")]
     IdempotencyFull,
     #[doc(hidden)]
-    #[error("the queue has {JOBS_MAX} scheduled, unique, expiring or retried messages in one partition")]
-    JobsFull,
+    #[error(
+        "the queue has {CONTROLLED_MAX} scheduled, unique, expiring or retried messages in one partition"
+    )]
+    ControlsFull,
     #[doc(hidden)]
     #[error(
         "the partition has {RECORDS_MAX} records of jobs and workflows; delete finished ones with laneway ctl job delete or workflow delete, or keep them for a shorter time"

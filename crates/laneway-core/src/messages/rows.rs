@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::jobs::{Job, JobQueue, KeyRate, SlotKey};
-use super::workflows::{JobId, JobRecord, Workflow, WorkflowId};
+use super::controls::{ControlState, Controls, KeyRate, SlotKey};
+use super::jobs::{JobId, JobRecord};
+use super::workflows::{Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
 use crate::parking::Parking;
@@ -79,9 +80,9 @@ pub enum MessageKey {
     #[doc(hidden)]
     Parking(LaneId),
     #[doc(hidden)]
-    Job(Position),
+    Controls(Position),
     #[doc(hidden)]
-    JobQueue(QueueId),
+    ControlState(QueueId),
     #[doc(hidden)]
     KeyRate(SlotKey),
     /// The last sequence number of a source of messages, such as a schedule.
@@ -106,9 +107,9 @@ pub enum MessageRow {
     #[doc(hidden)]
     Parking(Box<Parking>),
     #[doc(hidden)]
-    Job(Box<Job>),
+    Controls(Box<Controls>),
     #[doc(hidden)]
-    JobQueue(JobQueue),
+    ControlState(ControlState),
     #[doc(hidden)]
     KeyRate(KeyRate),
     #[doc(hidden)]

@@ -1,76 +1,20 @@
-//! Commands and rows of jobs that keep a record, and of workflows. They need feature level 4 unless noted.
-
-use std::fmt;
-use std::str::FromStr;
+//! Commands and rows of workflows. They need feature level 4 unless noted.
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Delivery, Position, Receipt, ReceiptError};
+use super::jobs::JobId;
+pub use super::jobs::WorkflowId;
+use super::{Receipt, ReceiptError};
 use crate::command::Block;
-use crate::ids::{CatalogVersion, MessageId, Offset, ParseIdError, QueueId, SLOTS, Slot};
+use crate::ids::{CatalogVersion, QueueId, Slot};
 use crate::time::WallTime;
 
 pub const STEPS_MAX: usize = 100;
 pub const WORKFLOW_JOBS_MAX: u32 = 100_000;
 pub const WORKFLOW_QUEUES_MAX: usize = 100;
 
-/// Records of jobs and workflows per partition at which new ones are rejected.
-pub const RECORDS_MAX: usize = 2_000_000;
-
-/// What a job's record counts towards its project's stored bytes, beside its error and values. It is about
-/// its memory.
-pub const JOB_RECORD_BYTES: u64 = 512;
-
-/// The same for a job of a workflow, which has more index entries.
-pub const MEMBER_RECORD_BYTES: u64 = 768;
-
 const WORKFLOW_RECORD_BYTES: u64 = 1_024;
 const STEP_RECORD_BYTES: u64 = 512;
-
-/// Declares an id whose lowest bits are its slot. Its text form is 32 hexadecimal digits.
-macro_rules! slot_id {
-    ($name:ident) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        pub struct $name(pub u128);
-
-        impl $name {
-            pub fn slot(self) -> Slot {
-                Slot(u16::try_from(self.0 % u128::from(SLOTS)).expect("a remainder of 1024 fits u16"))
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{:032x}", self.0)
-            }
-        }
-
-        impl FromStr for $name {
-            type Err = ParseIdError;
-
-            fn from_str(text: &str) -> Result<Self, ParseIdError> {
-                if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                    return Err(ParseIdError);
-                }
-                u128::from_str_radix(text, 16)
-                    .map(Self)
-                    .map_err(|_| ParseIdError)
-            }
-        }
-    };
-}
-
-slot_id!(JobId);
-slot_id!(WorkflowId);
-
-impl JobId {
-    /// The id of the job of a message that was sent to this slot. Golden-tested: it never changes.
-    pub fn of(slot: Slot, queue: QueueId, message: MessageId) -> Self {
-        let hash = xxh3_128(&[&queue.0.to_le_bytes()[..], &message.0.to_le_bytes()].concat());
-        Self(hash - hash % u128::from(SLOTS) + u128::from(slot.0))
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkflowCommand {
@@ -97,49 +41,6 @@ impl WorkflowCommand {
             Self::Add(_, _, new) => &mut new.jobs,
             Self::Cancel(_) | Self::CancelJob(_) => &mut [],
         }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RecordKind {
-    /// A job outside any workflow.
-    Job,
-    /// A workflow with its jobs.
-    Workflow,
-}
-
-impl RecordKind {
-    pub fn slot(self, id: u128) -> Slot {
-        match self {
-            Self::Job => JobId(id).slot(),
-            Self::Workflow => WorkflowId(id).slot(),
-        }
-    }
-}
-
-/// Selects finished records.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordFilter {
-    pub kind: RecordKind,
-    pub project: String,
-    /// The name of a job's queue, or of one of a workflow's queues. The queue need not exist any more.
-    pub queue: Option<String>,
-    /// The least time since the end.
-    pub age_seconds: u32,
-}
-
-/// Deletes those of these records that ended at least `age_seconds` ago, as if their `keep` had passed.
-/// Needs feature level 5.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeleteRecords {
-    pub kind: RecordKind,
-    pub age_seconds: u32,
-    pub ids: Vec<u128>,
-}
-
-impl DeleteRecords {
-    pub fn slots(&self) -> impl Iterator<Item = Slot> {
-        self.ids.iter().map(|id| self.kind.slot(*id))
     }
 }
 
@@ -258,103 +159,6 @@ pub enum WorkflowRefusal {
     TooManyQueues,
 }
 
-/// The record of a job. While its message is in its own queue, the message's state is the job's.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct JobRecord {
-    pub queue: QueueId,
-    /// With the name, it decides permissions, also after the queue is deleted.
-    pub project: Box<str>,
-    pub queue_name: Box<str>,
-    pub message: MessageId,
-    pub sent: WallTime,
-    /// Unused in a workflow, whose records expire together.
-    pub keep_seconds: u32,
-    /// Where its message is, also as a dead letter.
-    pub position: Option<Position>,
-    pub end: Option<(WallTime, JobEnd)>,
-    /// Receives until its message last left the queue.
-    pub attempts: u32,
-    /// The last error at that time.
-    pub error: Option<Box<str>>,
-    /// A frame in the slot's value lane.
-    pub progress: Option<Offset>,
-    /// A frame in the slot's value lane.
-    pub result: Option<Offset>,
-    /// The sizes of those two frames, which count towards the project's quota.
-    pub value_bytes: [u32; 2],
-    pub member: Option<Member>,
-}
-
-impl JobRecord {
-    /// The size of its result and progress.
-    pub(crate) fn values_size(&self) -> u64 {
-        self.value_bytes.into_iter().map(u64::from).sum()
-    }
-
-    /// What it counts towards its project's stored bytes.
-    pub(crate) fn stored_bytes(&self) -> u64 {
-        let fixed = self.member.map_or(JOB_RECORD_BYTES, |_| MEMBER_RECORD_BYTES);
-        fixed + self.error.as_deref().map_or(0, str::len) as u64 + self.values_size()
-    }
-
-    /// Counts the receives of a message that is in the job's own queue.
-    pub(crate) fn add_attempts(&mut self, last: Option<&Delivery>) {
-        let Some(last) = last else { return };
-        self.attempts = self.attempts.saturating_add(last.receive_count);
-        if last.last_error.is_some() {
-            self.error.clone_from(&last.last_error);
-        }
-    }
-
-    /// `None` if the state is that of its message.
-    pub(crate) fn known_state(&self) -> Option<JobState> {
-        let is_held = self
-            .member
-            .is_some_and(|member| matches!(member.phase, Phase::Held(_)));
-        self.end
-            .map(|(_, end)| end.state())
-            .or_else(|| is_held.then_some(JobState::Waiting))
-    }
-
-    pub(crate) fn expires(&self) -> Option<WallTime> {
-        let (ended, _) = self.end.filter(|_| self.member.is_none())?;
-        Some(ended.plus_seconds(self.keep_seconds.into()))
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum JobEnd {
-    Succeeded,
-    DeadLettered,
-    Expired,
-    Purged,
-    QueueDeleted,
-    Cancelled,
-    Skipped,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum JobState {
-    Waiting,
-    Ready,
-    Running,
-    Succeeded,
-    Failed,
-    Cancelled,
-    Skipped,
-}
-
-impl JobEnd {
-    pub fn state(self) -> JobState {
-        match self {
-            Self::Succeeded => JobState::Succeeded,
-            Self::DeadLettered | Self::Expired | Self::Purged | Self::QueueDeleted => JobState::Failed,
-            Self::Cancelled => JobState::Cancelled,
-            Self::Skipped => JobState::Skipped,
-        }
-    }
-}
-
 /// A job's part in a workflow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
@@ -428,16 +232,5 @@ impl StepState {
     }
 }
 
-/// A job as it is now.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobView {
-    pub id: JobId,
-    pub state: JobState,
-    /// Its `attempts` and `error` include the message's present stay in the queue.
-    pub record: JobRecord,
-    /// The name of its step.
-    pub step: Option<String>,
-}
-
-/// The jobs of a step, by [`JobState`] in the order of its variants.
+/// The jobs of a step, by [`super::jobs::JobState`] in the order of its variants.
 pub type StepCounts = [u32; 7];

@@ -7,6 +7,7 @@
 //! record, and [`Engine::refresh`] follows every change of a lane. Indexes are a function of the rows alone.
 
 mod checkpoint;
+mod controls;
 mod dead_letter;
 mod edit;
 mod expiring;
@@ -42,8 +43,9 @@ use super::history::Histories;
 use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
-use crate::messages::jobs::{Job, JobQueue, KeyRate, SlotKey};
-use crate::messages::workflows::{JobEnd, JobId, JobRecord, Workflow, WorkflowId};
+use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
+use crate::messages::jobs::{JobEnd, JobId, JobRecord};
+use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
     Position, QueueState, Rejection,
@@ -70,8 +72,8 @@ pub struct MessageTables {
     acks: Expiring<u128>,
     replies: Expiring<MessageReply>,
     parking: BTreeMap<LaneId, Parking>,
-    jobs: BTreeMap<Position, Job>,
-    job_queues: BTreeMap<QueueId, JobQueue>,
+    controls: BTreeMap<Position, Controls>,
+    control_states: BTreeMap<QueueId, ControlState>,
     key_rates: BTreeMap<SlotKey, KeyRate>,
     sources: BTreeMap<SlotKey, u64>,
     records: BTreeMap<JobId, Box<JobRecord>>,
@@ -205,7 +207,7 @@ impl Engine<'_> {
                 return self.import(queue, import, true, &[]).map(MessageReply::Imported);
             }
             Operation::Transfer(transfers) => return self.transfer(queue, &transfers, &[]),
-            Operation::Job(operation) => return self.run_job(queue, operation),
+            Operation::Control(operation) => return self.run_control(queue, operation),
             Operation::Intervene(actions) => {
                 return self.intervene(queue, actions).map(MessageReply::Intervened);
             }

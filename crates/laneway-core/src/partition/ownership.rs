@@ -5,7 +5,7 @@ use super::PartitionMachine;
 use crate::command::{Bundle, Command, Nack, Push, WithNacks};
 use crate::controls::ControlCommand;
 use crate::ids::{PartitionId, Slot};
-use crate::messages::jobs::JobOperation;
+use crate::messages::controls::ControlOp;
 use crate::messages::{MessageCommand, Operation};
 use crate::state::{CursorMove, MessagePart, StateCommand, Transaction};
 
@@ -82,24 +82,24 @@ impl PartitionMachine {
 fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
     match operation {
         Operation::Send(send)
-        | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)) => {
+        | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)) => {
             send.lanes.iter().all(|lane| owns(lane.slot))
         }
         Operation::Import(import)
         | Operation::ImportUnexpired(import)
-        | Operation::Job(JobOperation::Import(import, ..)) => {
+        | Operation::Control(ControlOp::Import(import, ..)) => {
             import.messages.iter().all(|copy| owns(copy.slot))
         }
         Operation::Settle(settle)
-        | Operation::Job(JobOperation::Report(settle, _) | JobOperation::SettleExpired(settle)) => settle
+        | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)) => settle
             .receipts
             .iter()
             .all(|(receipt, _)| owns(receipt.position.lane.slot())),
-        Operation::Job(JobOperation::Requeue(copies)) => {
+        Operation::Control(ControlOp::Requeue(copies)) => {
             copies.iter().all(|copy| owns(copy.from.lane.slot()))
         }
-        Operation::Job(JobOperation::Cancel(position)) => owns(position.lane.slot()),
-        Operation::Transfer(transfers) | Operation::Job(JobOperation::Transfer(transfers, _)) => transfers
+        Operation::Control(ControlOp::Cancel(position)) => owns(position.lane.slot()),
+        Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => transfers
             .iter()
             .all(|moved| owns(moved.receipt.position.lane.slot())),
         Operation::Intervene(actions) => actions.iter().all(|(position, _)| owns(position.lane.slot())),
@@ -111,13 +111,13 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::HoldV2 { .. }
         | Operation::HoldDeadLetters { .. }
         | Operation::FinishBatch(_)
-        | Operation::Job(
-            JobOperation::Receive(..)
-            | JobOperation::Fence(_)
-            | JobOperation::Expire
-            | JobOperation::Supersede
-            | JobOperation::Retention(_)
-            | JobOperation::ForgetSource(_),
+        | Operation::Control(
+            ControlOp::Receive(..)
+            | ControlOp::Fence(_)
+            | ControlOp::Expire
+            | ControlOp::Supersede
+            | ControlOp::Retention(_)
+            | ControlOp::ForgetSource(_),
         ) => true,
     }
 }

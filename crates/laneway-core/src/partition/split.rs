@@ -125,7 +125,7 @@ impl PartitionMachine {
             | RowKey::Addressee(lane, _)
             | RowKey::Controls(ControlKey::Failures(lane) | ControlKey::Parking(lane))
             | RowKey::Messages(MessageKey::Lane(lane) | MessageKey::Parking(lane)) => Some(lane.slot()),
-            RowKey::Messages(MessageKey::Page(at) | MessageKey::Job(at)) => Some(at.lane.slot()),
+            RowKey::Messages(MessageKey::Page(at) | MessageKey::Controls(at)) => Some(at.lane.slot()),
             RowKey::Messages(MessageKey::KeyRate(key) | MessageKey::Source(key)) => Some(key.slot),
             RowKey::Messages(MessageKey::JobRecord(id)) => Some(id.slot()),
             RowKey::Messages(MessageKey::Workflow(id)) => Some(id.slot()),
@@ -147,7 +147,7 @@ impl PartitionMachine {
                 | MessageKey::Queue(_)
                 | MessageKey::Acks(_)
                 | MessageKey::Reply(_)
-                | MessageKey::JobQueue(_),
+                | MessageKey::ControlState(_),
             ) => None,
         }
     }

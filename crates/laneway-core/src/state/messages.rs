@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{QueueId, Slot};
-use crate::messages::jobs::JobItem;
+use crate::messages::controls::ControlItem;
 use crate::messages::{Position, Receipt, ReceiptError, Rejection, SendBatch, SendItem};
 use crate::time::LeaseTime;
 
@@ -15,7 +15,7 @@ pub struct MessagePart {
     /// Its blocks are ranges of the transaction's frames. An item that is `known` rolls the transaction back.
     pub send: SendBatch,
     /// One for each item of the send.
-    pub jobs: Vec<JobItem>,
+    pub controls: Vec<ControlItem>,
     /// One for each item of the send: the seconds for which its job record is kept, if it is a job.
     pub keeps: Vec<Option<u32>>,
 }
@@ -48,8 +48,8 @@ impl MessagePart {
             .lanes
             .iter()
             .map(|lane| lane.block.at.checked_add(lane.block.bytes));
-        self.items().count() == self.jobs.len()
-            && self.keeps.len() == self.jobs.len()
+        self.items().count() == self.controls.len()
+            && self.keeps.len() == self.controls.len()
             && ends.all(|end| end.is_some_and(|end| end <= frames_bytes))
     }
 }

@@ -5,7 +5,7 @@
 
 use futures_util::future::join_all;
 use laneway_node::access::AuditAction;
-use laneway_node::internal::workflows::JobId;
+use laneway_node::internal::jobs::JobId;
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;

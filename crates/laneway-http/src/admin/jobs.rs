@@ -33,7 +33,7 @@ pub(super) fn workflows(page: &mut Page, messages: &Messages) {
 
 #[rustfmt::skip]
 pub(super) async fn queues(page: &mut Page, messages: &Messages, queues: &[Arc<Queue>]) -> Result<(), Error> {
-    for (queue, counts) in queues.iter().zip(messages.job_counts(queues).await?) {
+    for (queue, counts) in queues.iter().zip(messages.control_counts(queues).await?) {
         let labels = [("project", &*queue.project), ("queue", &*queue.name)];
         page.add_all(&labels, &[
             ("message_queue_scheduled", counts.scheduled, "Messages that were sent for later and are not due."),

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_core::internal::jobs::Rate;
+use laneway_core::internal::controls::Rate;
 use laneway_node::internal::GroupRate;
 use laneway_wire::Int;
 use laneway_wire::group_rates::{self as wire, WithRate};

@@ -175,7 +175,7 @@ fn queue_results<'a>(
     let mut ops = ops
         .iter()
         .enumerate()
-        .map(|(at, op)| (op, committed.sent.get(&at), committed.jobs.get(&at).copied()));
+        .map(|(at, op)| (op, committed.sent.get(&at)));
     let results = order.iter().enumerate().filter_map(|(index, kind)| match kind {
         Kind::Ack => acks
             .next()
@@ -185,7 +185,7 @@ fn queue_results<'a>(
             .map(|(item, reply)| AnyResult::Lane(push_result(index, item, reply))),
         Kind::Message | Kind::Redirected => ops
             .next()
-            .map(|(op, sent, job)| messages::result(index, *kind, op, sent, job)),
+            .map(|(op, sent)| messages::result(index, *kind, op, sent)),
     });
     results.collect()
 }
@@ -227,7 +227,7 @@ fn count(
 ) -> TransactionCounts {
     let is_duplicate = |reply: &&PushReply| matches!(reply, PushReply::Duplicate(_));
     let duplicate =
-        pushes.iter().filter(is_duplicate).count() + sent.values().filter(|sent| sent.duplicate).count();
+        pushes.iter().filter(is_duplicate).count() + sent.values().filter(|it| it.sent.duplicate).count();
     let sends = ops.iter().filter(|op| op.is_send()).count();
     TransactionCounts {
         pushed: pushes.len() + sends - duplicate,

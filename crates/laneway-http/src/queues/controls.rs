@@ -1,6 +1,6 @@
 //! The settings that need a feature level: parking, limits, dead-lettering on expiry and encryption.
 
-use laneway_node::internal::{Flag, JobCounts, Limit, Rate};
+use laneway_node::internal::{ControlCounts, Flag, Limit, Rate};
 use laneway_node::messages::{Queue, QueuePatch, QueueType};
 use laneway_node::{ErrorClass, FeatureLevel, RequestError};
 use laneway_wire::Given;
@@ -131,7 +131,12 @@ pub(super) async fn check(
     Err(ApiError::bad_request(problem))
 }
 
-pub(super) fn describe(call: &Call, queue: &Queue, counts: Option<JobCounts>, info: &mut wire::QueueInfo) {
+pub(super) fn describe(
+    call: &Call,
+    queue: &Queue,
+    counts: Option<ControlCounts>,
+    info: &mut wire::QueueInfo,
+) {
     let on_exhausted = if queue.parks() {
         OnExhausted::Park
     } else {
@@ -141,7 +146,7 @@ pub(super) fn describe(call: &Call, queue: &Queue, counts: Option<JobCounts>, in
     info.limits = Some(limits(call, queue)).filter(|limits| *limits != wire::QueueLimits::default());
     info.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
     info.encryption_enabled = queue.is_encrypted();
-    info.jobs = counts.map(job_counts);
+    info.jobs = counts.map(control_counts);
 }
 
 fn limits(call: &Call, queue: &Queue) -> wire::QueueLimits {
@@ -158,7 +163,7 @@ fn limits(call: &Call, queue: &Queue) -> wire::QueueLimits {
     limits
 }
 
-fn job_counts(counts: JobCounts) -> wire::JobCounts {
+fn control_counts(counts: ControlCounts) -> wire::JobCounts {
     let mut shown = wire::JobCounts::default();
     (shown.scheduled, shown.expired) = (counts.scheduled, counts.expired);
     for (priority, (visible, in_flight)) in counts.priorities.into_iter().rev() {

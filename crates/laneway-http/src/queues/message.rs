@@ -6,11 +6,11 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
-use laneway_node::internal::workflows::JobContext;
-use laneway_node::internal::{Due, JobState, Unchanged};
+use laneway_node::internal::jobs::JobContext;
+use laneway_node::internal::{ControlView, Due, ReceiveMode, Unchanged};
 use laneway_node::messages::{
-    Message, MessageId, MessageState, NewMessage, PeekedMessage, Queue, QueueRef, ReceiveRequest,
-    ReceivedMessage, WallTime,
+    Message, MessageId, MessageState, PeekedMessage, Queue, QueueRef, ReceiveRequest, ReceivedMessage,
+    WallTime,
 };
 use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;
@@ -34,23 +34,17 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     let queue = call.queue().await?;
     let mut messages = Vec::with_capacity(body.messages.len());
     for (index, message) in body.messages.into_iter().enumerate() {
-        let (message, job) =
+        let mut outgoing =
             new_message(message).map_err(|why| ApiError::bad_request(format!("messages[{index}]: {why}")))?;
-        messages.push((
-            NewMessage {
-                trace_parent,
-                ..message
-            },
-            job,
-        ));
+        outgoing.message.trace_parent = trace_parent;
+        messages.push(outgoing);
     }
     let results = call
         .messages()
-        .send_kept(&queue, messages, call.idempotency_key()?)
-        .await?;
-    let results = results.into_iter().map(|result| {
-        let sent = result.as_ref().ok().map(|(sent, _)| sent);
-        let job_id = result.as_ref().ok().and_then(|(_, job)| *job);
+        .send_outgoing(&queue, messages, call.idempotency_key()?);
+    let results = results.await?.into_iter().map(|result| {
+        let sent = result.as_ref().ok().map(|accepted| accepted.sent);
+        let job_id = result.as_ref().ok().and_then(|accepted| accepted.job);
         let result = wire::SendResult {
             message_id: sent.map(|sent| sent.id.to_string()),
             seq: sent.map(|sent| sent.seq),
@@ -77,14 +71,16 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     };
     let (key, shutdown) = (call.idempotency_key()?, call.gateway.closing());
     let mut response = wire::Deliveries::default();
-    if body.one_per_group {
+    let mode = if body.one_per_group {
         check_one_per_group(&call, &queue, key).await?;
-    }
-    let received = if body.ack.is_empty() && body.one_per_group {
-        Box::pin(call.messages().receive_one_per_group(&queue, request, shutdown)).await?
-    } else if body.ack.is_empty() {
+        ReceiveMode::OnePerGroup
+    } else {
+        ReceiveMode::Key(key)
+    };
+    let received = if body.ack.is_empty() {
+        let stop = Box::pin(shutdown);
         call.messages()
-            .receive_jobs(&queue, request, key, shutdown)
+            .receive_delivered(&queue, request, mode, stop)
             .await?
     } else {
         call.caller().check(Permission::Settle)?;
@@ -95,9 +91,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         }
         let echoes = settle::echoes(body.ack.iter());
         let acks = body.ack.into_iter().map(|receipt| (receipt, None)).collect();
-        let both = call
-            .messages()
-            .ack_and_receive(&queue, acks, request, key, body.one_per_group);
+        let both = call.messages().ack_and_receive(&queue, acks, request, mode);
         let (outcomes, received) = Box::pin(both).await?;
         response.acks = settle::results(&call, echoes, outcomes);
         received
@@ -109,7 +103,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     let prefix = call.messages().attribute_prefix();
     response.messages = received
         .into_iter()
-        .map(|(received, job)| wire::Delivery::new(received_message(received, prefix), job.map(received_job)))
+        .map(|it| wire::Delivery::new(received_message(it.received, prefix), it.job.map(received_job)))
         .collect();
     let bytes = response
         .messages
@@ -150,7 +144,7 @@ pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response,
     };
     let (page, queue) = (call.page()?, call.queue().await?);
     let _memory = budget::reserve_for_payloads().await?;
-    let page = Box::pin(call.messages().peek_jobs(&queue, state, &page)).await?;
+    let page = Box::pin(call.messages().peek_controls(&queue, state, &page)).await?;
     let prefix = call.messages().attribute_prefix();
     let mut body = wire::PeekedJobPage::default();
     body.messages = page
@@ -187,7 +181,7 @@ async fn change(call: &Call, due: Option<Due>) -> Result<(MessageId, WallTime), 
     let id = text.trim().parse();
     let id =
         id.map_err(|_| ApiError::bad_request(format!("messageId {} is not a message's id", quoted(&text))))?;
-    call.messages().require_jobs("changing a message").await?;
+    call.messages().require_controls("changing a message").await?;
     let may_purge = call.caller().check(Permission::Purge);
     let change = call.messages().change_message(&queue, id, due, may_purge.is_ok());
     let changed = Box::pin(change).await?;
@@ -216,7 +210,7 @@ async fn change(call: &Call, due: Option<Due>) -> Result<(MessageId, WallTime), 
     .into())
 }
 
-fn peeked_job(peeked: PeekedMessage, job: JobState, prefix: &str) -> wire::PeekedJob {
+fn peeked_job(peeked: PeekedMessage, job: ControlView, prefix: &str) -> wire::PeekedJob {
     let mut shown = wire::PeekedJob::from(peeked_message(peeked, prefix));
     (shown.priority, shown.unique_key) = (job.priority, job.unique_key);
     (shown.deliver_at, shown.expires_at) = (job.due.map(stamp::millis), job.expires.map(stamp::millis));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use laneway_node::internal::{JobCounts, counts_are_partial};
+use laneway_node::internal::{ControlCounts, counts_are_partial};
 use laneway_node::messages::{
     Backoff, DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType, RetryPolicy,
 };
@@ -172,7 +172,10 @@ async fn respond(call: &Call, status: StatusCode, stored: Arc<Queue>) -> Respons
 
 /// Counts that cannot be read are null: a change that is committed must not look like a failure.
 async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<wire::QueueInfo> {
-    let (counts, jobs) = tokio::join!(call.messages().counts(queues), call.messages().job_counts(queues));
+    let (counts, jobs) = tokio::join!(
+        call.messages().counts(queues),
+        call.messages().control_counts(queues)
+    );
     let (mut counts, mut jobs) = (
         counts.unwrap_or_default().into_iter(),
         jobs.unwrap_or_default().into_iter(),
@@ -185,7 +188,7 @@ fn to_wire(
     call: &Call,
     queue: &Queue,
     counts: Option<QueueCounts>,
-    jobs: Option<JobCounts>,
+    jobs: Option<ControlCounts>,
 ) -> wire::QueueInfo {
     let settings = &queue.settings;
     let mut info = wire::QueueInfo::default();

@@ -60,7 +60,7 @@ pub(super) fn set_encryption(call: &Call, queue: &str, patch: &mut QueuePatch) {
     let Some(is_wanted) = patch.metadata.get(&metadata_key(ENCRYPTED)).map(Option::is_some) else {
         return;
     };
-    if !is_wanted || call.messages().has_jobs() && call.messages().can_encrypt() {
+    if !is_wanted || call.messages().has_controls() && call.messages().can_encrypt() {
         patch.set_flag(Flag::Encrypted, is_wanted);
     } else {
         tracing::warn!(

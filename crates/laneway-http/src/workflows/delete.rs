@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Denied;
-use laneway_node::internal::workflows::{RecordFilter, RecordKind};
+use laneway_node::internal::jobs::{RecordFilter, RecordKind};
 use laneway_node::messages::{ErrorCode, QueueKey};
 use laneway_wire::input::boolean;
 use laneway_wire::workflows::DeletedRecords;

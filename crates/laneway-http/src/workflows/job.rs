@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Permission;
-use laneway_node::internal::workflows::{JobId, JobStatus};
+use laneway_node::internal::jobs::{JobId, JobStatus};
 use laneway_wire::workflows as wire;
 
 use super::{params, view};
@@ -60,8 +60,11 @@ async fn authorize(call: &Call, id: JobId) -> Result<(), ApiError> {
 }
 
 async fn read(call: &Call, id: JobId, wait_seconds: u32) -> Result<JobStatus, ApiError> {
-    let (caller, stop) = (call.caller(), call.gateway.closing());
-    let status = Box::pin(call.messages().job(caller.project(), id, wait_seconds, stop)).await?;
+    let (caller, stop) = (call.caller(), Box::pin(call.gateway.closing()));
+    let status = call
+        .messages()
+        .job(caller.project(), id, wait_seconds, stop)
+        .await?;
     caller.check_queue(&status.job.record.queue_name)?;
     Ok(status)
 }

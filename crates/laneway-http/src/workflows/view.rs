@@ -1,8 +1,7 @@
 //! Records of jobs and workflows in their form on the wire.
 
-use laneway_node::internal::workflows::{
-    JobEnd, JobState, JobStatus, StepCounts, StepState, When, WorkflowState, WorkflowStatus,
-};
+use laneway_node::internal::jobs::{JobEnd, JobState, JobStatus};
+use laneway_node::internal::workflows::{StepCounts, StepState, When, WorkflowState, WorkflowStatus};
 use laneway_wire::workflows as wire;
 
 use crate::{json, stamp};

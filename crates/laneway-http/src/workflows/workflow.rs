@@ -144,15 +144,10 @@ async fn step_jobs(call: &Call, given: Vec<wire::WorkflowJob>) -> Result<Vec<Ste
         let mut message = JobMessage::default();
         (message.body, message.attributes) = (given.body, given.attributes);
         (message.priority, message.delay) = (given.priority, given.delay);
-        let (mut message, job) = new_message(message).map_err(ApiError::bad_request)?;
-        message.trace_parent = trace_parent;
+        let mut outgoing = new_message(message).map_err(ApiError::bad_request)?;
+        outgoing.message.trace_parent = trace_parent;
         let key = given.key;
-        jobs.push(StepJob {
-            key,
-            queue,
-            message,
-            job,
-        });
+        jobs.push(StepJob { key, queue, outgoing });
     }
     Ok(jobs)
 }
@@ -165,8 +160,8 @@ async fn authorize(call: &Call, id: WorkflowId) -> Result<(), ApiError> {
 }
 
 async fn read(call: &Call, id: WorkflowId, wait_seconds: u32) -> Result<WorkflowStatus, ApiError> {
-    let (project, stop) = (call.caller().project(), call.gateway.closing());
-    let status = Box::pin(call.messages().workflow(project, id, wait_seconds, stop)).await?;
+    let (project, stop) = (call.caller().project(), Box::pin(call.gateway.closing()));
+    let status = call.messages().workflow(project, id, wait_seconds, stop).await?;
     check_queues(call, &status.workflow)?;
     Ok(status)
 }

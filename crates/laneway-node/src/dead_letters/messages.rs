@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::internal::jobs::{JobOperation, MovedKey};
+use laneway_core::internal::controls::{ControlOp, MovedKey};
 use laneway_core::messages::{
     MessageCommand, MessageReply, Operation, Position, Rejection, Transfer, uuid_v7,
 };
@@ -210,7 +210,7 @@ impl DeadLetters {
     /// Whether replayed messages get the rows by which their ids find them.
     async fn may_index_ids(&self, leader: &Leader<'_>) -> Result<bool, RequestError> {
         Ok(self.lanes.router.feature_level() >= FeatureLevel::RELEASE_0_4
-            && leader.query(|tables, _| tables.job_rows()).await? < INDEXED_REPLAYS_MAX)
+            && leader.query(|tables, _| tables.control_rows()).await? < INDEXED_REPLAYS_MAX)
     }
 
     async fn source_queue(
@@ -309,7 +309,7 @@ async fn transfer(
     let operation = if keys.is_empty() {
         Operation::Transfer(transfers)
     } else {
-        Operation::Job(JobOperation::Transfer(transfers, keys))
+        Operation::Control(ControlOp::Transfer(transfers, keys))
     };
     stepped.processed = transferred(
         leader

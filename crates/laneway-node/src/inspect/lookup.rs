@@ -17,7 +17,7 @@ use laneway_raft::FeatureLevel;
 use super::{Inspector, Kind, Member, Scope};
 use crate::api::triage::LetterId;
 use crate::api::{ErrorClass, ErrorCode, PoppedMessage, RequestError};
-use crate::messages::jobs::status::JobState;
+use crate::messages::controls::status::ControlView;
 use crate::messages::lookup::{Search, sent_within};
 use crate::messages::{self, Message};
 use crate::routing::partial::counts_are_partial;
@@ -40,7 +40,7 @@ pub struct FoundMessage {
 pub enum Content {
     /// The lane's name, and the message unless it is deleted.
     Lane(String, Option<Box<PoppedMessage>>),
-    Message(Box<Message>, JobState),
+    Message(Box<Message>, ControlView),
 }
 
 type Queues = BTreeMap<QueueId, Member>;
@@ -129,7 +129,7 @@ impl Inspector {
     ) -> Result<Search<FoundMessage>, RequestError> {
         let searched = queues.values().filter(|queue| queue.kind == Kind::Message);
         let searched = searched.map(|queue| queue.id).collect();
-        let (found, job) = match Box::pin(self.messages.look_up(searched, id)).await? {
+        let (found, controls) = match Box::pin(self.messages.look_up(searched, id)).await? {
             Search::Found(found) => found,
             other => return Ok(other.filter_map(|_| None)),
         };
@@ -144,7 +144,7 @@ impl Inspector {
             return Ok(Search::Absent);
         };
         let mut progress = Progress::from(found.head);
-        progress.waits_for = job.waits_for.or(progress.waits_for);
+        progress.waits_for = controls.waits_for.or(progress.waits_for);
         if let Some(info) = &message.dead_letter {
             progress = Progress {
                 stage: Stage::DeadLetter,
@@ -162,7 +162,7 @@ impl Inspector {
             queue: queue.name.clone(),
             position,
             sent: message.sent,
-            content: Content::Message(Box::new(message), job),
+            content: Content::Message(Box::new(message), controls),
             progress: vec![progress],
         }))
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use laneway_core::ids::{Offset, QueueId};
-use laneway_core::internal::jobs::{Flag, REASON_EXPIRED};
+use laneway_core::internal::controls::{Flag, REASON_EXPIRED};
 use laneway_core::messages::{
     Age, DeadLetterCopy, MessageCommand, MessageReply, Operation, TRACKED_MESSAGES_MAX,
 };

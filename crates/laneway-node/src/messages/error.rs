@@ -151,9 +151,10 @@ impl From<Rejection> for Error {
         let code = match rejection {
             Rejection::QueueGone => ErrorCode::QueueNotFound,
             Rejection::Outdated | Rejection::KeyPending => ErrorCode::NoLeader,
-            Rejection::LanesFull | Rejection::TrackedFull | Rejection::JobsFull | Rejection::RecordsFull => {
-                ErrorCode::LimitReached
-            }
+            Rejection::LanesFull
+            | Rejection::TrackedFull
+            | Rejection::ControlsFull
+            | Rejection::RecordsFull => ErrorCode::LimitReached,
             Rejection::InFlightFull => ErrorCode::InFlightLimit,
             Rejection::IdempotencyFull => ErrorCode::RateLimited,
             Rejection::IdempotencyMismatch => ErrorCode::IdempotencyMismatch,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::internal::jobs::id_tag;
+use laneway_core::internal::controls::id_tag;
 use laneway_core::messages::{Age, Position};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ impl Messages {
         id: MessageId,
         has_moved: bool,
     ) -> Result<Option<Position>, RequestError> {
-        if self.has_jobs()
+        if self.has_controls()
             && let Some(position) = self
                 .router
                 .ask_all(FindTag(queue, id_tag(id)))

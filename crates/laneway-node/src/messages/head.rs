@@ -45,7 +45,7 @@ pub(crate) fn describe(tables: &MessageTables, now: Stamps, message: MessageView
         _ if message.due().is_some() => (
             HeadState::Delayed,
             tables
-                .job(message.position)
+                .controls_at(message.position)
                 .map(|job| job.due)
                 .or_else(|| message.due()),
             None,

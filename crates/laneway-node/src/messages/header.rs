@@ -1,6 +1,6 @@
 //! The job controls that are stored with a message, as a hidden attribute.
 
-use laneway_core::internal::jobs::PRIORITY_MAX;
+use laneway_core::internal::controls::PRIORITY_MAX;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 

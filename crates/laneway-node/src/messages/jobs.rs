@@ -1,6 +1,7 @@
-//! Job controls: priorities, unique keys, later delivery, and limits on rate and concurrency.
+//! Jobs, which are messages with a record: reading, awaiting, cancelling and deleting them.
 
-pub(crate) mod dispatch;
-pub(crate) mod job;
-pub(crate) mod scheduled;
-pub(crate) mod status;
+pub(crate) mod context;
+pub(crate) mod delete;
+pub(super) mod errors;
+pub(crate) mod records;
+mod wait;

@@ -1,12 +1,15 @@
 //! The leader's side of a receive.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::jobs::{Grant, JobOperation};
+use laneway_core::internal::controls::{ControlOp, Grant};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, Received, Settle};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
+use super::jobs::context::Delivered;
 use super::leader::Leader;
 use super::payloads::Stored;
 use super::{Error, ReceivedMessage, SettleAction};
@@ -32,7 +35,7 @@ impl AtLeader for Lease {
     const WRITES: bool = true;
     /// `None` if nothing was leased. Errors after the commit are inside, so that the router does not retry
     /// them.
-    type Answer = Result<Option<Vec<ReceivedMessage>>, Error>;
+    type Answer = Result<Option<Vec<Delivered>>, Error>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         Ok(self
@@ -59,7 +62,7 @@ impl AtLeader for GrantedLease {
             .lease(
                 replicas,
                 group,
-                Operation::Job(JobOperation::Receive(lease.receive, grant)),
+                Operation::Control(ControlOp::Receive(lease.receive, grant)),
             )
             .await
     }
@@ -100,7 +103,7 @@ impl Lease {
         &self,
         leader: &Leader<'_>,
         received: &Received,
-    ) -> Result<Option<Vec<ReceivedMessage>>, RequestError> {
+    ) -> Result<Option<Vec<Delivered>>, RequestError> {
         let messages = if received.messages.is_empty() {
             None
         } else {
@@ -118,11 +121,7 @@ impl Lease {
 
     /// Reads the leased messages. Deletes those that have expired, and releases those that do not fit or
     /// cannot be read.
-    async fn read(
-        &self,
-        leader: &Leader<'_>,
-        received: &Received,
-    ) -> Result<Vec<ReceivedMessage>, RequestError> {
+    async fn read(&self, leader: &Leader<'_>, received: &Received) -> Result<Vec<Delivered>, RequestError> {
         let positions = received
             .messages
             .iter()
@@ -130,11 +129,12 @@ impl Lease {
             .collect();
         let mut read = leader.read_corrected(positions, self.bytes_max).await;
         let has_jobs = read.iter().flatten().flatten().any(Stored::is_job);
-        if has_jobs
-            && let Ok(stored) = &mut read
-            && let Err(error) = Box::pin(leader.add_contexts(self.queue, received, stored)).await
-        {
-            read = Err(error);
+        let mut contexts = BTreeMap::new();
+        if has_jobs && let Ok(stored) = &mut read {
+            match Box::pin(leader.contexts(self.queue, received, stored)).await {
+                Ok(found) => contexts = found,
+                Err(error) => read = Err(error),
+            }
         }
         let (mut stored, error) = match read {
             Ok(stored) => (stored.into_iter(), None),
@@ -142,18 +142,21 @@ impl Lease {
         };
 
         let (mut messages, mut receipts) = (Vec::with_capacity(stored.len()), Vec::new());
-        for leased in &received.messages {
+        for (at, leased) in received.messages.iter().enumerate() {
             match stored.next() {
                 None => receipts.push((leased.receipt, SettleAction::Release)),
                 Some(None) => {}
                 Some(Some(stored)) if stored.is_expired(received.retention_cutoff, received.at) => {
                     receipts.push((leased.receipt, SettleAction::Ack))
                 }
-                Some(Some(stored)) => messages.push(ReceivedMessage {
-                    message: stored.into_message(leased.receive_count),
-                    receipt: leased.receipt,
-                    first_received: leased.first_received,
-                    visible_at: received.visible_at,
+                Some(Some(stored)) => messages.push(Delivered {
+                    job: contexts.remove(&at),
+                    received: ReceivedMessage {
+                        message: stored.into_message(leased.receive_count),
+                        receipt: leased.receipt,
+                        first_received: leased.first_received,
+                        visible_at: received.visible_at,
+                    },
                 }),
             }
         }
@@ -163,7 +166,7 @@ impl Lease {
                 lenient: self.expires_at_once,
             };
             let operation = if has_jobs {
-                Operation::Job(JobOperation::SettleExpired(settle))
+                Operation::Control(ControlOp::SettleExpired(settle))
             } else {
                 Operation::Settle(settle)
             };

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
-use laneway_core::internal::jobs::id_tag;
+use laneway_core::internal::controls::id_tag;
 use laneway_core::messages::{Age, Position, uuid_v7};
 use laneway_core::partition::MessageTables;
 use laneway_replica::Replicas;
@@ -15,8 +15,8 @@ use laneway_storage::codec::Envelope;
 use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
 
+use super::controls::status::ControlView;
 use super::head::describe;
-use super::jobs::status::JobState;
 use super::leader::Leader;
 use super::payloads::{MOVE_BYTES_MAX, skip_older};
 use super::send_order::{DELAY_US_MAX, SKEW_US_MAX};
@@ -94,7 +94,7 @@ impl Messages {
         &self,
         queues: Vec<QueueId>,
         id: MessageId,
-    ) -> Result<Search<(Found, JobState)>, RequestError> {
+    ) -> Result<Search<(Found, ControlView)>, RequestError> {
         let parts = self.router.ask_all(LookUp { queues, id }).await?;
         let found = match parts.into_iter().fold(Search::Absent, Search::or) {
             Search::Found(found) => found,
@@ -105,7 +105,9 @@ impl Messages {
             return Ok(Search::Absent);
         };
         let mut explained = self.explain(&queue, vec![(position, peeked)]).await?;
-        let found = explained.pop().map(|(peeked, job)| (Found { head, peeked }, job));
+        let found = explained
+            .pop()
+            .map(|(peeked, controls)| (Found { head, peeked }, controls));
         Ok(found.map_or(Search::Absent, Search::Found))
     }
 }

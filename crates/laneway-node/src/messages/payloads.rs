@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset};
-use laneway_core::internal::jobs::MovedKey;
+use laneway_core::internal::controls::MovedKey;
 use laneway_core::messages::{Age, Position, uuid_v7};
 use laneway_raft::{FeatureLevel, run_blocking};
 use laneway_replica::spans::{Span, Stage};
@@ -39,7 +39,7 @@ impl Stored {
         Header::read(&self.envelope.attributes)
     }
 
-    pub(super) fn is_job(&self) -> bool {
+    pub(crate) fn is_job(&self) -> bool {
         self.header().is_job
     }
 
@@ -161,7 +161,7 @@ impl Leader<'_> {
         let decode = |stored: StoredMessage| {
             let (mut envelope, body) =
                 Envelope::decode(stored.payload).map_err(|error| unreadable(&error))?;
-            // See `Job::dead_letter`.
+            // See `Controls::dead_letter`.
             if let Some(info) = envelope.dead_letter.as_mut().filter(|info| info.at.0 == 0) {
                 info.at = stored.wall;
             }
@@ -182,7 +182,7 @@ impl Leader<'_> {
             let times = self.query(move |tables, _| {
                 positions
                     .into_iter()
-                    .map(|at| tables.job(at).map(|job| job.sent))
+                    .map(|at| tables.controls_at(at).map(|job| job.sent))
                     .collect::<Vec<_>>()
             });
             for (stored, sent) in messages.iter_mut().zip(Box::pin(times).await?) {

@@ -3,21 +3,22 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use laneway_core::ids::Slot;
-use laneway_core::internal::jobs::{
-    Flag, JobItem, JobOperation, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
+use laneway_core::ids::{MessageId, QueueId, Slot};
+use laneway_core::internal::controls::{
+    ControlItem, ControlOp, Flag, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
 };
-use laneway_core::internal::workflows::JOB_RECORD_BYTES;
-use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane};
+use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId};
+use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane, Sent, uuid_v7};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 
+use super::controls::request::{Controls, Unique, tenant_hash};
 use super::header::Header;
 use super::idempotency::{hash64, hash128};
-use super::jobs::job::{Job, Unique, tenant_hash};
 use super::leader::Apply;
 use super::payloads::write_block;
-use super::{DedupScope, Error, Messages, NewMessage, Queue, WallTime, send_order, validate};
+use super::send::{Accepted, Outgoing};
+use super::{DedupScope, Error, Messages, NewMessage, Queue, SentMessage, WallTime, send_order, validate};
 use crate::routing::Route;
 
 /// A valid message and where it goes.
@@ -28,7 +29,7 @@ pub(super) struct Routed<'a> {
     pub(super) duplicates: Vec<usize>,
     pub(super) lane: (Slot, Cow<'a, str>),
     pub(super) item: SendItem,
-    pub(super) job: JobItem,
+    pub(super) controls: ControlItem,
     pub(super) keep_seconds: Option<u32>,
     pub(super) envelope: Envelope,
     body: Cow<'a, [u8]>,
@@ -38,12 +39,13 @@ impl<'a> Routed<'a> {
     pub(super) fn new(
         owner: &Messages,
         queue: &Queue,
-        (index, message, job): (usize, &'a NewMessage, &Job),
+        (index, outgoing): (usize, &'a Outgoing),
         idempotency: Option<Idempotency>,
         batch_hash: u64,
     ) -> Result<Self, Error> {
+        let (message, controls) = (&outgoing.message, &outgoing.controls);
         let group = message.group_id.as_deref();
-        let dedup_id = dedup_id(queue, message, job);
+        let dedup_id = dedup_id(queue, message, controls);
         let scope = group
             .filter(|_| queue.settings.dedup_scope == DedupScope::Group)
             .unwrap_or_default();
@@ -53,14 +55,14 @@ impl<'a> Routed<'a> {
         let retry_key = idempotency.map(|given| hash128(&(given, index as u64)));
         let key = group.or(message.tenant.as_deref());
         // It does not depend on the queue, so that a redrive to another one keeps it.
-        let unique_key = job
+        let unique_key = controls
             .unique
             .as_ref()
             .map(|unique| hash128(&("unique", key, &unique.key)));
         let is_keyed = !queue.is_fifo() && key.is_some() && (queue.has(Flag::Keys) || unique_key.is_some());
         let by_key = unique_key
             .or(dedup_key)
-            .or_else(|| job.once.map(|once| once.source));
+            .or_else(|| controls.once.map(|once| once.source));
         let slot = match (key, by_key) {
             _ if queue.is_fifo() => queue.group_slot(group.unwrap_or_default()),
             (Some(tenant), _) if is_keyed || by_key.is_none() => queue.hashed_slot(tenant_hash(tenant)),
@@ -71,50 +73,77 @@ impl<'a> Routed<'a> {
             .or(dedup_key)
             .or(retry_key)
             .unwrap_or_else(rand::random);
-        let due = job.due.filter(|due| {
+        let due = controls.due.filter(|due| {
             let now = owner.now();
             due.resolve(now) > now
         });
         // A message's own time replaces the queue's delay, except that it cannot shorten that of a FIFO queue
         // to nothing.
-        let own_delay = job.due.map(|_| 0).or(message.delay_seconds);
+        let own_delay = controls.due.map(|_| 0).or(message.delay_seconds);
         let delay_seconds = own_delay.filter(|_| !queue.is_fifo() || due.is_some());
-        let encrypts = job.encrypts || queue.is_encrypted();
+        let encrypts = controls.encrypts || queue.is_encrypted();
         let sealed = owner.keyring.seal_body(&queue.name, &message.body, encrypts)?;
         Ok(Self {
             index,
             duplicates: Vec::new(),
-            lane: (slot, group_of(due.is_some(), job, key.unwrap_or_default())),
+            lane: (slot, group_of(due.is_some(), controls, key.unwrap_or_default())),
             item: SendItem {
                 delay_seconds,
                 dedup_key,
                 retry_key,
                 known: None,
             },
-            job: JobItem {
+            controls: ControlItem {
                 seed: id_seed,
                 due,
-                unique: job.unique.as_ref().map(on_duplicate),
-                ttl_ms: job.ttl_ms,
-                once: job.once,
+                unique: controls.unique.as_ref().map(on_duplicate),
+                ttl_ms: controls.ttl_ms,
+                once: controls.once,
             },
-            keep_seconds: job.keep_seconds,
+            keep_seconds: outgoing.keep_seconds,
             envelope: Envelope {
                 id_seed,
                 dedup_id,
-                ..envelope(message, job, is_keyed, job.keep_seconds.is_some())
+                ..envelope(message, controls, is_keyed, outgoing.keep_seconds.is_some())
             },
             body: sealed.map_or(Cow::Borrowed(&message.body[..]), Cow::Owned),
         })
     }
 
-    /// Whether its partition decides if it is stored.
-    pub(super) fn is_conditional(&self) -> bool {
-        self.job.unique.is_some() || self.job.once.is_some()
+    pub(super) fn origin(&self, queue: &Queue) -> Origin {
+        Origin {
+            id_seed: self.envelope.id_seed,
+            job: self.keep_seconds.map(|_| (self.lane.0, queue.queue_id())),
+        }
     }
 
-    fn needs_job_item(&self) -> bool {
-        self.is_conditional() || self.job.due.is_some() || self.job.ttl_ms.is_some()
+    /// Whether its partition decides if it is stored.
+    pub(super) fn is_conditional(&self) -> bool {
+        self.controls.unique.is_some() || self.controls.once.is_some()
+    }
+
+    fn needs_control_item(&self) -> bool {
+        self.is_conditional() || self.controls.due.is_some() || self.controls.ttl_ms.is_some()
+    }
+}
+
+/// What the ids of a message and its job derive from, beside the time of the send.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    id_seed: u128,
+    /// Where it goes, if it is a job.
+    job: Option<(Slot, QueueId)>,
+}
+
+impl Origin {
+    /// `is_repeat`: an earlier message of the request has its dedup id.
+    pub(super) fn accepted(self, sent: Sent, is_repeat: bool) -> Accepted {
+        let id = MessageId(uuid_v7(sent.wall, self.id_seed));
+        let (seq, duplicate) = (sent.offset.0, sent.duplicate || is_repeat);
+        Accepted {
+            sent: SentMessage { id, seq, duplicate },
+            job: self.job.map(|(slot, queue)| JobId::of(slot, queue, id)),
+        }
     }
 }
 
@@ -126,17 +155,17 @@ fn on_duplicate(unique: &Unique) -> OnDuplicate {
     }
 }
 
-fn dedup_id(queue: &Queue, message: &NewMessage, job: &Job) -> Option<String> {
+fn dedup_id(queue: &Queue, message: &NewMessage, controls: &Controls) -> Option<String> {
     // The runs of a schedule have equal bodies, and are no duplicates.
-    let by_content = queue.settings.content_based_dedup && job.once.is_none();
+    let by_content = queue.settings.content_based_dedup && controls.once.is_none();
     message
         .dedup_id
         .clone()
         .or_else(|| by_content.then(|| sha256_hex(&message.body)))
 }
 
-fn group_of<'a>(is_scheduled: bool, job: &Job, key: &'a str) -> Cow<'a, str> {
-    match (&job.dead_letter, job.priority) {
+fn group_of<'a>(is_scheduled: bool, controls: &Controls, key: &'a str) -> Cow<'a, str> {
+    match (&controls.dead_letter, controls.priority) {
         _ if is_scheduled => SCHEDULED_GROUP.into(),
         (Some(info), _) => dead_letter_group(info.source.queue_id(), key).into(),
         (None, 0) => key.into(),
@@ -144,23 +173,23 @@ fn group_of<'a>(is_scheduled: bool, job: &Job, key: &'a str) -> Cow<'a, str> {
     }
 }
 
-pub(super) fn envelope(message: &NewMessage, job: &Job, is_keyed: bool, is_job: bool) -> Envelope {
+pub(super) fn envelope(message: &NewMessage, controls: &Controls, is_keyed: bool, is_job: bool) -> Envelope {
     let header = Header {
-        priority: job.priority,
-        unique_key: job.unique.as_ref().map(|unique| unique.key.clone()),
-        replaces: job.unique.as_ref().is_some_and(|unique| unique.replaces),
+        priority: controls.priority,
+        unique_key: controls.unique.as_ref().map(|unique| unique.key.clone()),
+        replaces: controls.unique.as_ref().is_some_and(|unique| unique.replaces),
         is_keyed,
         is_job,
     };
     let mut attributes = message.stored_attributes();
-    attributes.extend(job.reserved.iter().cloned().chain(header.to_attribute()));
+    attributes.extend(controls.reserved.iter().cloned().chain(header.to_attribute()));
     Envelope {
         ttl_ms: message.ttl_ms,
         group_id: message.group_id.clone().or_else(|| message.tenant.clone()),
         sender: message.sender.clone(),
         trace_header: message.trace_header.clone(),
         attributes,
-        dead_letter: job.dead_letter.as_deref().cloned(),
+        dead_letter: controls.dead_letter.as_deref().cloned(),
         ..Envelope::default()
     }
 }
@@ -193,12 +222,12 @@ pub(super) fn command(
             .sum(),
     );
     let send = batch(queue, part, idempotency, label_time, &mut blob);
-    let jobs = || part.iter().map(|routed| routed.job).collect();
+    let controls = || part.iter().map(|routed| routed.controls).collect();
     let keeps = part.iter().map(|routed| routed.keep_seconds);
     let operation = if part.iter().any(|routed| routed.keep_seconds.is_some()) {
-        Operation::Job(JobOperation::SendKept(send, jobs(), keeps.collect()))
-    } else if part.iter().any(Routed::needs_job_item) {
-        Operation::Job(JobOperation::Send(send, jobs()))
+        Operation::Control(ControlOp::SendKept(send, controls(), keeps.collect()))
+    } else if part.iter().any(Routed::needs_control_item) {
+        Operation::Control(ControlOp::Send(send, controls()))
     } else {
         Operation::Send(send)
     };

@@ -4,30 +4,57 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
-use laneway_core::internal::jobs::{Due, Flag};
-use laneway_core::internal::workflows::JobId;
-use laneway_core::messages::{Idempotency, MessageReply, Rejection, Sent, uuid_v7};
+use laneway_core::internal::controls::{Due, Flag};
+use laneway_core::internal::jobs::JobId;
+use laneway_core::messages::{Idempotency, MessageReply, Rejection, Sent};
 use laneway_raft::FeatureLevel;
 use laneway_replica::spans::{Span, Stage};
 use tokio::time::Instant;
 
+use super::controls::request::Controls;
 use super::idempotency::{hash64, idempotency, slot_of_key};
-use super::jobs::job::Job;
 use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
-use super::{
-    Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime, spans,
-};
+use super::{Error, ErrorCode, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime, spans};
 use crate::routing::{Route, RouteTable};
 
 /// How often a send is validated again because the queue changed under it.
 const REVALIDATIONS_MAX: u32 = 8;
 
-/// With the id of its job, if it was sent as one.
-type SendResult = Result<(SentMessage, Option<JobId>), Error>;
+/// A message with all that its sender asks for.
+#[derive(Clone, Debug, Default)]
+pub struct Outgoing {
+    pub message: NewMessage,
+    pub controls: Controls,
+    /// Makes it a job, whose record lasts this long after its end. Needs feature level 4.
+    pub keep_seconds: Option<u32>,
+}
 
-/// Messages, and either no jobs or one for each.
-type Batch<'a> = (&'a [NewMessage], &'a [Job]);
+impl From<(NewMessage, Controls)> for Outgoing {
+    fn from((message, controls): (NewMessage, Controls)) -> Self {
+        Self {
+            message,
+            controls,
+            keep_seconds: None,
+        }
+    }
+}
+
+/// A message that was stored, or is a duplicate.
+#[derive(Clone, Copy, Debug)]
+pub struct Accepted {
+    pub sent: SentMessage,
+    /// The id of its job. A duplicate has that of the first message.
+    pub job: Option<JobId>,
+}
+
+impl Accepted {
+    pub(crate) fn is_duplicate_job(&self) -> bool {
+        self.sent.duplicate && self.job.is_some()
+    }
+}
+
+type SendResult = Result<Accepted, Error>;
 
 impl Messages {
     /// Stores messages, and returns one result for each once they are durable on a quorum.
@@ -40,68 +67,26 @@ impl Messages {
         messages: Vec<NewMessage>,
         key: Option<&str>,
     ) -> Result<Vec<Result<SentMessage, Error>>, Error> {
-        self.send_batch(queue, (&messages, &[]), key)
-            .await
-            .map(without_jobs)
+        let batch = messages
+            .into_iter()
+            .map(|message| (message, Controls::default()).into());
+        let results = self.send_outgoing(queue, batch.collect(), key).await?;
+        Ok(results.into_iter().map(|result| Ok(result?.sent)).collect())
     }
 
-    /// Like [`Self::send`]. An invalid job control fails the whole request, and nothing is stored.
+    /// The one way to send. An invalid control fails the whole request, and nothing is stored.
     #[doc(hidden)]
-    pub async fn send_jobs(
-        &self,
-        queue: &QueueRef,
-        messages: Vec<(NewMessage, Job)>,
-        key: Option<&str>,
-    ) -> Result<Vec<Result<SentMessage, Error>>, Error> {
-        self.send_kept(queue, messages, key).await.map(without_jobs)
-    }
-
-    /// Like [`Self::send_jobs`], with the job id of each message that has `keep`. A duplicate has that of the
-    /// first.
-    #[doc(hidden)]
-    pub async fn send_kept(
-        &self,
-        queue: &QueueRef,
-        messages: Vec<(NewMessage, Job)>,
-        key: Option<&str>,
-    ) -> Result<Vec<SendResult>, Error> {
-        let (mut messages, mut jobs): (Vec<_>, Vec<_>) = messages.into_iter().unzip();
-        let mut too_long = Vec::new();
-        if !self.has_jobs() {
-            // Until an upgrade is finalized, a delay works as it did in 0.2.
-            for (index, (message, job)) in messages.iter_mut().zip(&mut jobs).enumerate() {
-                if let Some(Due::AfterSeconds(seconds)) = job.due {
-                    (message.delay_seconds, job.due) = (Some(seconds), None);
-                    too_long.extend((!validate::DELAY_SECONDS.contains(&seconds)).then_some(index));
-                }
-            }
-        }
-        if jobs.iter().all(|job| *job == Job::default()) {
-            jobs.clear();
-        } else if has_keep(&jobs) {
-            self.check_level_at(FeatureLevel::RELEASE_0_4, "keep").await?;
-        } else {
-            self.check_level("deliverAt, priority, uniqueKey or ttl").await?;
-        }
-        let mut results = self.send_batch(queue, (&messages, &jobs), key).await?;
-        for index in too_long {
-            if let Some(Err(error)) = results.get_mut(index) {
-                error.message += "; a delay above 900 seconds needs feature level 3: upgrade every node, then run laneway ctl cluster finalize";
-            }
-        }
-        Ok(results)
-    }
-
-    fn send_batch<'a>(
+    pub fn send_outgoing<'a>(
         &'a self,
         queue: &'a QueueRef,
-        batch @ (messages, _): Batch<'a>,
+        mut batch: Vec<Outgoing>,
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<SendResult>, Error>> {
         Box::pin(async move {
-            validate::batch("messages", messages.len())?;
-            let bytes: usize = messages
-                .iter()
+            let too_long = self.fit_to_level(&mut batch).await?;
+            let messages = || batch.iter().map(|outgoing| &outgoing.message);
+            validate::batch("messages", batch.len())?;
+            let bytes: usize = messages()
                 .map(|message| validate::message_bytes(&message.body, &message.attributes))
                 .sum();
             if bytes > BATCH_BYTES_MAX {
@@ -112,21 +97,21 @@ impl Messages {
             self.router.check_gateway_disk()?;
             let started = self.replicas.settings.spans.as_ref().map(|_| Instant::now());
             let mut results = self
-                .on_queue(queue, |queue| self.send_to(queue, batch, key))
+                .on_queue(queue, |queue| self.send_to(queue, &batch, key))
                 .await?;
-            let duplicates = results.iter().flatten().filter(|(sent, _)| sent.duplicate);
-            let unsure: Vec<_> = duplicates.filter_map(|(_, job)| *job).collect();
-            if !unsure.is_empty() {
-                let missing = Box::pin(self.missing_jobs(unsure)).await;
-                for (_, job) in results.iter_mut().flatten() {
-                    job.take_if(|id| missing.contains(id));
+            for index in too_long {
+                if let Some(Err(error)) = results.get_mut(index) {
+                    error.message += "; a delay above 900 seconds needs feature level 3: upgrade every node, then run laneway ctl cluster finalize";
                 }
+            }
+            if results.iter().flatten().any(Accepted::is_duplicate_job) {
+                Box::pin(self.confirm_duplicates(results.iter_mut().flatten().collect())).await;
             }
             if let Some(started) = started
                 && let Ok(queue) = self.find(queue)
             {
-                let sent = messages.iter().zip(&results).filter_map(|(message, result)| {
-                    let (sent, _) = result.as_ref().ok().filter(|(sent, _)| !sent.duplicate)?;
+                let sent = messages().zip(&results).filter_map(|(message, result)| {
+                    let sent = result.as_ref().ok().filter(|it| !it.sent.duplicate)?.sent;
                     let parent = spans::find(&message.stored_attributes())?;
                     Some(
                         Span::new(Stage::Send, parent, &queue.name, sent.id).with_duration(started.elapsed()),
@@ -138,23 +123,41 @@ impl Messages {
         })
     }
 
-    /// Checks the job controls, and returns the queue's row to send by.
-    pub(super) async fn prepare(
-        &self,
-        queue: Arc<Queue>,
-        (messages, jobs): Batch<'_>,
-    ) -> Result<Arc<Queue>, Error> {
-        for (index, (message, job)) in messages.iter().zip(jobs).enumerate() {
-            self.check_controls(&queue, message, job)
+    /// Checks that the feature level allows the batch. Below level 3 a delay works as it did in 0.2, and this
+    /// returns the indexes of those that are too long for that.
+    async fn fit_to_level(&self, batch: &mut [Outgoing]) -> Result<Vec<usize>, Error> {
+        let mut too_long = Vec::new();
+        if !self.has_controls() {
+            for (index, outgoing) in batch.iter_mut().enumerate() {
+                if let Some(Due::AfterSeconds(seconds)) = outgoing.controls.due {
+                    (outgoing.message.delay_seconds, outgoing.controls.due) = (Some(seconds), None);
+                    too_long.extend((!validate::DELAY_SECONDS.contains(&seconds)).then_some(index));
+                }
+            }
+        }
+        if has_keep(batch) {
+            self.check_level_at(FeatureLevel::RELEASE_0_4, "keep").await?;
+        } else if has_controls(batch) {
+            self.check_level("deliverAt, priority, uniqueKey or ttl").await?;
+        }
+        Ok(too_long)
+    }
+
+    /// Checks the controls, and returns the queue's row to send by.
+    pub(super) async fn prepare(&self, queue: Arc<Queue>, batch: &[Outgoing]) -> Result<Arc<Queue>, Error> {
+        for (index, outgoing) in batch.iter().enumerate() {
+            self.check_controls(&queue, outgoing)
                 .map_err(|error| Error::new(error.code, format!("messages[{index}]: {error}")))?;
         }
-        let enables_priorities = jobs.iter().any(|job| job.priority > 0) && !queue.has(Flag::Priorities);
+        let enables_priorities =
+            batch.iter().any(|it| it.controls.priority > 0) && !queue.has(Flag::Priorities);
         if enables_priorities {
             self.enable_priorities(queue.queue_id()).await;
         }
         // No partition sees a rejected message, so nothing else would notice that the settings are stale.
-        let is_invalid = |message| validate::message(&queue, message, self.attribute_prefix()).is_err();
-        if messages.iter().any(is_invalid) {
+        let is_invalid =
+            |it: &Outgoing| validate::message(&queue, &it.message, self.attribute_prefix()).is_err();
+        if batch.iter().any(is_invalid) {
             return self.queue(&QueueRef::from(&*queue)).await;
         }
         Ok(if enables_priorities {
@@ -167,12 +170,12 @@ impl Messages {
     async fn send_to(
         &self,
         queue: Arc<Queue>,
-        batch @ (messages, _): Batch<'_>,
+        batch: &[Outgoing],
         key: Option<&str>,
     ) -> Result<Vec<SendResult>, Error> {
         let idempotency = hash_request(key, &queue, batch)?;
         let mut queue = self.prepare(queue, batch).await?;
-        let mut results = vec![None; messages.len()];
+        let mut results = vec![None; batch.len()];
         let mut failures = Vec::new();
         let mut table = self.router.slots();
         let mut parts = self.route(&table, &queue, batch, idempotency, &mut results);
@@ -228,7 +231,7 @@ impl Messages {
     pub(super) fn label_time(&self, parts: &BTreeMap<Route, Vec<Routed<'_>>>) -> Option<WallTime> {
         let mut lanes = parts.values().flatten().map(|routed| &routed.lane);
         let first = lanes.next()?;
-        (lanes.any(|lane| lane != first) && self.has_jobs()).then(|| self.now())
+        (lanes.any(|lane| lane != first) && self.has_controls()).then(|| self.now())
     }
 
     /// Groups the messages that have no result yet by partition and lane. Invalid ones get their error.
@@ -236,20 +239,18 @@ impl Messages {
         &self,
         table: &RouteTable,
         queue: &Queue,
-        (messages, jobs): Batch<'a>,
+        batch: &'a [Outgoing],
         idempotency: Option<Idempotency>,
         results: &mut [Option<SendResult>],
     ) -> BTreeMap<Route, Vec<Routed<'a>>> {
         let batch_hash = idempotency.map_or_else(rand::random, |given| hash64(&given.key));
-        let no_job = Job::default();
         let mut parts: BTreeMap<_, Vec<Routed<'_>>> = BTreeMap::new();
-        for (index, (message, result)) in messages.iter().zip(results).enumerate() {
+        for (index, (outgoing, result)) in batch.iter().zip(results).enumerate() {
             if result.is_some() {
                 continue;
             }
-            let job = jobs.get(index).unwrap_or(&no_job);
-            let routed = validate::message(queue, message, self.attribute_prefix())
-                .and_then(|()| Routed::new(self, queue, (index, message, job), idempotency, batch_hash));
+            let routed = validate::message(queue, &outgoing.message, self.attribute_prefix())
+                .and_then(|()| Routed::new(self, queue, (index, outgoing), idempotency, batch_hash));
             let routed = match routed {
                 Ok(routed) => routed,
                 Err(error) => {
@@ -279,29 +280,27 @@ impl Messages {
     }
 }
 
-fn has_keep(jobs: &[Job]) -> bool {
-    jobs.iter().any(|job| job.keep_seconds.is_some())
+fn has_keep(batch: &[Outgoing]) -> bool {
+    batch.iter().any(|it| it.keep_seconds.is_some())
+}
+
+fn has_controls(batch: &[Outgoing]) -> bool {
+    batch.iter().any(|it| it.controls != Controls::default())
 }
 
 /// A send hashes as it did in the first release that could make it, so its retry can span an upgrade.
-fn hash_request(
-    key: Option<&str>,
-    queue: &Queue,
-    batch @ (messages, jobs): Batch<'_>,
-) -> Result<Option<Idempotency>, Error> {
+fn hash_request(key: Option<&str>, queue: &Queue, batch: &[Outgoing]) -> Result<Option<Idempotency>, Error> {
     let scope = ("send", queue.id);
-    match jobs {
-        [] => idempotency(key, scope, &messages),
-        _ if !has_keep(jobs) => idempotency(key, scope, &batch),
-        _ => {
-            let keeps: Vec<_> = jobs.iter().map(|job| job.keep_seconds).collect();
-            idempotency(key, scope, &(batch, keeps))
-        }
+    let messages: Vec<_> = batch.iter().map(|it| &it.message).collect();
+    let controls = || Vec::from_iter(batch.iter().map(|it| &it.controls));
+    if has_keep(batch) {
+        let keeps: Vec<_> = batch.iter().map(|it| it.keep_seconds).collect();
+        idempotency(key, scope, &(messages, controls(), keeps))
+    } else if has_controls(batch) {
+        idempotency(key, scope, &(messages, controls()))
+    } else {
+        idempotency(key, scope, &messages)
     }
-}
-
-fn without_jobs(results: Vec<SendResult>) -> Vec<Result<SentMessage, Error>> {
-    results.into_iter().map(|result| Ok(result?.0)).collect()
 }
 
 fn record(
@@ -311,29 +310,13 @@ fn record(
     results: &mut [Option<SendResult>],
 ) {
     for (at, routed) in part.iter().enumerate() {
-        let result = reply.as_ref().map_err(Error::clone).map(|sent| SentMessage {
-            id: MessageId(uuid_v7(sent[at].wall, routed.envelope.id_seed)),
-            seq: sent[at].offset.0,
-            duplicate: sent[at].duplicate,
-        });
-        let job_id = |id| {
-            routed
-                .keep_seconds
-                .map(|_| JobId::of(routed.lane.0, queue.queue_id(), id))
+        let accepted = |is_repeat| {
+            let sent = reply.as_ref().map_err(Error::clone)?[at];
+            Ok(routed.origin(queue).accepted(sent, is_repeat))
         };
-        let result = result.map(|sent| (sent, job_id(sent.id)));
         for &index in &routed.duplicates {
-            let as_duplicate = |(sent, job)| {
-                (
-                    SentMessage {
-                        duplicate: true,
-                        ..sent
-                    },
-                    job,
-                )
-            };
-            results[index] = Some(result.clone().map(as_duplicate));
+            results[index] = Some(accepted(true));
         }
-        results[routed.index] = Some(result);
+        results[routed.index] = Some(accepted(false));
     }
 }

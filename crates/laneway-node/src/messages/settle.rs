@@ -6,16 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::messages::{MessageReply, Operation, Settle};
 use laneway_core::slots::SlotTable;
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 
 use super::idempotency::idempotency;
+use super::jobs::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
 use super::leader::Apply;
 use super::payloads::write_block;
-use super::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
 use super::{
     Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest, validate,
 };
@@ -212,7 +212,7 @@ fn operation(request: &SettleRequest, values: &[Option<Bytes>], part: &[Indexed]
         }))
     });
     (
-        Operation::Job(JobOperation::Report(settle, blocks.collect())),
+        Operation::Control(ControlOp::Report(settle, blocks.collect())),
         blob,
     )
 }

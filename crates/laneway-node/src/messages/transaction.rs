@@ -6,19 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use laneway_core::ids::{PartitionId, QueueId, Slot};
+use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::state::{MessageFailure, MessagePart};
-use laneway_core::internal::workflows::JobId;
-use laneway_core::messages::{Rejection, SendBatch, uuid_v7};
+use laneway_core::messages::{Rejection, SendBatch, Sent};
 use laneway_core::reply::Pushed;
 use laneway_replica::spans::{Span, Stage};
 
-use super::jobs::job::Job;
 use super::leader::Leader;
-use super::routed::{Routed, batch, sizes};
-use super::{
-    Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage, SettleError, spans,
-};
+use super::routed::{Origin, Routed, batch, sizes};
+use super::send::{Accepted, Outgoing};
+use super::{Error, ErrorCode, Messages, Queue, QueueRef, SettleError, spans};
 use crate::api::RequestError;
 use crate::quotas::Reservation;
 use crate::routing::{Route, RouteTable};
@@ -34,7 +31,7 @@ pub struct MessageOp {
 pub enum MessageOpAction {
     /// Acknowledges the delivery with this receipt.
     Ack(String),
-    Send(Box<(NewMessage, Job)>),
+    Send(Box<Outgoing>),
 }
 
 impl MessageOp {
@@ -98,9 +95,7 @@ struct SendOrigin {
     index: usize,
     /// Later operations with the same dedup id.
     duplicates: Vec<usize>,
-    id_seed: u128,
-    /// Where it goes, if it is a job.
-    job: Option<(Slot, QueueId)>,
+    ids: Origin,
 }
 
 impl Messages {
@@ -127,14 +122,13 @@ impl Messages {
         }
         let mut plan = MessagePlan::default();
         for (queue, indexes) in by_queue.into_values() {
-            let (mut sends, mut messages, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
+            let (mut sends, mut messages) = (Vec::new(), Vec::new());
             for index in indexes {
                 match &ops[index].action {
                     MessageOpAction::Ack(receipt) => plan.add_ack(table, &queue, index, receipt)?,
                     MessageOpAction::Send(send) => {
                         sends.push(index);
-                        messages.push(send.0.clone());
-                        jobs.push(send.1.clone());
+                        messages.push(Outgoing::clone(send));
                     }
                 }
             }
@@ -142,9 +136,9 @@ impl Messages {
                 continue;
             }
             self.router.check_gateway_disk().map_err(MessageError::Failed)?;
-            let queue = self.prepare(queue, (&messages, &jobs)).await?;
+            let queue = self.prepare(queue, &messages).await?;
             let mut errors = vec![None; sends.len()];
-            let routed = self.route(table, &queue, (&messages, &jobs), None, &mut errors);
+            let routed = self.route(table, &queue, &messages, None, &mut errors);
             if let Some(error) = errors.into_iter().flatten().find_map(Result::err) {
                 return Err(naming(&queue, &error).into());
             }
@@ -166,12 +160,12 @@ impl Messages {
         let MessageOpAction::Send(send) = &op.action else {
             return Ok(queue);
         };
-        if self.check_job(&queue, &send.0, &send.1).is_ok() {
+        if self.check_outgoing(&queue, send).is_ok() {
             return Ok(queue);
         }
         // No partition sees a rejected message, so nothing else would notice that the settings are stale.
         let queue = self.queue(&op.queue).await?;
-        self.check_job(&queue, &send.0, &send.1)
+        self.check_outgoing(&queue, send)
             .map_err(|error| naming(&queue, &error))?;
         Ok(queue)
     }
@@ -191,19 +185,14 @@ impl Messages {
     }
 
     /// Counts and traces the operations of a transaction that has committed.
-    pub(crate) fn record_commit(
-        &self,
-        ops: &[MessageOp],
-        sent: &BTreeMap<usize, SentMessage>,
-        took: Duration,
-    ) {
+    pub(crate) fn record_commit(&self, ops: &[MessageOp], sent: &BTreeMap<usize, Accepted>, took: Duration) {
         let acks = ops.iter().filter(|op| !op.is_send()).count();
-        let stored = sent.iter().filter(|(_, sent)| !sent.duplicate);
+        let stored = sent.iter().filter(|(_, it)| !it.sent.duplicate);
         self.traffic.acknowledged.fetch_add(acks as u64, Relaxed);
         self.traffic
             .sent
             .fetch_add(stored.clone().count() as u64, Relaxed);
-        let traced = stored.filter_map(|(index, sent)| {
+        let traced = stored.filter_map(|(index, Accepted { sent, .. })| {
             let MessageOp {
                 queue,
                 action: MessageOpAction::Send(send),
@@ -211,7 +200,7 @@ impl Messages {
             else {
                 return None;
             };
-            let parent = spans::find(&send.0.stored_attributes())?;
+            let parent = spans::find(&send.message.stored_attributes())?;
             Some(Span::new(Stage::Send, parent, &self.find(queue).ok()?.name, sent.id).with_duration(took))
         });
         spans::record(&self.replicas, traced);
@@ -257,7 +246,7 @@ impl MessageShare {
                     idempotency: None,
                     lanes: Vec::new(),
                 },
-                jobs: Vec::new(),
+                controls: Vec::new(),
                 keeps: Vec::new(),
             });
             self.origins.push(Origins::default());
@@ -271,13 +260,12 @@ impl MessageShare {
         let (part, origins) = self.part_of(queue);
         part.send = send;
         for item in items {
-            part.jobs.push(item.job);
+            part.controls.push(item.controls);
             part.keeps.push(item.keep_seconds);
             origins.sends.push(SendOrigin {
                 index: indexes[item.index],
                 duplicates: item.duplicates.iter().map(|at| indexes[*at]).collect(),
-                id_seed: item.envelope.id_seed,
-                job: item.keep_seconds.map(|_| (item.lane.0, queue.queue_id())),
+                ids: item.origin(queue),
             });
         }
     }
@@ -301,32 +289,18 @@ impl MessageShare {
     }
 
     /// Adds the partition's results, one for each part, by the index of their operation.
-    pub(crate) fn collect(
-        &self,
-        results: &[Option<Pushed>],
-        all: &mut BTreeMap<usize, SentMessage>,
-        jobs: &mut BTreeMap<usize, JobId>,
-    ) {
+    pub(crate) fn collect(&self, results: &[Option<Pushed>], all: &mut BTreeMap<usize, Accepted>) {
         for (origins, pushed) in self.origins.iter().zip(results) {
             let items = pushed.iter().flat_map(|pushed| &pushed.items);
             for (origin, item) in origins.sends.iter().zip(items) {
-                let sent = |duplicate| SentMessage {
-                    id: MessageId(uuid_v7(item.wall, origin.id_seed)),
-                    seq: item.offset.0,
-                    duplicate,
+                let sent = Sent {
+                    offset: item.offset,
+                    wall: item.wall,
+                    duplicate: item.duplicate,
                 };
-                all.insert(origin.index, sent(item.duplicate));
-                all.extend(origin.duplicates.iter().map(|index| (*index, sent(true))));
-                if let Some((slot, queue)) = origin.job {
-                    let id = JobId::of(slot, queue, sent(false).id);
-                    jobs.extend(
-                        origin
-                            .duplicates
-                            .iter()
-                            .chain([&origin.index])
-                            .map(|index| (*index, id)),
-                    );
-                }
+                all.insert(origin.index, origin.ids.accepted(sent, false));
+                let repeat = origin.ids.accepted(sent, true);
+                all.extend(origin.duplicates.iter().map(|index| (*index, repeat)));
             }
         }
     }

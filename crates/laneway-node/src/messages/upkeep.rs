@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, QueueId};
-use laneway_core::internal::jobs::{Flag, JobOperation};
+use laneway_core::internal::controls::{ControlOp, Flag};
 use laneway_core::messages::{Age, ExpiredPrefix, MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
@@ -13,7 +13,7 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::partition::PartitionHandle;
 
 use super::Messages;
-use super::jobs::status::Wait;
+use super::controls::status::Wait;
 use super::leader::Leader;
 use super::payloads::{first_in, skip_older};
 use crate::api::RequestError;
@@ -93,18 +93,18 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     for &(queue, limit) in &work.throttled {
         owner.throttling.observe(queue, limit);
     }
-    for &queue in work.priorities.iter().filter(|_| owner.has_jobs()) {
+    for &queue in work.priorities.iter().filter(|_| owner.has_controls()) {
         owner.enable_priorities(queue).await;
     }
     if owner.router.feature_level() >= FeatureLevel::RELEASE_0_4 {
         for &queue in &work.superseded {
-            let supersede = leader.run(queue, Operation::Job(JobOperation::Supersede));
+            let supersede = leader.run(queue, Operation::Control(ControlOp::Supersede));
             error = supersede.await.err().or(error);
         }
     }
     for &(queue, cutoff) in &work.expiries {
         error = leader
-            .expire(queue, cutoff, owner.has_jobs())
+            .expire(queue, cutoff, owner.has_controls())
             .await
             .err()
             .or(error);
@@ -186,7 +186,7 @@ impl Leader<'_> {
         });
         let prefixes = prefixes.await?;
         let operation = if counts {
-            Operation::Job(JobOperation::Retention(prefixes))
+            Operation::Control(ControlOp::Retention(prefixes))
         } else {
             Operation::Expire(prefixes)
         };

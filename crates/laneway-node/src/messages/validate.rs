@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use laneway_core::internal::jobs::{Flag, GROUP_MARK};
+use laneway_core::internal::controls::{Flag, GROUP_MARK};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
 
 use super::header::HEADER_NAME;

@@ -100,13 +100,13 @@ verbs! {
         66: messages::redrive::Estimate => replicas,
         67: messages::redrive::Progress => replicas,
         68: messages::redrive::step::Step => messages,
-        69: messages::jobs::dispatch::Dispatch => messages,
-        70: messages::jobs::dispatch::Survey => replicas,
+        69: messages::controls::dispatch::Dispatch => messages,
+        70: messages::controls::dispatch::Survey => replicas,
         71: messages::lease::GrantedLease => replicas,
         72: messages::find::FindTag => replicas,
-        73: messages::jobs::scheduled::ChangeMessage => replicas,
-        74: messages::jobs::status::CountJobs => replicas,
-        75: messages::jobs::status::ExplainJobs => replicas,
+        73: messages::controls::scheduled::ChangeMessage => replicas,
+        74: messages::controls::status::CountControls => replicas,
+        75: messages::controls::status::ExplainControls => replicas,
         80: registry::Revision => replicas,
         82: dead_letters::failures::DescribeFailure => dead_letters,
         83: dead_letters::failures::Subject => dead_letters,
@@ -122,14 +122,14 @@ verbs! {
         112: lanes::controls::purge::PurgeLanes => replicas,
         113: dead_letters::step::CountV1 => dead_letters,
         114: dead_letters::step::StepV1 => dead_letters,
-        120: messages::records::ReadJob => replicas,
-        121: messages::records::HasJob => replicas,
+        120: messages::jobs::records::ReadJob => replicas,
+        121: messages::jobs::records::HasJob => replicas,
         122: messages::workflows::change::ChangeWorkflow => replicas,
         123: messages::workflows::read::ReadWorkflow => replicas,
         124: messages::workflows::read::ReadStep => replicas,
         125: messages::workflows::list::ListWorkflows => replicas,
-        126: messages::workflows::delete::FindFinished => replicas,
-        127: messages::workflows::delete::DeleteFinished => replicas,
+        126: messages::jobs::delete::FindFinished => replicas,
+        127: messages::jobs::delete::DeleteFinished => replicas,
         130: routing::catalog::AwaitCatalog => replicas,
         131: waiting::Subscribe => waiters,
         132: cluster::placement::ChangeLayout => cluster,
@@ -236,7 +236,7 @@ impl GroupVerb for routing::memory::ReplicaFull {}
 impl GroupVerb for routing::memory::ReplicaOverfull {}
 
 // These use only the memory of the leader's node.
-impl GroupVerb for messages::jobs::dispatch::Dispatch {}
+impl GroupVerb for messages::controls::dispatch::Dispatch {}
 impl GroupVerb for messages::peek::AdmitPeek {}
 impl GroupVerb for messages::redrive::coordinator::WaitingFor {}
 impl GroupVerb for messages::subscriptions::retry::EndPause {}

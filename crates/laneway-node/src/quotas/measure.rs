@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use laneway_core::catalog::CatalogMachine;
 use laneway_core::ids::{LaneId, PartitionId, QueueId, SLOTS, Slot};
-use laneway_core::internal::jobs::SlotKey;
+use laneway_core::internal::controls::SlotKey;
 use laneway_core::internal::state::value_lane;
 use laneway_core::messages::LaneName;
 use laneway_core::registry::tables;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jiff::Timestamp;
 use laneway_core::ids::MessageId;
-use laneway_core::internal::jobs::Once;
+use laneway_core::internal::controls::Once;
 use laneway_core::messages::uuid_v7;
 use laneway_core::time::WallTime;
 use laneway_storage::codec;
@@ -21,7 +21,8 @@ use super::{Content, Schedules, Stored, invalid, wall_time};
 use crate::api::{ErrorClass, PushItem, RequestError};
 use crate::encryption::is_sealed;
 use crate::lanes::annotations::Annotations;
-use crate::messages::jobs::job::{Job, Unique};
+use crate::messages::controls::request::{Controls, Unique};
+use crate::messages::send::{Accepted, Outgoing};
 use crate::messages::{self, Attribute, ErrorCode, NewMessage, Queue, QueueKey, QueueRef};
 use crate::routing::unreadable;
 
@@ -83,7 +84,7 @@ impl Run<'_> {
         ]
     }
 
-    fn job(self, queue: &Queue, prefix: &str) -> (NewMessage, Job) {
+    fn outgoing(self, queue: &Queue, prefix: &str) -> Outgoing {
         let (definition, attributes) = (&self.stored.definition, &self.content.attributes);
         let message = NewMessage {
             body: self.content.body.clone().into(),
@@ -98,7 +99,7 @@ impl Run<'_> {
                 .then(|| format!("{:032x}", self.token())),
             ..NewMessage::default()
         };
-        let job = Job {
+        let controls = Controls {
             priority: definition.priority.unwrap_or(0),
             unique: definition
                 .unique_key
@@ -114,9 +115,9 @@ impl Run<'_> {
                 .reserved(prefix)
                 .map(|(name, value)| Attribute::text(name, value))
                 .into(),
-            ..Job::default()
+            ..Controls::default()
         };
-        (message, job)
+        (message, controls).into()
     }
 
     fn push(self, prefix: &str) -> Push {
@@ -232,8 +233,8 @@ impl Schedules {
                 time: stored.updated,
                 manual: None,
             };
-            let (message, job) = run.job(queue, prefix);
-            self.messages.check_job(queue, &message, &job).map_err(|error| {
+            let outgoing = run.outgoing(queue, prefix);
+            self.messages.check_outgoing(queue, &outgoing).map_err(|error| {
                 request_error(messages::Error::new(error.code, format_args!("message: {error}")))
             })?;
         } else {
@@ -287,9 +288,9 @@ impl Schedules {
     }
 
     async fn send(&self, queue: &Queue, run: Run<'_>, key: Option<&str>) -> Result<Delivered, RequestError> {
-        let jobs = vec![run.job(queue, self.messages.attribute_prefix())];
-        let results = Box::pin(self.messages.send_jobs(&queue.into(), jobs, key)).await;
-        let sent = results
+        let batch = vec![run.outgoing(queue, self.messages.attribute_prefix())];
+        let results = self.messages.send_outgoing(&queue.into(), batch, key).await;
+        let Accepted { sent, .. } = results
             .and_then(|mut results| results.remove(0))
             .map_err(request_error)?;
         Ok(Delivered {

@@ -419,7 +419,6 @@ fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, replies: Vec<PartReply>
     let mut acks = vec![AckedItem::Done; grouped.request.acks.len()];
     let mut pushes: Vec<Option<PushReply>> = vec![None; grouped.request.pushes.len()];
     let (mut results, mut settled, mut sent) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-    let mut jobs = BTreeMap::new();
     for ((route, share), reply) in shares.iter().zip(replies) {
         results.extend(share.operations.iter().zip(reply.results));
         settled.extend(share.moves.iter().zip(reply.settled));
@@ -428,7 +427,6 @@ fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, replies: Vec<PartReply>
             messages.collect(
                 bundled.pushes.get(share.lanes.len()..).unwrap_or_default(),
                 &mut sent,
-                &mut jobs,
             );
         }
         for (target, acked) in share.targets.iter().zip(bundled.acks) {
@@ -447,7 +445,6 @@ fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, replies: Vec<PartReply>
         results: results.into_values().collect(),
         settled: settled.into_values().collect(),
         sent,
-        jobs,
         acks,
         pushes: pushes
             .map(|reply| reply.expect("each item is in one part"))

@@ -1,10 +1,10 @@
 //! Message queues, on one node and on three.
 
 mod cluster;
+#[cfg(test)]
+mod controls;
 mod delivery;
 mod growth;
-#[cfg(test)]
-mod jobs;
 #[cfg(test)]
 mod recovery;
 mod redrive;

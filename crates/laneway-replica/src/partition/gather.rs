@@ -4,7 +4,7 @@
 //! long polls that a queued push will satisfy: their claims then share its entry, which saves a commit.
 
 use laneway_core::command::Command;
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::messages::{MessageCommand, Operation};
 
 use super::ready::{group_key, messages_key};
@@ -80,7 +80,7 @@ impl Running {
                 Ask::Command(
                     Command::Messages(MessageCommand::Queue {
                         queue,
-                        operation: Operation::Send(_) | Operation::Job(JobOperation::SendKept(..)),
+                        operation: Operation::Send(_) | Operation::Control(ControlOp::SendKept(..)),
                         ..
                     }),
                     _,

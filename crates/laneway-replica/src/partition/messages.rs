@@ -4,7 +4,7 @@ use bytes::Bytes;
 use laneway_core::command::{Block, Command};
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::internal::MessageAction;
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::workflows::WorkflowCommand;
 use laneway_core::messages::{
     DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, Received,
@@ -36,7 +36,7 @@ impl Running {
             MessageCommand::Queue {
                 operation:
                     Operation::Send(send)
-                    | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)),
+                    | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)),
                 ..
             } => match self.deduplicate(send, draft.stamps.wall) {
                 Ok(None) => send

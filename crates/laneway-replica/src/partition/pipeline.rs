@@ -5,7 +5,7 @@
 
 use laneway_core::command::Command;
 use laneway_core::controls::ControlCommand;
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::messages::{MessageCommand, Operation};
 
@@ -29,7 +29,7 @@ impl Running {
                 Command::Messages(MessageCommand::Queue {
                     operation:
                         Operation::Send(send)
-                        | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)),
+                        | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)),
                     ..
                 }),
                 _,
@@ -69,7 +69,7 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
         | Command::Tick => true,
         Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(
             operation,
-            Operation::Send(_) | Operation::Receive(_) | Operation::Settle(_) | Operation::Job(_)
+            Operation::Send(_) | Operation::Receive(_) | Operation::Settle(_) | Operation::Control(_)
         ),
         Command::State(StateCommand::Transact(transaction)) => {
             matches!(&transaction.lanes, LaneWork::Whole(whole) if whole.command.pushes.is_empty())

@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use laneway_core::command::{Ack, AckItem, Bundle, Command, Entry, NackContext, Seek, SeekTo};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::HistoryCommand;
-use laneway_core::internal::jobs::JobOperation;
 use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::journal::Position;
 use laneway_core::messages::{MessageCommand, Operation};
@@ -239,7 +239,7 @@ impl Running {
             command,
             Command::Claim(_)
                 | Command::Messages(MessageCommand::Queue {
-                    operation: Operation::Receive(_) | Operation::Job(JobOperation::Receive(..)),
+                    operation: Operation::Receive(_) | Operation::Control(ControlOp::Receive(..)),
                     ..
                 })
         );

@@ -99,7 +99,7 @@ fn listed_bytes(part: &StatePart, messages: &[MessagePart]) -> usize {
         .map(|operation| 64 + operation.key.as_str().len());
     let of_messages = messages
         .iter()
-        .map(|part| 32 * part.acks.len() + 256 * part.jobs.len());
+        .map(|part| 32 * part.acks.len() + 256 * part.controls.len());
     keys.chain(of_messages).sum::<usize>() + 512 * part.moves.len()
 }
 

@@ -4,7 +4,7 @@
 
 use laneway_core::command::{Ack, Command, Nack, NackContext};
 use laneway_core::controls::ControlCommand;
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::{Intervention, LaneAction};
 use laneway_core::messages::{MessageCommand, Operation, SettleAction};
 use xxhash_rust::xxh3::xxh3_128;
@@ -101,7 +101,7 @@ impl<'a> LongTexts<'a> {
             Command::Messages(MessageCommand::Queue {
                 operation:
                     Operation::Settle(settle)
-                    | Operation::Job(JobOperation::Report(settle, _) | JobOperation::SettleExpired(settle)),
+                    | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)),
                 ..
             }) => {
                 for (_, action) in &mut settle.receipts {

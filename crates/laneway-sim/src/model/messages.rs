@@ -18,8 +18,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use laneway_core::ids::{BundleId, CatalogVersion, LaneId, QueueId, Slot};
-use laneway_core::internal::jobs::{JobItem, JobQueue};
-use laneway_core::internal::workflows::{JobEnd, JobId, Workflow, WorkflowId};
+use laneway_core::internal::controls::{ControlItem, ControlState};
+use laneway_core::internal::jobs::{JobEnd, JobId};
+use laneway_core::internal::workflows::{Workflow, WorkflowId};
 use laneway_core::messages::{
     Age, DeliveryState, ExpiredPrefix, LaneName, MessageCommand, MessageReply, Operation, Position, Queue,
     Receipt, Rejection, SendBatch, Sent,
@@ -49,7 +50,7 @@ struct MessageModel {
     /// Successful acks, until they are forgotten.
     acks: Vec<(QueueId, Receipt, LeaseTime)>,
     replies: BTreeMap<u128, (LeaseTime, MessageReply)>,
-    job_queues: BTreeMap<QueueId, JobQueue>,
+    job_queues: BTreeMap<QueueId, ControlState>,
     /// When the token bucket of each key is full again.
     buckets: BTreeMap<(QueueId, Slot, String), LeaseTime>,
     /// The last sequence number of each source.
@@ -173,7 +174,7 @@ impl MessageModel {
                 self.hold(queue, redrive, through, true, self.now.wall.0)?
             }
             Operation::FinishBatch(finish) => self.finish_batch(queue, &finish)?,
-            Operation::Job(operation) => return self.run_job(queue, operation),
+            Operation::Control(operation) => return self.run_job(queue, operation),
         }
         Ok(MessageReply::Done)
     }
@@ -214,7 +215,7 @@ impl MessageModel {
         &mut self,
         queue: &Queue,
         send: SendBatch,
-        jobs: &[JobItem],
+        jobs: &[ControlItem],
         keeps: &[Option<u32>],
     ) -> Result<Vec<Sent>, Rejection> {
         if send.version < queue.version && !send.lanes.is_empty() {

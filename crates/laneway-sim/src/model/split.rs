@@ -3,7 +3,7 @@
 use laneway_core::command::{Bundle, Command, Push};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{DeadLetterId, LaneId, Slot};
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::state::{MessagePart, StateCommand, Transaction};
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::StoreChange;
@@ -113,30 +113,30 @@ fn named_slots(command: &Command) -> Vec<Slot> {
         Command::Messages(MessageCommand::DeleteRecords(command)) => command.slots().collect(),
         Command::Messages(MessageCommand::Queue { operation, .. }) => match operation {
             Operation::Send(send)
-            | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)) => {
+            | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)) => {
                 send.lanes.iter().map(|lane| lane.slot).collect()
             }
             Operation::Import(import)
             | Operation::ImportUnexpired(import)
-            | Operation::Job(JobOperation::Import(import, ..)) => {
+            | Operation::Control(ControlOp::Import(import, ..)) => {
                 import.messages.iter().map(|copy| copy.slot).collect()
             }
             Operation::Settle(settle)
-            | Operation::Job(JobOperation::Report(settle, _) | JobOperation::SettleExpired(settle)) => settle
+            | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)) => settle
                 .receipts
                 .iter()
                 .map(|(receipt, _)| receipt.position.lane.slot())
                 .collect(),
-            Operation::Transfer(transfers) | Operation::Job(JobOperation::Transfer(transfers, _)) => {
+            Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 transfers
                     .iter()
                     .map(|moved| moved.receipt.position.lane.slot())
                     .collect()
             }
-            Operation::Job(JobOperation::Requeue(copies)) => {
+            Operation::Control(ControlOp::Requeue(copies)) => {
                 copies.iter().map(|copy| copy.from.lane.slot()).collect()
             }
-            Operation::Job(JobOperation::Cancel(position)) => vec![position.lane.slot()],
+            Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
             _ => Vec::new(),
         },

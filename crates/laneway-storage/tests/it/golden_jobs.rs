@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, MessageId, Offset, PartitionId, QueueId, Slot};
-use laneway_core::internal::jobs::*;
+use laneway_core::internal::controls::*;
 use laneway_core::messages::*;
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
@@ -24,14 +24,14 @@ const TOKEN: FencingToken = FencingToken {
 };
 const VERSION: CatalogVersion = CatalogVersion(7);
 
-fn send() -> JobOperation {
+fn send() -> ControlOp {
     let lane = SendLane {
         slot: Slot(8),
         group: lane_group(9, "k"),
         items: vec![SendItem::default(); 2],
         block: BLOCK,
     };
-    let first = JobItem {
+    let first = ControlItem {
         seed: 10,
         due: Some(Due::At(WallTime(11))),
         unique: Some(OnDuplicate::Ignore),
@@ -41,11 +41,11 @@ fn send() -> JobOperation {
             sequence: 14,
         }),
     };
-    let second = JobItem {
+    let second = ControlItem {
         unique: Some(OnDuplicate::Replace),
-        ..JobItem::default()
+        ..ControlItem::default()
     };
-    JobOperation::Send(
+    ControlOp::Send(
         SendBatch {
             version: VERSION,
             idempotency: None,
@@ -106,17 +106,17 @@ fn job_commands_are_golden() {
     };
     let operations = [
         send(),
-        JobOperation::Receive(receive, grant),
-        JobOperation::Fence(TOKEN),
-        JobOperation::Requeue(copies.into()),
-        JobOperation::Cancel(AT),
-        JobOperation::Expire,
-        JobOperation::Retention(vec![prefix]),
-        JobOperation::Import(import, true, vec![key]),
-        JobOperation::Transfer(vec![transfer], vec![key]),
-        JobOperation::ForgetSource(30),
+        ControlOp::Receive(receive, grant),
+        ControlOp::Fence(TOKEN),
+        ControlOp::Requeue(copies.into()),
+        ControlOp::Cancel(AT),
+        ControlOp::Expire,
+        ControlOp::Retention(vec![prefix]),
+        ControlOp::Import(import, true, vec![key]),
+        ControlOp::Transfer(vec![transfer], vec![key]),
+        ControlOp::ForgetSource(30),
     ];
-    let commands = operations.map(|it| Command::Messages(MessageCommand::on(QUEUE, Operation::Job(it))));
+    let commands = operations.map(|it| Command::Messages(MessageCommand::on(QUEUE, Operation::Control(it))));
     let entry = Entry {
         stamps: Stamps::default(),
         commands: commands.into(),
@@ -128,7 +128,7 @@ fn job_commands_are_golden() {
 
 #[test]
 fn supersede_is_golden() {
-    let command = MessageCommand::on(QUEUE, Operation::Job(JobOperation::Supersede));
+    let command = MessageCommand::on(QUEUE, Operation::Control(ControlOp::Supersede));
     let entry = Entry {
         stamps: Stamps::default(),
         commands: vec![Command::Messages(command)],
@@ -140,7 +140,7 @@ fn supersede_is_golden() {
 
 #[test]
 fn job_rows_replies_and_settings_are_golden() {
-    let job = Job {
+    let job = Controls {
         tag: 1,
         sent: WallTime(2),
         due: WallTime(3),
@@ -149,7 +149,7 @@ fn job_rows_replies_and_settings_are_golden() {
         check: Some(WallTime(6)),
         follows: true,
     };
-    let state = JobQueue {
+    let state = ControlState {
         fence: TOKEN,
         busy_until: LeaseTime(7),
         expired: 8,
@@ -171,12 +171,12 @@ fn job_rows_replies_and_settings_are_golden() {
     ];
     let reply = |reply| (MessageKey::Reply(14), MessageRow::Reply(LeaseTime(15), reply));
     let rows = [
-        (MessageKey::Job(AT), MessageRow::Job(Box::new(job))),
-        (MessageKey::JobQueue(QUEUE), MessageRow::JobQueue(state)),
+        (MessageKey::Controls(AT), MessageRow::Controls(Box::new(job))),
+        (MessageKey::ControlState(QUEUE), MessageRow::ControlState(state)),
         (MessageKey::KeyRate(key), MessageRow::KeyRate(bucket)),
         (MessageKey::Source(key), MessageRow::Source(16)),
         reply(MessageReply::Changed(changes.into())),
-        reply(MessageReply::Rejected(Rejection::JobsFull)),
+        reply(MessageReply::Rejected(Rejection::ControlsFull)),
     ];
     let rows = rows.map(|(key, row)| (RowKey::Messages(key), Row::Messages(row)));
     let limit = |count| Limit {

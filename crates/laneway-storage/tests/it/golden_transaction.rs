@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::command::{Block, Bundle, Command, Entry, PrepareBundle, WithNacks};
 use laneway_core::ids::{BundleId, CatalogVersion, PartitionId, QueueId, Slot};
-use laneway_core::internal::jobs::JobItem;
+use laneway_core::internal::controls::ControlItem;
 use laneway_core::internal::state::{LaneWork, MessagePart, StateCommand, StatePart, Transaction};
 use laneway_core::messages::*;
 use laneway_core::partition::{Limits, PartitionMachine};
@@ -94,10 +94,10 @@ fn entry(receipt: Receipt, block: Block) -> Entry {
         queue: QUEUE,
         acks: vec![receipt],
         send: send(block),
-        jobs: vec![JobItem {
+        controls: vec![ControlItem {
             seed: 7,
             ttl_ms: Some(8),
-            ..JobItem::default()
+            ..ControlItem::default()
         }],
         keeps: vec![Some(9)],
     };

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, MessageId, Offset, QueueId, Slot};
-use laneway_core::internal::jobs::{JobItem, JobOperation};
+use laneway_core::internal::controls::{ControlItem, ControlOp};
+use laneway_core::internal::jobs::*;
 use laneway_core::internal::workflows::*;
 use laneway_core::messages::*;
 use laneway_core::rows::{Row, RowKey};
@@ -73,16 +74,16 @@ fn storing(block: Block) -> [MessageCommand; 4] {
             block,
         }],
     };
-    let on_queue = |operation| MessageCommand::on(QUEUE, Operation::Job(operation));
+    let on_queue = |operation| MessageCommand::on(QUEUE, Operation::Control(operation));
     [
         MessageCommand::Workflow(WorkflowCommand::Create(Box::new(new))),
         MessageCommand::Workflow(WorkflowCommand::Add(WORKFLOW, RECEIPT, jobs)),
-        on_queue(JobOperation::SendKept(
+        on_queue(ControlOp::SendKept(
             send,
-            vec![JobItem::default()],
+            vec![ControlItem::default()],
             vec![Some(16)],
         )),
-        on_queue(JobOperation::Report(ack(), vec![Some(block)])),
+        on_queue(ControlOp::Report(ack(), vec![Some(block)])),
     ]
 }
 
@@ -106,7 +107,7 @@ fn workflow_commands_are_golden() {
     let others = [
         MessageCommand::Workflow(WorkflowCommand::Cancel(WORKFLOW)),
         MessageCommand::Workflow(WorkflowCommand::CancelJob(JOB)),
-        MessageCommand::on(QUEUE, Operation::Job(JobOperation::SettleExpired(ack()))),
+        MessageCommand::on(QUEUE, Operation::Control(ControlOp::SettleExpired(ack()))),
     ];
     let entry = entry(storing(FRAME).into_iter().chain(others));
     let stored = golden("workflows-entry-1.bin", &encode_entry(origin(), &entry));

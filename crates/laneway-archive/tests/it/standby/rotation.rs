@@ -8,9 +8,9 @@ use bytes::Bytes;
 use laneway_archive::restore::restore;
 use laneway_archive::{ArchiveSettings, Archiver, Chain, Error, Key, MemoryStore};
 use laneway_node::internal::follower::Target;
+use laneway_node::internal::jobs::JobId;
 use laneway_node::internal::test_util::eventually;
-use laneway_node::internal::workflows::JobId;
-use laneway_node::internal::{Flag, Job};
+use laneway_node::internal::{Flag, Outgoing};
 use laneway_node::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueueRef, ReceiveRequest, SettleAction, SettleRequest,
 };
@@ -45,15 +45,14 @@ async fn send_job(node: &Node) -> JobId {
         body: "input".into(),
         ..NewMessage::default()
     };
-    let job = Job {
+    let job = Outgoing {
+        message,
         keep_seconds: Some(KEEP_SECONDS),
-        ..Job::default()
+        ..Outgoing::default()
     };
     let queue = QueueRef::new(DEFAULT_PROJECT, "jobs");
-    let sent = node
-        .message_queues()
-        .send_kept(&queue, vec![(message, job)], None);
-    sent.await.unwrap().remove(0).unwrap().1.unwrap()
+    let sent = node.message_queues().send_outgoing(&queue, vec![job], None);
+    sent.await.unwrap().remove(0).unwrap().job.unwrap()
 }
 
 async fn finish_job(node: &Node) {
@@ -74,7 +73,7 @@ async fn finish_job(node: &Node) {
 async fn result_of(node: &Node, job: JobId) -> Result<Bytes, ErrorClass> {
     let status = node
         .message_queues()
-        .job(DEFAULT_PROJECT, job, 0, pending())
+        .job(DEFAULT_PROJECT, job, 0, Box::pin(pending()))
         .await;
     status
         .map(|status| status.result.unwrap())

@@ -19,8 +19,8 @@ impl MessageTables {
             MessageKey::Acks(key) => self.acks.rows().contains_key(&key),
             MessageKey::Reply(key) => self.replies.rows().contains_key(&key),
             MessageKey::Parking(id) => self.parking.contains_key(&id),
-            MessageKey::Job(key) => self.jobs.contains_key(&key),
-            MessageKey::JobQueue(key) => self.job_queues.contains_key(&key),
+            MessageKey::Controls(key) => self.controls.contains_key(&key),
+            MessageKey::ControlState(key) => self.control_states.contains_key(&key),
             MessageKey::KeyRate(key) => self.key_rates.contains_key(&key),
             MessageKey::Source(key) => self.sources.contains_key(&key),
             MessageKey::JobRecord(id) => self.records.contains_key(&id),
@@ -43,8 +43,8 @@ impl MessageTables {
                 MessageRow::Reply(expires, reply)
             }
             MessageKey::Parking(id) => MessageRow::Parking(Box::new(self.parking[&id].clone())),
-            MessageKey::Job(key) => MessageRow::Job(Box::new(self.jobs[&key])),
-            MessageKey::JobQueue(key) => MessageRow::JobQueue(self.job_queues[&key]),
+            MessageKey::Controls(key) => MessageRow::Controls(Box::new(self.controls[&key])),
+            MessageKey::ControlState(key) => MessageRow::ControlState(self.control_states[&key]),
             MessageKey::KeyRate(key) => MessageRow::KeyRate(self.key_rates[&key]),
             MessageKey::Source(key) => MessageRow::Source(self.sources[&key]),
             MessageKey::JobRecord(id) => MessageRow::JobRecord(self.records[&id].clone()),
@@ -85,8 +85,10 @@ impl MessageTables {
                 self.replies.insert(key, expires, reply)
             }
             (MessageKey::Parking(id), MessageRow::Parking(parking)) => self.put_parking(id, Some(*parking)),
-            (MessageKey::Job(key), MessageRow::Job(job)) => _ = self.jobs.insert(key, *job),
-            (MessageKey::JobQueue(key), MessageRow::JobQueue(row)) => _ = self.job_queues.insert(key, row),
+            (MessageKey::Controls(key), MessageRow::Controls(job)) => _ = self.controls.insert(key, *job),
+            (MessageKey::ControlState(key), MessageRow::ControlState(row)) => {
+                _ = self.control_states.insert(key, row)
+            }
             (MessageKey::KeyRate(key), MessageRow::KeyRate(row)) if key.slot.0 < SLOTS => {
                 _ = self.key_rates.insert(key, row)
             }
@@ -113,8 +115,8 @@ impl MessageTables {
             MessageKey::Acks(key) => self.acks.remove(key),
             MessageKey::Reply(key) => self.replies.remove(key),
             MessageKey::Parking(id) => self.put_parking(id, None),
-            MessageKey::Job(key) => _ = self.jobs.remove(&key),
-            MessageKey::JobQueue(key) => _ = self.job_queues.remove(&key),
+            MessageKey::Controls(key) => _ = self.controls.remove(&key),
+            MessageKey::ControlState(key) => _ = self.control_states.remove(&key),
             MessageKey::KeyRate(key) => _ = self.key_rates.remove(&key),
             MessageKey::Source(key) => _ = self.sources.remove(&key),
             MessageKey::JobRecord(id) => _ = self.records.remove(&id),
@@ -149,8 +151,8 @@ impl MessageTables {
             .chain(keys!(self.acks.rows(), MessageKey::Acks))
             .chain(keys!(self.replies.rows(), MessageKey::Reply))
             .chain(keys!(&self.parking, MessageKey::Parking))
-            .chain(keys!(&self.jobs, MessageKey::Job))
-            .chain(keys!(&self.job_queues, MessageKey::JobQueue))
+            .chain(keys!(&self.controls, MessageKey::Controls))
+            .chain(keys!(&self.control_states, MessageKey::ControlState))
             .chain(keys!(&self.key_rates, MessageKey::KeyRate))
             .chain(keys!(&self.sources, MessageKey::Source))
             .chain(keys!(&self.records, MessageKey::JobRecord))
@@ -204,7 +206,7 @@ impl MessageTables {
                 return Err(LoadError::Lane { lane: id });
             }
         }
-        self.index_jobs()?;
+        self.index_controls()?;
         self.index_records()?;
         self.index_parking()
     }

@@ -6,7 +6,7 @@
 use super::index::pages_of;
 use super::{Engine, MessageTables, MessageView};
 use crate::ids::QueueId;
-use crate::messages::workflows::JobEnd;
+use crate::messages::jobs::JobEnd;
 use crate::messages::{DeadLetterCopy, DeliveryState, LaneName, Position, Rejection, TRACKED_MESSAGES_MAX};
 
 impl MessageTables {

@@ -68,7 +68,7 @@ impl Engine<'_> {
         edit(records);
         let (queue, is_scheduled) = (lane.queue, lane.name.is_scheduled());
         let mut gone = Vec::new();
-        let has_rows = !self.tables.jobs.is_empty() || !self.tables.index.records.by_position.is_empty();
+        let has_rows = !self.tables.controls.is_empty() || !self.tables.index.jobs.by_position.is_empty();
         if is_scheduled || has_rows || self.controls.has_histories() {
             let done = records
                 .iter()
@@ -107,13 +107,13 @@ impl Engine<'_> {
                 ..page
             };
             if is_scheduled {
-                let ids = &mut self.tables.index.queue_mut(queue).jobs.ids;
+                let ids = &mut self.tables.index.queue_mut(queue).controls.ids;
                 ids.remove(&(record.nonce, position));
             }
             if let Some(id) = self.tables.job_id(position) {
                 self.end_job(id, self.job_end, Some(record));
             }
-            self.forget_jobs(position, position.offset.plus(1));
+            self.forget_messages(position, position.offset.plus(1));
             self.histories().take(HistoryKey::of_message(position));
         }
         self.tables.classify_successors_of(queue, page);

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MessageTables;
+use super::controls::index::ControlIndex;
+use super::controls::keys::KeyIndex;
 use super::jobs::index::JobIndex;
-use super::jobs::keys::KeyIndex;
 use super::stuck::{StuckIndex, StuckSummary};
-use super::workflows::index::RecordIndex;
+use super::workflows::index::StepIndex;
 use crate::ids::{LaneId, QueueId};
-use crate::messages::jobs::{NOT_DUE, PRIORITY_MAX, SlotKey};
+use crate::messages::controls::{NOT_DUE, PRIORITY_MAX, SlotKey};
 use crate::messages::{Age, Delivery, DeliveryState, LaneName, MessageLane, Position, Queue};
 use crate::time::{LeaseTime, WallTime};
 
@@ -22,7 +23,8 @@ pub(super) struct Index {
     /// When each queue next has a message to release or expire.
     pub(super) due: BTreeSet<(WallTime, QueueId)>,
     pub(super) key_deadlines: BTreeSet<(LeaseTime, SlotKey)>,
-    pub(super) records: RecordIndex,
+    pub(super) jobs: JobIndex,
+    pub(super) steps: StepIndex,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -55,7 +57,7 @@ pub(super) struct QueueIndex {
     /// Counts of dead letters, by the queue they came from.
     pub(super) by_source: BTreeMap<QueueId, MessageCounts>,
     pub(super) stuck: StuckIndex,
-    pub(super) jobs: JobIndex,
+    pub(super) controls: ControlIndex,
     /// Present while the queue has per-key limits.
     pub(super) keys: Option<Box<KeyIndex>>,
 }
@@ -209,7 +211,7 @@ impl QueueIndex {
 
     pub(super) fn recount(&mut self, lane: &MessageLane, old: MessageCounts, new: MessageCounts) {
         self.counts.replace(old, new);
-        self.jobs.recount(lane, old, new);
+        self.controls.recount(lane, old, new);
         if let Some(keys) = &mut self.keys {
             keys.recount(lane, old.in_flight, new.in_flight);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::MessageTables;
 use crate::memory::{Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes};
-use crate::messages::jobs::{JobItem, JobOperation};
+use crate::messages::controls::{ControlItem, ControlOp};
 use crate::messages::workflows::WorkflowCommand;
 use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch, SendItem, SendLane};
 use crate::parking::MessageAction;
@@ -24,8 +24,8 @@ const MOVED_INDEX_BYTES: u64 = 48;
 
 const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
 
-/// A job's row and its three index entries.
-const JOB_BYTES: u64 = 384;
+/// A row of controls and its three index entries.
+const CONTROLS_BYTES: u64 = 384;
 
 /// A job's record with its index entries and two short names.
 const RECORD_BYTES: u64 = 480;
@@ -34,7 +34,7 @@ const RECORD_BYTES: u64 = 480;
 const MEMBER_BYTES: u64 = 256;
 
 /// The most that a message with a record adds.
-const KEPT_BYTES: u64 = DELIVERY_BYTES + JOB_BYTES + RECORD_BYTES + ROW_BYTES;
+const KEPT_BYTES: u64 = DELIVERY_BYTES + CONTROLS_BYTES + RECORD_BYTES + ROW_BYTES;
 
 /// A step's counters and index entries.
 const STEP_BYTES: u64 = 256;
@@ -42,9 +42,11 @@ const STEP_BYTES: u64 = 256;
 impl WeighedKey for MessageKey {
     fn row_kind(self) -> RowKind {
         match self {
-            Self::LaneCounter | Self::Queue(_) | Self::JobQueue(_) | Self::Source(_) => RowKind::Definitions,
+            Self::LaneCounter | Self::Queue(_) | Self::ControlState(_) | Self::Source(_) => {
+                RowKind::Definitions
+            }
             Self::Lane(_) | Self::KeyRate(_) => RowKind::Lanes,
-            Self::Page(_) | Self::Job(_) => RowKind::Messages,
+            Self::Page(_) | Self::Controls(_) => RowKind::Messages,
             Self::Acks(_) | Self::Reply(_) => RowKind::KeptResponses,
             Self::Parking(_) => RowKind::Failures,
             Self::JobRecord(_) | Self::Workflow(_) => RowKind::Jobs,
@@ -77,8 +79,8 @@ impl MessageTables {
             MessageKey::Acks(key) => row_bytes(self.acks.rows().get(&key)),
             MessageKey::Reply(key) => row_bytes(self.replies.rows().get(&key)),
             MessageKey::Parking(id) => row_bytes(self.parking.get(&id)),
-            MessageKey::Job(key) => self.jobs.get(&key).map_or(0, |_| JOB_BYTES),
-            MessageKey::JobQueue(key) => row_bytes(self.job_queues.get(&key)),
+            MessageKey::Controls(key) => self.controls.get(&key).map_or(0, |_| CONTROLS_BYTES),
+            MessageKey::ControlState(key) => row_bytes(self.control_states.get(&key)),
             MessageKey::KeyRate(key) => row_bytes(self.key_rates.get(&key)),
             MessageKey::Source(key) => row_bytes(self.sources.get(&key)),
             MessageKey::JobRecord(id) => self.records.get(&id).map_or(0, |record| {
@@ -104,16 +106,16 @@ impl MessageTables {
         let is_new = |lane: &SendLane| !lane.group.is_empty() && !index.names.contains_key(&lane.name());
         let is_delayed =
             |item: &SendItem| item.delay_seconds.unwrap_or(state.queue.settings.delay_seconds) > 0;
-        let has_controls = |job: &JobItem| {
-            let plain = JobItem {
-                seed: job.seed,
-                ..JobItem::default()
+        let has_controls = |item: &ControlItem| {
+            let plain = ControlItem {
+                seed: item.seed,
+                ..ControlItem::default()
             };
-            *job != plain
+            *item != plain
         };
         part.send.lanes.iter().any(is_new)
             || part.items().any(is_delayed)
-            || part.jobs.iter().any(has_controls)
+            || part.controls.iter().any(has_controls)
             || part.keeps.iter().any(Option::is_some)
     }
 
@@ -136,8 +138,10 @@ impl MessageCommand {
         };
         match operation {
             Operation::Send(send) => send_growth(send, DELIVERY_BYTES),
-            Operation::Job(JobOperation::Send(send, _)) => send_growth(send, DELIVERY_BYTES + JOB_BYTES),
-            Operation::Job(JobOperation::SendKept(send, ..)) => send_growth(send, KEPT_BYTES),
+            Operation::Control(ControlOp::Send(send, _)) => {
+                send_growth(send, DELIVERY_BYTES + CONTROLS_BYTES)
+            }
+            Operation::Control(ControlOp::SendKept(send, ..)) => send_growth(send, KEPT_BYTES),
             Operation::Intervene(actions) => {
                 let growths = actions.iter().map(|(_, action)| match action {
                     MessageAction::Resume(Some(correction)) => Growth::Urgent(count(correction.len())),
@@ -161,19 +165,19 @@ impl MessageCommand {
             | Operation::ImportUnexpired(_)
             | Operation::FinishBatch(_)
             | Operation::Transfer(_)
-            | Operation::Job(
-                JobOperation::Receive(..)
-                | JobOperation::Fence(_)
-                | JobOperation::Requeue(_)
-                | JobOperation::Cancel(_)
-                | JobOperation::Expire
-                | JobOperation::Supersede
-                | JobOperation::Report(..)
-                | JobOperation::SettleExpired(_)
-                | JobOperation::Retention(_)
-                | JobOperation::Import(..)
-                | JobOperation::Transfer(..)
-                | JobOperation::ForgetSource(_),
+            | Operation::Control(
+                ControlOp::Receive(..)
+                | ControlOp::Fence(_)
+                | ControlOp::Requeue(_)
+                | ControlOp::Cancel(_)
+                | ControlOp::Expire
+                | ControlOp::Supersede
+                | ControlOp::Report(..)
+                | ControlOp::SettleExpired(_)
+                | ControlOp::Retention(_)
+                | ControlOp::Import(..)
+                | ControlOp::Transfer(..)
+                | ControlOp::ForgetSource(_),
             ) => Growth::None,
         }
     }
@@ -188,7 +192,7 @@ impl MessagePart {
             if has_jobs {
                 KEPT_BYTES
             } else {
-                DELIVERY_BYTES + JOB_BYTES
+                DELIVERY_BYTES + CONTROLS_BYTES
             },
         )
     }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use super::MessageTables;
 use super::index::{Index, PageSummary, QueueIndex};
 use crate::ids::{LaneId, MessageId, Offset, QueueId};
-use crate::messages::jobs::id_tag;
+use crate::messages::controls::id_tag;
 use crate::messages::{Age, Delivery, DeliveryState, PAGE_OFFSETS, Position};
 use crate::time::WallTime;
 
@@ -138,8 +138,8 @@ impl MessageTables {
     }
 
     /// The job rows of all queues.
-    pub fn job_rows(&self) -> usize {
-        self.jobs.len()
+    pub fn control_rows(&self) -> usize {
+        self.controls.len()
     }
 
     /// The messages without a record. It passes over full pages without looking at their records.

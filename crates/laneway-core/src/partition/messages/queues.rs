@@ -84,7 +84,7 @@ impl Engine<'_> {
     pub(super) fn delete_queue(&mut self, queue: QueueId) {
         if self.tables.queues.contains_key(&queue) {
             self.retire_lanes(queue);
-            self.delete_job_rows(queue);
+            self.delete_control_rows(queue);
             self.remove_row(MessageKey::Queue(queue));
         }
     }
@@ -95,7 +95,7 @@ impl Engine<'_> {
         let index = &mut self.tables.index;
         let retired = index.queues.remove(&queue).expect("a live queue has an index");
         rekey(&mut index.deadlines, queue, retired.next_deadline(), None);
-        rekey(&mut index.due, queue, retired.jobs.next_due(), None);
+        rekey(&mut index.due, queue, retired.controls.next_due(), None);
         if !retired.lanes.is_empty() {
             index
                 .dead

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::index::pages_of;
 use super::{Engine, MessageTables, plus_seconds};
 use crate::ids::{LaneId, QueueId};
-use crate::messages::jobs::Grant;
+use crate::messages::controls::Grant;
 use crate::messages::{
     BATCH_MESSAGES_MAX, DeliveryState, Leased, NONCE_INDEX_MASK, Position, Queue, Receipt, Receive, Received,
     Rejection, TRACKED_MESSAGES_MAX,
@@ -62,7 +62,7 @@ impl Engine<'_> {
             return Err(Rejection::TrackedFull);
         }
         if let Some(grant) = grant.filter(|grant| grant.debt_us > 0 && !messages.is_empty()) {
-            let state = self.job_queue_mut(id);
+            let state = self.control_state_mut(id);
             state.busy_until = state
                 .busy_until
                 .max(LeaseTime(now.lease.0.saturating_add(grant.debt_us)));

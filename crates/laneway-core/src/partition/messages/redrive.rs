@@ -10,7 +10,7 @@
 
 use super::{Engine, MessageTables, MessageView};
 use crate::ids::QueueId;
-use crate::messages::jobs::MovedKey;
+use crate::messages::controls::MovedKey;
 use crate::messages::{
     ActiveRedrive, DeliveryState, FinishBatch, Import, Imported, LaneName, MessageCommand, Operation,
     Position, RedriveCounts, RedriveEstimate, RedriveProgress, Rejection, ResourceId,

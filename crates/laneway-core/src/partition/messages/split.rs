@@ -23,7 +23,7 @@ impl MessageTables {
             if let Some(progress) = &mut state.redrive {
                 progress.counts = RedriveCounts::starting(share);
             }
-        } else if let MessageRow::JobQueue(state) = &mut row {
+        } else if let MessageRow::ControlState(state) = &mut row {
             state.expired = 0;
         } else if let MessageRow::Reply(_, MessageReply::Purged(count)) = &mut row {
             *count = 0;

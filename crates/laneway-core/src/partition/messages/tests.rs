@@ -1,6 +1,6 @@
+mod controls;
 mod delivery;
 mod history;
-mod jobs;
 mod moves;
 mod parking;
 mod random;

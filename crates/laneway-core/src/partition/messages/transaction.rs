@@ -12,8 +12,8 @@ use std::sync::Arc;
 use super::{Engine, MessageTables, ROUND_JOBS_MAX};
 use crate::command::FinishBundle;
 use crate::ids::{BundleId, LaneId, QueueId};
-use crate::messages::jobs::JobOperation;
-use crate::messages::workflows::JobEnd;
+use crate::messages::controls::ControlOp;
+use crate::messages::jobs::JobEnd;
 use crate::messages::{
     DeliveryState, MessageCommand, Operation, Position, Receipt, ReceiptError, Rejection, Sent, Settle,
     SettleAction,
@@ -117,11 +117,11 @@ impl PartitionMachine {
         match operation {
             _ if self.tables.state.messages.is_empty() => false,
             Operation::Settle(settle)
-            | Operation::Job(JobOperation::Report(settle, _) | JobOperation::SettleExpired(settle)) => settle
+            | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)) => settle
                 .receipts
                 .iter()
                 .any(|(receipt, _)| is_held(receipt.position)),
-            Operation::Transfer(transfers) | Operation::Job(JobOperation::Transfer(transfers, _)) => {
+            Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 transfers
                     .iter()
                     .any(|transfer| is_held(transfer.receipt.position))
@@ -138,7 +138,7 @@ impl PartitionMachine {
             | Operation::Import(_)
             | Operation::ImportUnexpired(_)
             | Operation::FinishBatch(_)
-            | Operation::Job(_) => false,
+            | Operation::Control(_) => false,
         }
     }
 
@@ -199,9 +199,10 @@ impl Engine<'_> {
         if let Some((at, _)) = (0..).zip(part.items()).find(|(_, item)| item.known.is_some()) {
             return Err(MessageFailure::Duplicate(at));
         }
-        let mut jobs = part.jobs.iter();
-        if jobs.any(|job| job.due.is_some() || job.unique.is_some() || job.ttl_ms.is_some()) {
-            self.check_job_room(part.queue).map_err(MessageFailure::Queue)?;
+        let mut controls = part.controls.iter();
+        if controls.any(|item| item.due.is_some() || item.unique.is_some() || item.ttl_ms.is_some()) {
+            self.check_control_room(part.queue)
+                .map_err(MessageFailure::Queue)?;
         }
         self.check_record_room(part.keeps.iter().flatten().count())
             .map_err(MessageFailure::Queue)
@@ -225,7 +226,7 @@ impl Engine<'_> {
             queue,
             acks,
             send,
-            jobs,
+            controls,
             keeps,
         }: MessagePart,
     ) -> Option<Pushed> {
@@ -240,7 +241,7 @@ impl Engine<'_> {
         self.job_end = JobEnd::Cancelled;
         // A send may take the unique key of a message that was just acknowledged.
         self.release_successors();
-        let sent = self.store_jobs(queue, send, &jobs, &keeps).into_iter();
+        let sent = self.store_controlled(queue, send, &controls, &keeps).into_iter();
         self.release_successors();
         let items = sent.map(
             |Sent {

@@ -2,7 +2,7 @@
 
 use super::Engine;
 use crate::ids::QueueId;
-use crate::messages::jobs::MovedKey;
+use crate::messages::controls::MovedKey;
 use crate::messages::{
     DeliveryState, LaneName, MessageReply, ReceiptError, Rejection, TRACKED_MESSAGES_MAX, Transfer,
 };

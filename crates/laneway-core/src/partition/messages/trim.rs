@@ -101,14 +101,7 @@ impl Engine<'_> {
         };
         let lane = *dead.get().first().expect("empty sets are removed");
         let positions = Position::start_of(lane)..=Position::end_of(lane);
-        if let Some((&position, &id)) = self
-            .tables
-            .index
-            .records
-            .by_position
-            .range(positions.clone())
-            .next()
-        {
+        if let Some((&position, &id)) = self.tables.index.jobs.by_position.range(positions.clone()).next() {
             self.end_retired_job(id, position);
             return true;
         }
@@ -120,10 +113,10 @@ impl Engine<'_> {
             .map(|(page, _)| MessageKey::Page(*page));
         let job = || {
             self.tables
-                .jobs
+                .controls
                 .range(positions)
                 .next()
-                .map(|(job, _)| MessageKey::Job(*job))
+                .map(|(job, _)| MessageKey::Controls(*job))
         };
         if let Some(key) = page.or_else(job) {
             self.remove_row(key);
@@ -240,7 +233,7 @@ impl Engine<'_> {
                 lane.next = stop;
                 lane.garbage += stop.0 - next.0;
                 self.adjust_unread(id, 0, stop.0 - next.0);
-                self.forget_jobs(
+                self.forget_messages(
                     Position {
                         lane: id,
                         offset: next,

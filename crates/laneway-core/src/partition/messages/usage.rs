@@ -3,7 +3,7 @@
 use super::MessageTables;
 use crate::ids::{LaneId, QueueId, Slot};
 use crate::messages::LaneName;
-use crate::messages::jobs::SlotKey;
+use crate::messages::controls::SlotKey;
 
 impl MessageTables {
     #[doc(hidden)]

@@ -8,11 +8,8 @@ use axum::http::request::Parts;
 use laneway_node::PushItem;
 use laneway_node::access::{Denied, Principal};
 use laneway_node::internal::state::{MessageOp, MessageOpAction, MessageRollback};
-use laneway_node::internal::workflows::JobId;
-use laneway_node::internal::{Annotations, Job};
-use laneway_node::messages::{
-    Attribute, DEFAULT_PROJECT, ErrorCode, NewMessage, Queue, QueueKey, QueueRef, SentMessage,
-};
+use laneway_node::internal::{Accepted, Annotations, Controls};
+use laneway_node::messages::{Attribute, DEFAULT_PROJECT, ErrorCode, NewMessage, Queue, QueueKey, QueueRef};
 use laneway_wire::limits::LANE_DEFAULT;
 use laneway_wire::state::{
     AckOperation, AnyResult, MESSAGE_OPERATIONS_MAX, MessageOperationResult, RawOperations, SendOperation,
@@ -181,7 +178,7 @@ fn send_of(queue: &Queue, item: PushItem) -> Result<MessageOp, ApiError> {
     };
     Ok(MessageOp {
         queue: named(&queue.project, &queue.name),
-        action: MessageOpAction::Send(Box::new((message, Job::default()))),
+        action: MessageOpAction::Send(Box::new((message, Controls::default()).into())),
     })
 }
 
@@ -202,7 +199,7 @@ pub(super) async fn admit(gateway: &Gateway, parts: &Parts, ops: &mut [MessageOp
             }
         }
         if let MessageOpAction::Send(send) = &mut op.action {
-            send.0.trace_parent = trace_parent;
+            send.message.trace_parent = trace_parent;
         }
     }
     Ok(())
@@ -212,9 +209,9 @@ pub(super) fn result<'a>(
     index: usize,
     kind: Kind,
     op: &MessageOp,
-    sent: Option<&SentMessage>,
-    job: Option<JobId>,
+    accepted: Option<&Accepted>,
 ) -> AnyResult<'a> {
+    let (sent, job) = (accepted.map(|it| it.sent), accepted.and_then(|it| it.job));
     let (success, queue_name) = (true, name_of(op));
     if !op.is_send() {
         return AnyResult::Message(MessageOperationResult::AckMessage {
@@ -286,7 +283,7 @@ fn name_of(op: &MessageOp) -> String {
 
 fn dedup_id_of(op: &MessageOp) -> Option<&str> {
     match &op.action {
-        MessageOpAction::Send(send) => send.0.dedup_id.as_deref(),
+        MessageOpAction::Send(send) => send.message.dedup_id.as_deref(),
         MessageOpAction::Ack(_) => None,
     }
 }

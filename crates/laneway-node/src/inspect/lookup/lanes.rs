@@ -13,7 +13,7 @@ use crate::api::triage::LetterId;
 use crate::api::{PoppedMessage, RequestError};
 use crate::lanes::controls::head::describe;
 use crate::lanes::stored::read_some;
-use crate::messages::jobs::status::Wait;
+use crate::messages::controls::status::Wait;
 use crate::messages::lookup::{Search, sent_within};
 use crate::routing::AtLeader;
 

@@ -4,7 +4,7 @@ use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 use crate::api::triage::LetterId;
-use crate::messages::jobs::status::Wait;
+use crate::messages::controls::status::Wait;
 use crate::stuck::{Head, HeadState};
 
 /// In the order in which they need attention.

@@ -5,16 +5,22 @@
 
 use futures_util::future::join_all;
 
-use super::Receiver;
+use super::{ReceiveMode, Receiver};
 use crate::messages::{Error, ReceiveRequest, validate};
 
 /// Bounds the leases that find nothing when few groups are ready.
 const LEASES_AT_ONCE_MAX: u32 = 16;
 
-/// Leaves a request for one message, and returns how many more it asked for.
-pub(super) fn split_off_other_groups(request: &mut ReceiveRequest) -> Result<u32, Error> {
+/// Validates the request. With one message per group, it leaves a request for one and returns how many more.
+pub(super) fn split_off_other_groups(
+    request: &mut ReceiveRequest,
+    mode: ReceiveMode<'_>,
+) -> Result<u32, Error> {
     validate::receive(request)?;
-    Ok(std::mem::replace(&mut request.messages_max, 1) - 1)
+    Ok(match mode {
+        ReceiveMode::OnePerGroup => std::mem::replace(&mut request.messages_max, 1) - 1,
+        ReceiveMode::Key(_) | ReceiveMode::Attempt(_) => 0,
+    })
 }
 
 impl Receiver<'_> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::TryFutureExt;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::internal::OnExpired;
-use laneway_core::internal::jobs::{JobOperation, standard_slot};
+use laneway_core::internal::controls::{ControlOp, standard_slot};
 use laneway_core::messages::{
     ActiveRedrive, Age, DeliveryState, FinishBatch, Import, Imported, MessageReply, Operation, Position,
     RedriveCopy, Rejection,
@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Task;
 use crate::api::RequestError;
+use crate::messages::controls::request::tenant_hash;
 use crate::messages::idempotency::hash64;
-use crate::messages::jobs::job::tenant_hash;
 use crate::messages::leader::{Apply, Leader};
 use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
 use crate::messages::{Error, Messages, Queue, RedriveCounts, WallTime};
@@ -221,7 +221,7 @@ impl Step {
             // result.
             let import = match on_expired {
                 _ if !keys.is_empty() => {
-                    Operation::Job(JobOperation::Import(import, on_expired != OnExpired::Drop, keys))
+                    Operation::Control(ControlOp::Import(import, on_expired != OnExpired::Drop, keys))
                 }
                 OnExpired::Drop => Operation::Import(import),
                 OnExpired::Skip | OnExpired::Renew => Operation::ImportUnexpired(import),

@@ -1,30 +1,28 @@
 //! Records of jobs and workflows across splits and partitions.
 
-use std::future::pending;
-
 use bytes::Bytes;
 
 use super::*;
-use crate::internal::Job;
+use crate::internal::jobs::JobState;
 use crate::internal::test_util::grow;
-use crate::internal::workflows::{JobState, StepRequest, When, WorkflowRequest};
+use crate::internal::workflows::{StepRequest, When, WorkflowRequest};
+use crate::internal::{Delivered, Outgoing, ReceiveMode};
 
 #[tokio::test]
 async fn progress_and_results_survive_a_split_and_end_a_wait() {
-    let fixture = Fixture::start().await;
+    let (fixture, pending) = (Fixture::start().await, || Box::pin(std::future::pending()));
     let (api, queue) = (fixture.api(), QueueRef::new("", "spread"));
     let new = NewQueue {
         name: "spread".into(),
         ..NewQueue::default()
     };
     api.create_queue(new, None).await.unwrap();
-    let job = Job {
+    let job = Outgoing {
         keep_seconds: Some(600),
-        ..Job::default()
+        ..Outgoing::default()
     };
     for _ in 0..16 {
-        let message = (NewMessage::default(), job.clone());
-        api.send_kept(&queue, vec![message], None).await.unwrap();
+        api.send_outgoing(&queue, vec![job.clone()], None).await.unwrap();
     }
     let report = async |receipt: Receipt, action, value: String| {
         let request = SettleRequest {
@@ -42,11 +40,12 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
                 visibility_seconds: Some(9_000),
                 ..ReceiveRequest::default()
             };
-            all.extend(api.receive_jobs(&queue, request, None, pending()).await.unwrap());
+            let delivered = api.receive_delivered(&queue, request, ReceiveMode::Key(None), pending());
+            all.extend(delivered.await.unwrap());
         }
         all
     };
-    for (received, job) in receive().await {
+    for Delivered { received, job } in receive().await {
         report(
             received.receipt,
             SettleAction::Release,
@@ -56,7 +55,7 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
     }
     grow(&fixture.node, 2).await;
 
-    for (received, job) in receive().await {
+    for Delivered { received, job } in receive().await {
         let job = job.unwrap();
         assert_eq!(received.message.attributes, []);
         assert_eq!(job.progress, Some(job.id.to_string().into()));

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId};
-use laneway_core::internal::workflows::{JobId, WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply};
+use laneway_core::internal::workflows::{WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::{MessageCommand, MessageReply, Rejection};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::errors::{done_but_unread, failed, job_not_found, refused};
-use super::read::{Response, WorkflowStatus};
+use super::read::WorkflowStatus;
 use crate::api::{ErrorClass, RequestError};
+use crate::messages::jobs::errors::{done_but_unread, failed, refused};
+use crate::messages::jobs::records::Response;
 use crate::messages::leader::Leader;
-use crate::messages::records::JobStatus;
 use crate::messages::{Error, Messages};
 use crate::routing::{AtLeader, RetryDeadline, unexpected};
 
@@ -59,18 +59,6 @@ impl AtLeader for ChangeWorkflow {
 
 #[doc(hidden)]
 impl Messages {
-    /// Removes the job's message, also in flight, and returns the job afterwards.
-    pub fn cancel_job<'a>(&'a self, project: &'a str, id: JobId) -> Response<'a, JobStatus> {
-        Box::pin(async move {
-            self.read_job(project, id).await?;
-            match self.cancel(WorkflowCommand::CancelJob(id)).await? {
-                None => self.read_job(project, id).await.map_err(done_but_unread),
-                Some(WorkflowRefusal::NotFound) => Err(job_not_found()),
-                Some(refusal) => Err(refused(refusal)),
-            }
-        })
-    }
-
     /// Cancels every job that has not ended, and returns the workflow afterwards.
     pub fn cancel_workflow<'a>(&'a self, project: &'a str, id: WorkflowId) -> Response<'a, WorkflowStatus> {
         Box::pin(async move {
@@ -84,7 +72,10 @@ impl Messages {
 }
 
 impl Messages {
-    async fn cancel(&self, command: WorkflowCommand) -> Result<Option<WorkflowRefusal>, RequestError> {
+    pub(crate) async fn cancel(
+        &self,
+        command: WorkflowCommand,
+    ) -> Result<Option<WorkflowRefusal>, RequestError> {
         let change = ChangeWorkflow {
             version: CatalogVersion(0),
             command,

@@ -4,23 +4,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use laneway_core::ids::CatalogVersion;
-use laneway_core::internal::jobs::{Due, Flag};
+use laneway_core::internal::controls::{Due, Flag};
+use laneway_core::internal::jobs::{JobId, MEMBER_RECORD_BYTES};
 use laneway_core::internal::workflows::{
-    JobId, MEMBER_RECORD_BYTES, NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When,
-    WorkflowCommand, WorkflowId, WorkflowReply,
+    NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When, WorkflowCommand, WorkflowId, WorkflowReply,
 };
 use laneway_core::messages::{MessageReply, Rejection};
 
 use super::change::ChangeWorkflow;
-use super::errors::{done_but_unread, failed, refused, step_not_found};
-use super::read::{Response, WorkflowStatus, step_index};
+use super::read::{WorkflowStatus, step_index};
 use crate::api::RequestError;
 use crate::messages::idempotency::hash128;
-use crate::messages::jobs::job::Job;
+use crate::messages::jobs::errors::{done_but_unread, failed, refused, step_not_found};
+use crate::messages::jobs::records::Response;
 use crate::messages::payloads::write_block;
 use crate::messages::routed::envelope;
+use crate::messages::send::Outgoing;
 use crate::messages::validate::{self, BATCH_BYTES_MAX, ID_CHARS_MAX, KEEP_SECONDS};
-use crate::messages::{Error, ErrorCode, Messages, NewMessage, Queue, QueueRef, Receipt, SettleError};
+use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError};
 use crate::routing::unexpected;
 
 const DAY_SECONDS: u32 = 86_400;
@@ -52,8 +53,7 @@ pub struct StepRequest {
 pub struct StepJob {
     pub key: Option<String>,
     pub queue: QueueRef,
-    pub message: NewMessage,
-    pub job: Job,
+    pub outgoing: Outgoing,
 }
 
 /// A job of a request, with its place there.
@@ -214,7 +214,10 @@ impl Messages {
         }
         let mut enabled = Vec::new();
         for (placed, queue) in jobs.iter().zip(&queues) {
-            if placed.job.job.priority > 0 && !queue.has(Flag::Priorities) && !enabled.contains(&queue.id) {
+            if placed.job.outgoing.controls.priority > 0
+                && !queue.has(Flag::Priorities)
+                && !enabled.contains(&queue.id)
+            {
                 enabled.push(queue.id);
                 self.enable_priorities(queue.queue_id()).await;
             }
@@ -237,13 +240,8 @@ impl Messages {
         Ok(queue)
     }
 
-    fn check_member(
-        &self,
-        queue: &Queue,
-        StepJob {
-            key, message, job, ..
-        }: &StepJob,
-    ) -> Result<(), Error> {
+    fn check_member(&self, queue: &Queue, StepJob { key, outgoing, .. }: &StepJob) -> Result<(), Error> {
+        let (message, controls) = (&outgoing.message, &outgoing.controls);
         if queue.is_fifo() || queue.single_slot {
             return Err(Error::invalid(format!(
                 "a workflow needs a standard queue, and {:?} is not one",
@@ -253,10 +251,10 @@ impl Messages {
         for (field, is_given) in [
             ("groupId", message.group_id.is_some() || message.tenant.is_some()),
             ("dedupId", message.dedup_id.is_some()),
-            ("uniqueKey", job.unique.is_some()),
-            ("ttl", job.ttl_ms.is_some() || message.ttl_ms.is_some()),
-            ("keep", job.keep_seconds.is_some()),
-            ("deliverAt", matches!(job.due, Some(Due::At(_)))),
+            ("uniqueKey", controls.unique.is_some()),
+            ("ttl", controls.ttl_ms.is_some() || message.ttl_ms.is_some()),
+            ("keep", outgoing.keep_seconds.is_some()),
+            ("deliverAt", matches!(controls.due, Some(Due::At(_)))),
         ] {
             if is_given {
                 return Err(Error::invalid(format!(
@@ -265,28 +263,27 @@ impl Messages {
             }
         }
         validate::text("key", key.as_deref(), ID_CHARS_MAX)?;
-        self.check_job(queue, message, job)
+        self.check_outgoing(queue, outgoing)
     }
 
     fn frames(&self, jobs: &[Placed<'_>], queues: &[Arc<Queue>]) -> Result<(NewJobs, Vec<u8>), RequestError> {
         let (mut new, mut blob) = (Vec::with_capacity(jobs.len()), Vec::new());
         for (placed, queue) in jobs.iter().zip(queues) {
-            let StepJob {
-                key, message, job, ..
-            } = placed.job;
+            let StepJob { key, outgoing, .. } = placed.job;
+            let (message, controls) = (&outgoing.message, &outgoing.controls);
             let sealed = self
                 .keyring
                 .seal_body(&queue.name, &message.body, queue.is_encrypted());
             let sealed = sealed.map_err(|error| placed.naming(&error.into()))?;
-            let mut envelope = envelope(message, job, false, true);
+            let mut envelope = envelope(message, controls, false, true);
             envelope.id_seed = rand::random();
             new.push(NewJob {
                 step: placed.step,
                 key: key.as_ref().map(hash128),
                 queue: queue.queue_id(),
                 seed: envelope.id_seed,
-                priority: job.priority,
-                delay_seconds: match job.due {
+                priority: controls.priority,
+                delay_seconds: match controls.due {
                     Some(Due::AfterSeconds(seconds)) => Some(seconds),
                     _ => message.delay_seconds,
                 },
@@ -311,7 +308,7 @@ fn check_size(jobs: &[Placed<'_>]) -> Result<(), Error> {
             jobs.len()
         )));
     }
-    let messages = jobs.iter().map(|placed| &placed.job.message);
+    let messages = jobs.iter().map(|placed| &placed.job.outgoing.message);
     let bytes: usize = messages
         .map(|it| validate::message_bytes(&it.body, &it.attributes))
         .sum();

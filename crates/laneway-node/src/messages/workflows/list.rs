@@ -10,10 +10,11 @@ use laneway_replica::Replicas;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use super::errors::failed;
-use super::read::{PAGE_BYTES_MAX, Response, SCAN_MAX, WorkflowStatus, workflow_bytes};
+use super::read::{PAGE_BYTES_MAX, SCAN_MAX, WorkflowStatus, workflow_bytes};
 use crate::api::RequestError;
 use crate::budget;
+use crate::messages::jobs::errors::failed;
+use crate::messages::jobs::records::Response;
 use crate::messages::{Error, Messages, Page, PageRequest, WallTime, validate};
 use crate::routing::AtLeader;
 

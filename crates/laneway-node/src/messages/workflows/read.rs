@@ -1,19 +1,17 @@
-//! Reading a job, a workflow, or the jobs of a step. All reads are linearizable.
+//! Reading a workflow or the jobs of a step. All reads are linearizable.
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::workflows::{
-    JobId, JobState, JobView, StepCounts, Workflow, WorkflowId, WorkflowState,
-};
-use laneway_raft::FeatureLevel;
+use laneway_core::internal::jobs::{JobState, JobView};
+use laneway_core::internal::workflows::{StepCounts, Workflow, WorkflowId, WorkflowState};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::errors::{failed, job_not_found, step_not_found, workflow_not_found};
 use crate::api::RequestError;
 use crate::budget;
+use crate::messages::jobs::errors::{failed, step_not_found, workflow_not_found};
+use crate::messages::jobs::records::{JobStatus, RECORD_BYTES, Response};
 use crate::messages::leader::Leader;
-use crate::messages::records::{JOB_BYTES, JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, ReadJob};
 use crate::messages::{Messages, Page, PageRequest, validate};
 use crate::routing::AtLeader;
 
@@ -22,11 +20,6 @@ pub(super) const SCAN_MAX: usize = 2_048;
 
 /// A page ends with the item that reaches this size.
 pub(super) const PAGE_BYTES_MAX: u64 = 4 << 20;
-
-/// Room for one job or one workflow.
-const RECORD_BYTES: u64 = (JOB_BYTES + RESULT_BYTES_MAX + PROGRESS_BYTES_MAX) as u64;
-
-pub(super) type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkflowStatus {
@@ -62,26 +55,24 @@ pub(super) fn step_index(workflow: &Workflow, name: &str) -> Option<u8> {
 
 #[doc(hidden)]
 impl Messages {
-    /// Reads a job, once it has ended or the wait is over.
-    pub fn job<'a>(
-        &'a self,
-        project: &'a str,
-        id: JobId,
-        wait_seconds: u32,
-        stop: impl Future<Output = ()> + Send + 'a,
-    ) -> Response<'a, JobStatus> {
-        self.await_job(project, id, wait_seconds, Box::pin(stop))
-    }
-
     /// Reads a workflow, once it is no longer running or the wait is over.
     pub fn workflow<'a>(
         &'a self,
         project: &'a str,
         id: WorkflowId,
         wait_seconds: u32,
-        stop: impl Future<Output = ()> + Send + 'a,
+        stop: BoxFuture<'a, ()>,
     ) -> Response<'a, WorkflowStatus> {
-        self.await_workflow(project, id, wait_seconds, Box::pin(stop))
+        let read = move || -> Response<'a, (WorkflowStatus, bool)> {
+            Box::pin(async move {
+                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
+                let status = self.read_workflow(project, id).await?;
+                let has_ended = status.workflow.state != WorkflowState::Running;
+                grant.keep(if has_ended { status.bytes() } else { 0 });
+                Ok((status, has_ended))
+            })
+        };
+        Box::pin(self.until_ended((id.slot(), id.0), wait_seconds, stop, read))
     }
 
     /// A step's jobs in the order added. A page may be short or empty and still have a cursor.
@@ -118,63 +109,6 @@ impl Messages {
 }
 
 impl Messages {
-    fn await_job<'a>(
-        &'a self,
-        project: &'a str,
-        id: JobId,
-        wait_seconds: u32,
-        stop: BoxFuture<'a, ()>,
-    ) -> Response<'a, JobStatus> {
-        let read = move || -> Response<'a, (JobStatus, bool)> {
-            Box::pin(async move {
-                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
-                let status = self.read_job(project, id).await?;
-                let has_ended = status.job.record.end.is_some();
-                grant.keep(if has_ended { status.bytes() } else { 0 });
-                Ok((status, has_ended))
-            })
-        };
-        Box::pin(self.until_ended((id.slot(), id.0), wait_seconds, stop, read))
-    }
-
-    fn await_workflow<'a>(
-        &'a self,
-        project: &'a str,
-        id: WorkflowId,
-        wait_seconds: u32,
-        stop: BoxFuture<'a, ()>,
-    ) -> Response<'a, WorkflowStatus> {
-        let read = move || -> Response<'a, (WorkflowStatus, bool)> {
-            Box::pin(async move {
-                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
-                let status = self.read_workflow(project, id).await?;
-                let has_ended = status.workflow.state != WorkflowState::Running;
-                grant.keep(if has_ended { status.bytes() } else { 0 });
-                Ok((status, has_ended))
-            })
-        };
-        Box::pin(self.until_ended((id.slot(), id.0), wait_seconds, stop, read))
-    }
-
-    pub(super) async fn require_records(&self) -> Result<(), RequestError> {
-        Box::pin(
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_4, "a job or workflow"),
-        )
-        .await
-    }
-
-    pub(super) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {
-        self.require_records().await?;
-        let found = self
-            .router
-            .at_slot(id.slot(), ReadJob(project.to_owned(), id))
-            .await?;
-        let mut status = found.ok_or_else(job_not_found)?;
-        self.open_values(&mut status)?;
-        Ok(status)
-    }
-
     pub(super) async fn read_workflow(
         &self,
         project: &str,
@@ -186,11 +120,6 @@ impl Messages {
             .at_slot(id.slot(), ReadWorkflow(project.to_owned(), id))
             .await?;
         found.ok_or_else(workflow_not_found)
-    }
-
-    fn open_values(&self, job: &mut JobStatus) -> Result<(), RequestError> {
-        let mut values = job.progress.iter_mut().chain(&mut job.result);
-        values.try_for_each(|value| self.keyring.open_body(value))
     }
 }
 

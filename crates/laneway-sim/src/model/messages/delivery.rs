@@ -1,7 +1,7 @@
 //! Receives, and the ways in which a delivery ends.
 
-use laneway_core::internal::jobs::Grant;
-use laneway_core::internal::workflows::JobEnd;
+use laneway_core::internal::controls::Grant;
+use laneway_core::internal::jobs::JobEnd;
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
 use laneway_core::messages::{
     Backoff, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive, Received, Rejection,

@@ -1,11 +1,12 @@
 //! Job controls: due times, unique keys, expiry, priorities and limits.
 
 use laneway_core::ids::{MessageId, Offset, QueueId, Slot};
-use laneway_core::internal::jobs::{
-    Flag, Grant, JobItem, JobOperation, JobQueue, MovedKey, OnDuplicate, REASON_EXPIRED, Requeue, RequeueTo,
-    SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
+use laneway_core::internal::controls::{
+    ControlItem, ControlOp, ControlState, Flag, Grant, MovedKey, OnDuplicate, REASON_EXPIRED, Requeue,
+    RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
 };
-use laneway_core::internal::workflows::{JobEnd, NewJob};
+use laneway_core::internal::jobs::JobEnd;
+use laneway_core::internal::workflows::NewJob;
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, InFlight, Visible};
 use laneway_core::messages::{
     DeliveryState, ExpiredPrefix, LaneName, MessageReply, Position, Queue, Rejection, Sent, uuid_v7,
@@ -78,54 +79,50 @@ impl Message {
 }
 
 impl MessageModel {
-    pub(super) fn run_job(
-        &mut self,
-        queue: &Queue,
-        operation: JobOperation,
-    ) -> Result<MessageReply, Rejection> {
+    pub(super) fn run_job(&mut self, queue: &Queue, operation: ControlOp) -> Result<MessageReply, Rejection> {
         let (id, now) = (queue.queue_id(), self.now.wall);
         match operation {
-            JobOperation::Send(send, jobs) => {
+            ControlOp::Send(send, jobs) => {
                 return self.send(queue, send, &jobs, &[]).map(MessageReply::Sent);
             }
-            JobOperation::SendKept(send, jobs, keeps) => {
+            ControlOp::SendKept(send, jobs, keeps) => {
                 return self.send(queue, send, &jobs, &keeps).map(MessageReply::Sent);
             }
-            JobOperation::Report(settle, values) => return Ok(self.report(queue, &settle, &values)),
-            JobOperation::SettleExpired(settle) => return Ok(self.settle(queue, &settle, JobEnd::Expired)),
-            JobOperation::Receive(receive, grant) => {
+            ControlOp::Report(settle, values) => return Ok(self.report(queue, &settle, &values)),
+            ControlOp::SettleExpired(settle) => return Ok(self.settle(queue, &settle, JobEnd::Expired)),
+            ControlOp::Receive(receive, grant) => {
                 return self
                     .receive(queue, receive, Some(grant))
                     .map(MessageReply::Received);
             }
-            JobOperation::Requeue(copies) => {
+            ControlOp::Requeue(copies) => {
                 let results = copies.into_iter().map(|copy| self.requeue(queue, copy));
                 return Ok(MessageReply::Changed(results.collect()));
             }
-            JobOperation::Cancel(position) => {
+            ControlOp::Cancel(position) => {
                 let removed = self
                     .find_idle(queue, position)
                     .map(|at| self.take(at, JobEnd::Cancelled));
                 return Ok(MessageReply::Changed(vec![removed.map(|_| now)]));
             }
-            JobOperation::Import(import, reject_expired, keys) => {
+            ControlOp::Import(import, reject_expired, keys) => {
                 return self
                     .import(queue, import, reject_expired, &keys)
                     .map(MessageReply::Imported);
             }
-            JobOperation::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
-            JobOperation::Fence(token) => {
+            ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
+            ControlOp::Fence(token) => {
                 let fence = &mut self.job_queues.entry(id).or_default().fence;
                 *fence = token.max(*fence);
             }
-            JobOperation::Expire => {
+            ControlOp::Expire => {
                 let is_due = |message: &Message| message.expiry_time().is_some_and(|time| time <= now);
                 self.expire_idle(queue, is_due);
                 for message in self.messages.iter_mut().filter(|it| it.queue == id && is_due(it)) {
                     message.job.spared_until = now.plus_seconds(1);
                 }
             }
-            JobOperation::Supersede => {
+            ControlOp::Supersede => {
                 let due = self
                     .of(queue)
                     .filter(|it| it.job.is_successor && it.job.due <= now);
@@ -134,15 +131,13 @@ impl MessageModel {
                     !it.job.is_successor && matches!(it.state, Delayed(_)) && keys.contains(&it.job.unique)
                 });
             }
-            JobOperation::Retention(prefixes) => self.apply_retention(queue, &prefixes),
-            JobOperation::ForgetSource(source) => {
-                self.sources.retain(|key, _| (key.0, key.2) != (id, source))
-            }
+            ControlOp::Retention(prefixes) => self.apply_retention(queue, &prefixes),
+            ControlOp::ForgetSource(source) => self.sources.retain(|key, _| (key.0, key.2) != (id, source)),
         }
         Ok(MessageReply::Done)
     }
 
-    pub(super) fn job_queue(&self, queue: &Queue) -> JobQueue {
+    pub(super) fn control_state(&self, queue: &Queue) -> ControlState {
         self.job_queues
             .get(&queue.queue_id())
             .copied()
@@ -155,7 +150,7 @@ impl MessageModel {
         queue: &Queue,
         mut group: LaneName,
         delay: u32,
-        item: JobItem,
+        item: ControlItem,
         keep: Option<u32>,
     ) -> Sent {
         let (id, now) = (queue.queue_id(), self.now.wall);
@@ -358,7 +353,7 @@ impl MessageModel {
         grant.version >= queue.version
             && grant
                 .token
-                .is_none_or(|token| token >= self.job_queue(queue).fence)
+                .is_none_or(|token| token >= self.control_state(queue).fence)
     }
 
     /// How many more messages the limits of this group's key allow now.

@@ -6,12 +6,13 @@ use std::fmt::Debug;
 use laneway_core::command::{Block, Bundle, Command, DeleteQueue, FinishBundle, PrepareBundle, WithNacks};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{BundleId, PartitionId};
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::{HistoryCommand, HistoryKey};
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::jobs::JobId;
 use laneway_core::internal::state::{
     LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };
-use laneway_core::internal::workflows::{JobId, WorkflowState};
+use laneway_core::internal::workflows::WorkflowState;
 use laneway_core::messages::{DeliveryState, MessageCommand, MessageReply, Operation, Position, Queue};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::reply::{BundleEnd, Effect, Outcome, Pushed, Reply, StoreChange};
@@ -207,7 +208,7 @@ impl Lockstep {
         let mut choices = stored_by(outcome);
         if let MessageCommand::Queue {
             queue,
-            operation: Operation::Receive(_) | Operation::Job(JobOperation::Receive(..)),
+            operation: Operation::Receive(_) | Operation::Control(ControlOp::Receive(..)),
             ..
         } = command
             && let Reply::Messages(MessageReply::Received(received)) = &outcome.reply
@@ -318,7 +319,7 @@ impl Lockstep {
 
     fn compare_jobs(&self, queue: &Queue) -> Result<(), String> {
         let (id, tables, model) = (queue.queue_id(), self.machine.messages(), &self.model);
-        same("job state", tables.job_queue(id), model.job_queue(queue))?;
+        same("job state", tables.control_state(id), model.control_state(queue))?;
         let top = model.top_priority(queue);
         same("receivable", tables.is_receivable(id), top.is_some())?;
         same("top priority", tables.top_priority(id), top)?;

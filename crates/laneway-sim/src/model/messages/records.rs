@@ -3,10 +3,8 @@
 use laneway_core::command::Block;
 use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::internal::MessageAction;
-use laneway_core::internal::workflows::{
-    DeleteRecords, JobEnd, JobId, JobRecord, JobState, Phase, RecordKind, WorkflowId, WorkflowRefusal,
-    WorkflowReply,
-};
+use laneway_core::internal::jobs::{DeleteRecords, JobEnd, JobId, JobRecord, JobState, RecordKind};
+use laneway_core::internal::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
 use laneway_core::messages::{MessageReply, Position, Queue, Rejection, Settle, SettleAction, uuid_v7};
 use laneway_core::time::WallTime;

@@ -1,9 +1,9 @@
 //! The acks and sends of transactions.
 
 use laneway_core::ids::{BundleId, LaneId, QueueId};
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::jobs::JobEnd;
 use laneway_core::internal::state::{MessageFailure, MessagePart};
-use laneway_core::internal::workflows::JobEnd;
 use laneway_core::messages::DeliveryState::{self, InFlight};
 use laneway_core::messages::{Operation, Position, Rejection, Settle, SettleAction};
 use laneway_core::reply::{Pushed, PushedItem};
@@ -85,7 +85,7 @@ impl MessageModel {
         self.release_successors();
         // The queue may have changed since the check.
         part.send.version = queue.version;
-        let sent = self.send(&queue, part.send, &part.jobs, &part.keeps).ok()?;
+        let sent = self.send(&queue, part.send, &part.controls, &part.keeps).ok()?;
         self.release_successors();
         let items = sent.into_iter().map(|sent| PushedItem {
             offset: sent.offset,
@@ -103,10 +103,10 @@ impl MessageModel {
         let named: Vec<Position> = match operation {
             _ if self.prepared.is_empty() => return false,
             Operation::Settle(settle)
-            | Operation::Job(JobOperation::Report(settle, _) | JobOperation::SettleExpired(settle)) => {
+            | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)) => {
                 settle.receipts.iter().map(|it| it.0.position).collect()
             }
-            Operation::Transfer(transfers) | Operation::Job(JobOperation::Transfer(transfers, _)) => {
+            Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 transfers.iter().map(|it| it.receipt.position).collect()
             }
             Operation::Intervene(actions) => actions.iter().map(|it| it.0).collect(),

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::MessageId;
+use laneway_core::internal::jobs::{JobEnd, JobId};
 use laneway_core::internal::workflows::{
-    JobEnd, JobId, Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepPlan, StepState, When, Workflow,
-    WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply, WorkflowState,
+    Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepPlan, StepState, When, Workflow, WorkflowCommand,
+    WorkflowId, WorkflowRefusal, WorkflowReply, WorkflowState,
 };
 use laneway_core::messages::{MessageReply, Receipt, ReceiptError, Rejection, uuid_v7};
 use laneway_core::time::WallTime;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join4};
 use laneway_node::internal::schedules::{Content, Definition, Missed, Times};
-use laneway_node::internal::{Due, Job, Limit, Rate, Unchanged, Unique};
+use laneway_node::internal::{Controls, Due, Limit, Rate, Unchanged, Unique};
 use laneway_node::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueuePatch, ReceiveRequest, ReceivedMessage, SentMessage, WallTime,
 };
@@ -81,9 +81,9 @@ async fn send_later(connect: impl Fn() -> Client, queue: &str) -> Checked {
                 .send_job(
                     queue,
                     None,
-                    &Job {
+                    &Controls {
                         due,
-                        ..Job::default()
+                        ..Controls::default()
                     },
                 )
                 .await?
@@ -151,9 +151,9 @@ async fn keep_limits(connect: impl Fn() -> Client, queue: &str) -> Checked {
         while client.broker.may_work().await {
             client.pause(20..=100).await;
             if owed.len() < deliveries.borrow().len() + 12 {
-                let job = Job {
+                let job = Controls {
                     priority: client.rng.random_range(0..3),
-                    ..Job::default()
+                    ..Controls::default()
                 };
                 let tenant = client.rng.random_range(0..8).to_string();
                 owed.insert(client.send_job(queue, Some(tenant), &job).await?.id);
@@ -209,10 +209,10 @@ async fn send_unique(connect: impl Fn() -> Client, queue: &str) -> Checked {
                 .send_job(
                     queue,
                     None,
-                    &Job {
+                    &Controls {
                         unique,
                         due,
-                        ..Job::default()
+                        ..Controls::default()
                     },
                 )
                 .await
@@ -321,7 +321,12 @@ impl Client {
     }
 
     /// Repeats the send under one idempotency key until it succeeds.
-    async fn send_job(&mut self, queue: &str, tenant: Option<String>, job: &Job) -> Checked<SentMessage> {
+    async fn send_job(
+        &mut self,
+        queue: &str,
+        tenant: Option<String>,
+        job: &Controls,
+    ) -> Checked<SentMessage> {
         let key = self.request_id();
         let message = NewMessage {
             body: key.clone().into(),
@@ -329,9 +334,9 @@ impl Client {
             ..NewMessage::default()
         };
         until("sending a job", STEP_MAX, async || {
-            let batch = vec![(message.clone(), job.clone())];
+            let batch = vec![(message.clone(), job.clone()).into()];
             let sent = self.broker.on_queue(queue, Some(&key), async |api, queue, key| {
-                api.send_jobs(queue, batch, key).await?.remove(0)
+                Ok(api.send_outgoing(queue, batch, key).await?.remove(0)?.sent)
             });
             sent.await.map_err(text)
         })

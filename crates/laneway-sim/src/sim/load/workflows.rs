@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join3};
-use laneway_node::internal::Job;
+use laneway_node::internal::jobs::{JobContext, JobId, JobState, JobStatus};
 use laneway_node::internal::workflows::{
-    JobContext, JobId, JobState, JobStatus, StepJob, StepRequest, StepState, When, WorkflowId,
-    WorkflowRequest, WorkflowState, WorkflowStatus,
+    StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
 };
+use laneway_node::internal::{Accepted, Delivered, Outgoing, ReceiveMode};
 use laneway_node::messages::{
     DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueueRef, ReceiveRequest,
     ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
@@ -194,14 +194,17 @@ fn judge_workflow(ended: &Ended, attempts: &[Attempt]) -> Checked {
 impl Run {
     /// Its body tells the worker what to do.
     fn step_job(&self, name: &'static str) -> StepJob {
+        let message = NewMessage {
+            body: name.into(),
+            ..NewMessage::default()
+        };
         StepJob {
             key: Some(name.to_owned()),
             queue: QueueRef::new(DEFAULT_PROJECT, &self.queue),
-            message: NewMessage {
-                body: name.into(),
-                ..NewMessage::default()
+            outgoing: Outgoing {
+                message,
+                ..Outgoing::default()
             },
-            job: Job::default(),
         }
     }
 
@@ -268,7 +271,7 @@ impl Run {
     /// Fails unless the workflow has ended.
     async fn poll(&self, client: &mut Client, id: WorkflowId) -> Checked<WorkflowStatus> {
         let status = client
-            .ask(async move |api| api.workflow(DEFAULT_PROJECT, id, 2, pending()).await)
+            .ask(async move |api| api.workflow(DEFAULT_PROJECT, id, 2, Box::pin(pending())).await)
             .await?;
         if status.workflow.state == WorkflowState::Parked {
             let queue = QueueRef::new(DEFAULT_PROJECT, &self.dead_letters);
@@ -293,16 +296,15 @@ impl Run {
     /// A job outside workflows, which may be cancelled while it runs.
     async fn run_job(&self, client: &mut Client) -> Checked<JobStatus> {
         let key = client.request_id();
-        let (_, id) = until("sending a job", STEP_MAX, async || {
-            let job = Job {
+        let Accepted { job: id, .. } = until("sending a job", STEP_MAX, async || {
+            let batch = vec![Outgoing {
                 keep_seconds: Some(86_400),
-                ..Job::default()
-            };
-            let batch = vec![(self.step_job("work").message, job)];
+                ..self.step_job("work").outgoing
+            }];
             let sent = client
                 .broker
                 .on_queue(&self.queue, Some(&key), async |api, queue, key| {
-                    api.send_kept(queue, batch, key).await?.remove(0)
+                    api.send_outgoing(queue, batch, key).await?.remove(0)
                 });
             sent.await.map_err(text)
         })
@@ -318,7 +320,7 @@ impl Run {
         }
         until("the end of a job", STEP_MAX, async || {
             let status = client
-                .ask(async move |api| api.job(DEFAULT_PROJECT, id, 2, pending()).await)
+                .ask(async move |api| api.job(DEFAULT_PROJECT, id, 2, Box::pin(pending())).await)
                 .await?;
             match status.job.record.end {
                 Some(_) => Ok(status),
@@ -340,10 +342,11 @@ impl Run {
             let receive = client
                 .broker
                 .on_queue(&self.queue, None, async move |api, queue, _| {
-                    api.receive_jobs(queue, request, None, pending()).await
+                    api.receive_delivered(queue, request, ReceiveMode::Key(None), Box::pin(pending()))
+                        .await
                 });
-            for (received, context) in receive.await.unwrap_or_default() {
-                let context = context.ok_or_else(|| format!("{received:?} is no job"))?;
+            for Delivered { received, job } in receive.await.unwrap_or_default() {
+                let context = job.ok_or_else(|| format!("{received:?} is no job"))?;
                 let value = Bytes::from(client.request_id());
                 let is_acked = self.handle(&mut client, &received, &context, &value).await;
                 self.attempts.borrow_mut().push(Attempt {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use laneway_core::command::{Block, DeleteQueue};
 use laneway_core::ids::{BundleId, CatalogVersion, MessageId, PartitionId, QueueId, Slot};
 use laneway_core::internal::MessageAction;
-use laneway_core::internal::jobs::{JobOperation, dead_letter_group};
-use laneway_core::internal::workflows::JobId;
+use laneway_core::internal::controls::{ControlOp, dead_letter_group};
+use laneway_core::internal::jobs::JobId;
 use laneway_core::messages::*;
 use laneway_core::slots::Split;
 use laneway_core::time::WallTime;
@@ -115,7 +115,7 @@ impl Generator {
                 (
                     Operation::Import(import)
                     | Operation::ImportUnexpired(import)
-                    | Operation::Job(JobOperation::Import(import, ..)),
+                    | Operation::Control(ControlOp::Import(import, ..)),
                     MessageReply::Imported(result),
                 ) => {
                     let finish = FinishBatch {

@@ -2,7 +2,7 @@
 
 use laneway_core::command::Block;
 use laneway_core::ids::{QueueId, Slot};
-use laneway_core::internal::jobs::*;
+use laneway_core::internal::controls::*;
 use laneway_core::messages::*;
 use laneway_core::time::WallTime;
 use rand::Rng;
@@ -20,15 +20,11 @@ impl Generator {
                 let (from, due) = (self.any_message(id)?.position, self.due());
                 let ready = RequeueTo::Ready(self.group(queue, from.lane.slot()));
                 let to = self.pick(&[RequeueTo::Later(due), RequeueTo::Later(due), ready]);
-                JobOperation::Requeue(vec![self.requeue(from, to)])
+                ControlOp::Requeue(vec![self.requeue(from, to)])
             }
-            73..80 => JobOperation::Cancel(self.any_message(id)?.position),
-            80..88 => self.pick(&[
-                JobOperation::Expire,
-                JobOperation::Expire,
-                JobOperation::Supersede,
-            ]),
-            88..92 => JobOperation::Fence(self.token(id)),
+            73..80 => ControlOp::Cancel(self.any_message(id)?.position),
+            80..88 => self.pick(&[ControlOp::Expire, ControlOp::Expire, ControlOp::Supersede]),
+            88..92 => ControlOp::Fence(self.token(id)),
             92..99 => {
                 let (receipt, target) = (self.any_message(id)?, self.pick(&self.queues.clone()));
                 let to = self.pick(&[
@@ -36,17 +32,17 @@ impl Generator {
                     Some((target, Block::default())),
                     Some((target, Block::default())),
                 ]);
-                JobOperation::Transfer(
+                ControlOp::Transfer(
                     vec![Transfer { receipt, to }],
                     self.moved_keys([receipt.position]),
                 )
             }
-            _ => JobOperation::ForgetSource(self.pick(&[0, 1])),
+            _ => ControlOp::ForgetSource(self.pick(&[0, 1])),
         };
-        Some(Operation::Job(operation))
+        Some(Operation::Control(operation))
     }
 
-    pub(super) fn release_due(&mut self, queue: &Queue) -> JobOperation {
+    pub(super) fn release_due(&mut self, queue: &Queue) -> ControlOp {
         // A leader whose clock is ahead proposes some too early.
         let now = self.pair.machine.stamps().wall;
         let ahead = now.plus_seconds(self.pick(&[0, 0, 2]));
@@ -59,7 +55,7 @@ impl Generator {
             let to = RequeueTo::Ready(self.group(queue, from.lane.slot()));
             self.requeue(from, to)
         });
-        JobOperation::Requeue(copies.collect())
+        ControlOp::Requeue(copies.collect())
     }
 
     /// Mostly turns an operation into its counterpart with job controls.
@@ -69,7 +65,7 @@ impl Generator {
             return operation;
         }
         let reject_expired = matches!(operation, Operation::ImportUnexpired(_));
-        Operation::Job(match operation {
+        Operation::Control(match operation {
             Operation::Receive(receive) => {
                 let token = self.token(queue);
                 let grant = Grant {
@@ -78,17 +74,17 @@ impl Generator {
                     priority_min: self.pick(&[0, 0, 0, 0, 1, 5]),
                     debt_us: self.pick(&[0, 500_000, 3_000_000]),
                 };
-                JobOperation::Receive(receive, grant)
+                ControlOp::Receive(receive, grant)
             }
-            Operation::Expire(prefixes) => JobOperation::Retention(prefixes),
+            Operation::Expire(prefixes) => ControlOp::Retention(prefixes),
             Operation::Settle(settle) if self.has_workflows => self.report(settle),
-            Operation::Job(JobOperation::Send(send, jobs)) if self.has_workflows => {
+            Operation::Control(ControlOp::Send(send, jobs)) if self.has_workflows => {
                 let keeps = self.keeps(jobs.len());
-                JobOperation::SendKept(send, jobs, keeps)
+                ControlOp::SendKept(send, jobs, keeps)
             }
             Operation::Import(import) | Operation::ImportUnexpired(import) => {
                 let keys = self.moved_keys(import.messages.iter().map(|copy| copy.from));
-                JobOperation::Import(import, reject_expired, keys)
+                ControlOp::Import(import, reject_expired, keys)
             }
             other => return other,
         })
@@ -111,7 +107,7 @@ impl Generator {
         patch.set_flag(Flag::Priorities, self.rng.random());
     }
 
-    pub(super) fn send_jobs(&mut self, queue: &Queue) -> JobOperation {
+    pub(super) fn send_jobs(&mut self, queue: &Queue) -> ControlOp {
         let (mut lanes, mut jobs) = (Vec::new(), Vec::new());
         for _ in 0..self.pick(&[1, 1, 2, 3]) {
             let slot = self.pick(&self.slots.clone());
@@ -129,7 +125,7 @@ impl Generator {
             };
             let mut items = Vec::new();
             for _ in 0..count {
-                jobs.push(JobItem {
+                jobs.push(ControlItem {
                     seed: if unique.is_some() {
                         self.unique_key(slot)
                     } else {
@@ -163,7 +159,7 @@ impl Generator {
                 block: Block::default(),
             });
         }
-        JobOperation::Send(
+        ControlOp::Send(
             SendBatch {
                 version: queue.version,
                 idempotency: None,
@@ -212,7 +208,7 @@ impl Generator {
 
     /// Just below, at or just above the queue's fence.
     fn token(&mut self, queue: QueueId) -> FencingToken {
-        let fence = self.pair.machine.messages().job_queue(queue).fence;
+        let fence = self.pair.machine.messages().control_state(queue).fence;
         FencingToken {
             epoch: (fence.epoch + self.pick(&[0, 1, 1, 1, 2])).saturating_sub(1),
             ..fence

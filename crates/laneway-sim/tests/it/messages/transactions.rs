@@ -1,7 +1,7 @@
 //! The generator's transactions. Other commands come between a prepare and its decision.
 
 use laneway_core::ids::{BundleId, CatalogVersion, QueueId};
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::state::{MessageFailure, MessagePart, Rejection};
 use laneway_core::messages::SendBatch;
 use rand::Rng;
@@ -50,7 +50,7 @@ impl Generator {
         let acks = recent.map(|it| it.1).choose_multiple(&mut self.rng, count);
         let row = self.pair.machine.messages().queue(queue).cloned();
         let row = row.filter(|_| self.rng.random_ratio(2, 3));
-        let (send, jobs) = if let Some(JobOperation::Send(send, jobs)) = row.map(|row| self.send_jobs(&row)) {
+        let (send, jobs) = if let Some(ControlOp::Send(send, jobs)) = row.map(|row| self.send_jobs(&row)) {
             (send, jobs)
         } else {
             let empty = SendBatch {
@@ -65,7 +65,7 @@ impl Generator {
             acks,
             keeps: self.keeps(jobs.len()),
             send,
-            jobs,
+            controls: jobs,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The generator's commands for job records and workflows.
 
 use laneway_core::command::Block;
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::jobs::*;
 use laneway_core::internal::workflows::*;
 use laneway_core::messages::*;
 use rand::Rng;
@@ -21,7 +22,7 @@ impl Generator {
             3..30 => return self.workflow_command().map(MessageCommand::Workflow),
             30..50 => self.receive(),
             50..72 => Operation::Settle(self.finish_attempts(row)?),
-            72..84 => Operation::Job(self.release_due(row)),
+            72..84 => Operation::Control(self.release_due(row)),
             84..94 => self.dead_letter(queue)?,
             94..98 => {
                 queue = self.queues[DLQ];
@@ -161,16 +162,16 @@ impl Generator {
     }
 
     /// The place of a frame tells it from all others.
-    pub(super) fn report(&mut self, settle: Settle) -> JobOperation {
+    pub(super) fn report(&mut self, settle: Settle) -> ControlOp {
         if self.rng.random_ratio(1, 15) {
-            return JobOperation::SettleExpired(settle);
+            return ControlOp::SettleExpired(settle);
         }
         let values = settle.receipts.iter().map(|_| {
             let at = self.rng.random_range(0..1 << 30);
             self.rng.random_ratio(3, 4).then_some(Block { at, bytes: 1 })
         });
         let values = values.collect();
-        JobOperation::Report(settle, values)
+        ControlOp::Report(settle, values)
     }
 
     pub(super) fn keeps(&mut self, count: usize) -> Vec<Option<u32>> {

@@ -1,133 +1,117 @@
-//! The indexes of job controls.
+//! The indexes of job records.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::QueueId;
-use crate::messages::jobs::Job;
-use crate::messages::{MessageLane, Position};
+use crate::messages::jobs::{JobId, JobRecord};
+use crate::messages::workflows::{Member, Phase};
+use crate::messages::{MessageKey, Position};
 use crate::partition::LoadError;
-use crate::partition::messages::index::{Index, rekey, set_member};
-use crate::partition::messages::{MessageCounts, MessageTables};
+use crate::partition::messages::MessageTables;
+use crate::partition::messages::index::{Index, set_member};
+use crate::partition::messages::workflows::started::Pages;
+use crate::rows::RowKey;
 use crate::time::WallTime;
 
-/// The jobs of one queue.
 #[derive(Debug, Default, PartialEq)]
-pub(in crate::partition::messages) struct JobIndex {
-    /// Pages by their earliest due time.
-    pub(super) due_pages: BTreeSet<(WallTime, Position)>,
-    /// Messages by [`Job::check`].
-    pub(super) checks: BTreeSet<(WallTime, Position)>,
-    /// The id tags of the messages that are scheduled or have a row.
-    pub(in crate::partition::messages) ids: BTreeSet<(u64, Position)>,
-    pub(super) unique: BTreeSet<(u128, Position)>,
-    /// Messages that wait for the other one with their unique key.
-    pub(super) successors: u64,
-    /// The due times and keys of those whose predecessor is delayed.
-    pub(super) behind_delayed: BTreeSet<(WallTime, u128)>,
-    pub(super) rows: u64,
-    pub(super) scheduled: u64,
-    /// Without priority 0.
-    pub(super) by_priority: BTreeMap<u8, MessageCounts>,
+pub(crate) struct JobIndex {
+    pub(crate) by_position: BTreeMap<Position, JobId>,
+    /// Ended jobs outside workflows.
+    pub(crate) expiring: BTreeSet<(WallTime, JobId)>,
+    /// The size of all results and progress.
+    pub(super) value_bytes: u64,
+    /// What the records and their values count towards each project's quota.
+    pub(super) stored_bytes: BTreeMap<Box<str>, u64>,
 }
 
-impl JobIndex {
-    pub(in crate::partition::messages) fn next_due(&self) -> Option<WallTime> {
-        let firsts = self.due_pages.first().into_iter().chain(self.checks.first());
-        firsts.map(|(time, _)| *time).min()
+pub(crate) fn set_entry<K: Ord>(map: &mut BTreeMap<K, JobId>, key: K, id: JobId, exists: bool) {
+    if exists {
+        map.insert(key, id);
+    } else {
+        map.remove(&key);
     }
+}
 
-    pub(in crate::partition::messages) fn recount(
-        &mut self,
-        lane: &MessageLane,
-        old: MessageCounts,
-        new: MessageCounts,
-    ) {
-        if lane.name.is_scheduled() {
-            self.scheduled = self.scheduled + new.delayed - old.delayed;
-        } else if let (priority @ 1.., _) = lane.name.priority_and_key() {
-            let counts = self.by_priority.entry(priority).or_default();
-            counts.replace(old, new);
-            if *counts == MessageCounts::default() {
-                self.by_priority.remove(&priority);
-            }
-        }
+/// Adds to a counter or subtracts from it. A counter of 0 has no entry.
+pub(crate) fn adjust<K: Ord>(counters: &mut BTreeMap<K, u64>, key: K, amount: u64, adds: bool) {
+    match counters.entry(key) {
+        entry if adds => *entry.or_default() += amount,
+        Entry::Occupied(mut entry) if *entry.get() > amount => *entry.get_mut() -= amount,
+        Entry::Occupied(entry) => assert_eq!(entry.remove(), amount, "a counter fell below 0"),
+        Entry::Vacant(_) => panic!("a counter fell below 0"),
     }
 }
 
 impl Index {
-    pub(in crate::partition::messages) fn set_page_due(
-        &mut self,
-        queue: QueueId,
-        page: Position,
-        old: Option<WallTime>,
-        new: Option<WallTime>,
-    ) {
-        if old != new {
-            self.edit_jobs(queue, |index| rekey(&mut index.due_pages, page, old, new));
+    pub(super) fn set_job(&mut self, id: JobId, record: &JobRecord, pages: &Pages, exists: bool) {
+        self.steps.set_job(id, record, pages, exists);
+        if let Some(position) = record.position {
+            set_entry(&mut self.jobs.by_position, position, id, exists);
         }
+        if let Some(expires) = record.expires() {
+            set_member(&mut self.jobs.expiring, (expires, id), exists);
+        }
+        if exists {
+            self.jobs.value_bytes += record.values_size();
+        } else {
+            self.jobs.value_bytes -= record.values_size();
+        }
+        self.jobs
+            .count_stored(&record.project, record.stored_bytes(), exists);
     }
+}
 
-    pub(super) fn set_job(&mut self, queue: QueueId, position: Position, job: &Job, exists: bool) {
-        self.edit_jobs(queue, |index| {
-            index.rows = if exists { index.rows + 1 } else { index.rows - 1 };
-            set_member(&mut index.ids, (job.tag, position), exists);
-            if let Some(key) = job.unique {
-                set_member(&mut index.unique, (key, position), exists);
-                if job.follows && exists {
-                    index.successors += 1;
-                } else if job.follows {
-                    index.successors -= 1;
-                    index.behind_delayed.remove(&(job.due, key));
-                }
-            }
-            if let Some(check) = job.check {
-                set_member(&mut index.checks, (check, position), exists);
-            }
-        });
-    }
-
-    fn edit_jobs(&mut self, queue: QueueId, edit: impl FnOnce(&mut JobIndex)) {
-        let index = &mut self.queue_mut(queue).jobs;
-        let old = index.next_due();
-        edit(index);
-        let new = index.next_due();
-        rekey(&mut self.due, queue, old, new);
+impl JobIndex {
+    pub(crate) fn count_stored(&mut self, project: &str, bytes: u64, exists: bool) {
+        match self.stored_bytes.get_mut(project) {
+            // The usual case needs no copy of the name.
+            Some(total) if exists => *total += bytes,
+            Some(total) if *total > bytes => *total -= bytes,
+            Some(_) | None => adjust(&mut self.stored_bytes, project.into(), bytes, exists),
+        }
     }
 }
 
 impl MessageTables {
     /// Checks and indexes the rows that were loaded, once the lanes are.
-    pub(in crate::partition::messages) fn index_jobs(&mut self) -> Result<(), LoadError> {
-        let rates = self.key_rates.iter().map(|(key, rate)| (rate.deadline(), *key));
-        self.index.key_deadlines = rates.collect();
-        for (page, records) in &self.pages {
-            if let Some(lane) = self.live_lane(page.lane).filter(|lane| lane.name.is_scheduled()) {
-                let ids = records.iter().map(|record| {
-                    (
-                        record.nonce,
-                        Position {
-                            offset: record.offset,
-                            ..*page
-                        },
-                    )
-                });
-                let queue = lane.queue;
-                self.index.queue_mut(queue).jobs.ids.extend(ids);
+    pub(crate) fn index_records(&mut self) -> Result<(), LoadError> {
+        for (id, record) in &self.records {
+            if !self.is_sound(*id, record) {
+                let key = RowKey::Messages(MessageKey::JobRecord(*id));
+                return Err(LoadError::Misfit { key });
             }
+            self.index.set_job(*id, record, &self.pages, true);
         }
-        let mut successors = Vec::new();
-        for (position, job) in &self.jobs {
-            let wrong = LoadError::Lane { lane: position.lane };
-            self.lanes.get(&position.lane).ok_or(wrong)?;
-            if let Some(queue) = self.live_lane(position.lane).map(|lane| lane.queue) {
-                self.message_at(queue, *position).ok_or(wrong)?;
-                self.index.set_job(queue, *position, job, true);
-                successors.extend(job.unique.filter(|_| job.follows).map(|key| (queue, key)));
-            }
+        let mut steps = Vec::new();
+        for (id, workflow) in &self.workflows {
+            self.index.set_workflow(*id, workflow, true);
+            steps.extend((0..).zip(&workflow.steps).map(|(step, _)| (*id, step)));
         }
-        for (queue, key) in successors {
-            self.classify_successor(queue, key);
+        for (id, step) in steps {
+            self.classify_step(id, step);
         }
         Ok(())
+    }
+
+    fn is_sound(&self, id: JobId, record: &JobRecord) -> bool {
+        let has_message = |at: Position| {
+            let is_there = match self.live_lane(at.lane) {
+                Some(lane) => self.message_at(lane.queue, at).is_some(),
+                None => self.lanes.contains_key(&at.lane),
+            };
+            is_there && at.lane.slot() == id.slot() && !self.index.jobs.by_position.contains_key(&at)
+        };
+        let has_step = |member: Member| {
+            let steps = self
+                .workflows
+                .get(&member.workflow)
+                .map_or(0, |it| it.steps.len());
+            let is_running = matches!(member.phase, Phase::Held(_) | Phase::Started);
+            usize::from(member.step) < steps
+                && member.workflow.slot() == id.slot()
+                && (!is_running || record.end.is_none())
+        };
+        record.position.map_or_else(|| record.end.is_some(), has_message)
+            && record.member.is_none_or(has_step)
     }
 }

@@ -1,154 +1,107 @@
-//! Reading the state of job controls.
+//! Reading the records of jobs. An expired one counts as missing, whether or not a round has removed it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use crate::ids::{LaneId, QueueId};
-use crate::messages::jobs::{Job, JobQueue, Unchanged};
-use crate::messages::{MessageState, Position};
-use crate::partition::messages::{MessageCounts, MessageTables, MessageView};
+use crate::ids::{Offset, QueueId, Slot};
+use crate::messages::Position;
+use crate::messages::jobs::{JobEnd, JobId, JobRecord, JobState, JobView};
+use crate::messages::workflows::Phase;
+use crate::partition::messages::MessageTables;
+use crate::partition::messages::workflows::started::Activity;
 use crate::time::WallTime;
 
 #[doc(hidden)]
-impl MessageView<'_> {
-    /// When it is due, if it is scheduled.
-    pub fn due(&self) -> Option<WallTime> {
-        self.record?.due()
+impl MessageTables {
+    /// The job of a message in this queue. A dead letter is none.
+    pub fn job_id_at(&self, queue: QueueId, position: Position) -> Option<JobId> {
+        let is_running_here = |record: &JobRecord| record.queue == queue && record.end.is_none();
+        self.job_id(position)
+            .filter(|id| is_running_here(&self.records[id]))
+    }
+
+    pub fn job_view(&self, id: JobId, now: WallTime) -> Option<JobView> {
+        let mut record = self.live_record(id, now)?.clone();
+        let state = self.job_state(&record, now);
+        if let Some(position) = record.position.filter(|_| record.end.is_none()) {
+            record.add_attempts(self.record(position));
+            if self.live_lane(position.lane).is_none() {
+                record.end = Some((now, self.retired_end(position)));
+            }
+        }
+        let step = record.member.map(|member| {
+            let plan = &self.workflows[&member.workflow].plan;
+            plan.steps[usize::from(member.step)].name.clone()
+        });
+        Some(JobView {
+            id,
+            state,
+            record,
+            step,
+        })
+    }
+
+    /// The size of the results and progress of all jobs.
+    pub fn job_value_bytes(&self) -> u64 {
+        self.index.jobs.value_bytes
+    }
+
+    /// What a project's jobs and workflows count towards its quota, with their results and progress.
+    pub fn record_bytes(&self, project: &str) -> u64 {
+        self.index.jobs.stored_bytes.get(project).copied().unwrap_or(0)
+    }
+
+    pub fn record_count(&self) -> usize {
+        self.records.len() + self.workflows.len()
+    }
+
+    pub fn has_records(&self) -> bool {
+        self.record_count() > 0
     }
 }
 
-#[doc(hidden)]
 impl MessageTables {
-    /// An unsettled message of the queue.
-    pub fn message_at(&self, queue: QueueId, position: Position) -> Option<MessageView<'_>> {
-        let lane = self.lane(queue, position.lane)?;
-        let message = MessageView {
-            position,
-            record: self.record(position),
+    /// The results and progress in the value lanes.
+    pub(crate) fn values(&self) -> impl Iterator<Item = (Slot, Offset)> {
+        self.records.iter().flat_map(|(id, record)| {
+            let offsets = [record.progress, record.result].into_iter().flatten();
+            offsets.map(|offset| (id.slot(), offset))
+        })
+    }
+
+    /// The job of a message, also of a dead letter.
+    pub(crate) fn job_id(&self, position: Position) -> Option<JobId> {
+        self.index.jobs.by_position.get(&position).copied()
+    }
+
+    /// Whether the message waits for the start of its step.
+    pub(crate) fn waits_for_step(&self, position: Position) -> bool {
+        let member = self.job_id(position).and_then(|id| self.records[&id].member);
+        member.is_some_and(|member| matches!(member.phase, Phase::Held(_)))
+    }
+
+    pub(crate) fn live_record(&self, id: JobId, now: WallTime) -> Option<&JobRecord> {
+        let record = self.records.get(&id)?;
+        let is_live = match record.member {
+            Some(member) => self.workflow(member.workflow, now).is_some(),
+            None => record.expires().is_none_or(|expires| now < expires),
         };
-        let is_unread = (lane.next..lane.tail).contains(&position.offset);
-        ((message.record.is_some() || is_unread) && message.matches(None)).then_some(message)
+        is_live.then_some(&**record)
     }
 
-    /// A message that is not in flight.
-    pub fn idle_message(&self, queue: QueueId, position: Position) -> Result<MessageView<'_>, Unchanged> {
-        let message = self.message_at(queue, position).ok_or(Unchanged::Gone)?;
-        if message.matches(Some(MessageState::InFlight)) {
-            return Err(Unchanged::InFlight);
+    /// How the job of a message in a lane that awaits its sweep has ended.
+    pub(super) fn retired_end(&self, position: Position) -> JobEnd {
+        if self.queues.contains_key(&self.lanes[&position.lane].queue) {
+            JobEnd::Purged
+        } else {
+            JobEnd::QueueDeleted
         }
-        Ok(message)
     }
 
-    pub fn job(&self, position: Position) -> Option<&Job> {
-        self.jobs.get(&position)
-    }
-
-    pub fn job_queue(&self, queue: QueueId) -> JobQueue {
-        self.job_queues.get(&queue).copied().unwrap_or_default()
-    }
-
-    /// Finds a message that is scheduled or has a [`Job`] row.
-    pub fn find_tag(&self, queue: QueueId, tag: u64) -> Option<Position> {
-        let (found, position) = self
-            .index
-            .queues
-            .get(&queue)?
-            .jobs
-            .ids
-            .range((tag, Position::MIN)..)
-            .next()?;
-        (*found == tag).then_some(*position)
-    }
-
-    /// When the next message is due or may expire, over all queues.
-    pub fn next_due(&self) -> Option<WallTime> {
-        self.index.due.first().map(|(time, _)| *time)
-    }
-
-    pub fn next_due_in(&self, queue: QueueId) -> Option<WallTime> {
-        self.index.queues.get(&queue)?.jobs.next_due()
-    }
-
-    /// The queues that have a message to release or expire.
-    pub fn queues_due(&self, now: WallTime) -> impl Iterator<Item = QueueId> {
-        let due = self.index.due.iter().take_while(move |(time, _)| *time <= now);
-        due.map(|(_, queue)| *queue)
-    }
-
-    pub fn has_expiries_due(&self, queue: QueueId, now: WallTime) -> bool {
-        let first = self
-            .index
-            .queues
-            .get(&queue)
-            .and_then(|index| index.jobs.checks.first());
-        first.is_some_and(|(check, _)| *check <= now)
-    }
-
-    /// The first `limit` scheduled messages that are due, by due time and then in the order sent.
-    pub fn messages_due(&self, queue: QueueId, now: WallTime, limit: usize) -> Vec<Position> {
-        let mut found = BTreeSet::new();
-        let pages = self
-            .index
-            .queues
-            .get(&queue)
-            .into_iter()
-            .flat_map(|index| &index.jobs.due_pages);
-        for &(first, page) in pages.take_while(|(first, _)| *first <= now) {
-            if found.len() == limit && found.last() < Some(&(first, page)) {
-                break;
-            }
-            for record in &self.pages[&page] {
-                let due = record.due().filter(|due| *due <= now);
-                found.extend(due.map(|due| {
-                    (
-                        due,
-                        Position {
-                            offset: record.offset,
-                            ..page
-                        },
-                    )
-                }));
-                if found.len() > limit {
-                    found.pop_last();
-                }
-            }
+    fn job_state(&self, record: &JobRecord, now: WallTime) -> JobState {
+        if let Some((_, end)) = record.end {
+            return end.state();
         }
-        found.into_iter().map(|(_, position)| position).collect()
-    }
-
-    pub fn scheduled(&self, queue: QueueId) -> u64 {
-        self.index
-            .queues
-            .get(&queue)
-            .map_or(0, |index| index.jobs.scheduled)
-    }
-
-    /// The counts of the priorities above 0.
-    pub fn priority_counts(&self, queue: QueueId) -> BTreeMap<u8, MessageCounts> {
-        let index = self.index.queues.get(&queue);
-        index
-            .map(|index| index.jobs.by_priority.clone())
-            .unwrap_or_default()
-    }
-
-    /// The priority of the next message that a receive would get.
-    pub fn top_priority(&self, queue: QueueId) -> Option<u8> {
-        let (_, lane) = self.index.queues.get(&queue)?.ready.first()?;
-        self.is_receivable(queue)
-            .then(|| self.lanes[lane].name.priority_and_key().0)
-    }
-
-    /// Whether the per-key rate, and the per-key limit of messages in flight, hold back the given lane or
-    /// any.
-    pub fn held_by_key(&self, queue: QueueId, lane: Option<LaneId>) -> [bool; 2] {
-        let Some(keys) = self
-            .index
-            .queues
-            .get(&queue)
-            .and_then(|index| index.keys.as_ref())
-        else {
-            return [false; 2];
+        let Some(message) = record.position.and_then(|at| self.message_at(record.queue, at)) else {
+            return JobState::Failed;
         };
-        [&keys.held_by_rate, &keys.held_by_in_flight]
-            .map(|held| lane.map_or(!held.is_empty(), |lane| held.contains(&lane)))
+        Activity::of(message.record).state(now)
     }
 }

@@ -99,7 +99,7 @@ fn exhausted_message_moves_once_and_expires_by_its_age() {
 #[test]
 fn sent_dead_letters_are_redriven_to_the_source_that_their_group_names() {
     let mut driver = Driver::new(QueueType::Fifo);
-    let group = crate::messages::jobs::dead_letter_group(SOURCE, "a:b");
+    let group = crate::messages::controls::dead_letter_group(SOURCE, "a:b");
     assert_eq!(group, "\0from1:a:b", "the log stores this form");
     let lane = SendLane {
         slot: Slot(7),

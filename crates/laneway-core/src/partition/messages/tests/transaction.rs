@@ -3,7 +3,7 @@ use bytes::Bytes;
 use super::*;
 use crate::command::{Bundle, FinishBundle, PrepareBundle, WithNacks};
 use crate::ids::BundleId;
-use crate::messages::jobs::{JobItem, OnDuplicate};
+use crate::messages::controls::{ControlItem, OnDuplicate};
 use crate::parking::MessageAction;
 use crate::reply::BundleEnd;
 use crate::state::{
@@ -43,7 +43,7 @@ fn part(queue: QueueId, sends: usize) -> MessagePart {
             idempotency: None,
             lanes: vec![lane; sends],
         },
-        jobs: vec![JobItem::default(); sends],
+        jobs: vec![ControlItem::default(); sends],
         keeps: vec![None; sends],
     }
 }

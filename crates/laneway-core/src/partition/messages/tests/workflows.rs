@@ -1,6 +1,7 @@
 use super::*;
 use crate::ids::MessageId;
-use crate::messages::jobs::{Due, JobItem, JobOperation, OnDuplicate, Requeue, RequeueTo, Unchanged};
+use crate::messages::controls::{ControlItem, ControlOp, Due, OnDuplicate, Requeue, RequeueTo, Unchanged};
+use crate::messages::jobs::*;
 use crate::messages::workflows::*;
 use crate::partition::messages::ROUND_JOBS_MAX;
 use crate::state::value_lane;
@@ -75,7 +76,7 @@ impl Driver {
         })))
     }
 
-    fn send_kept(&mut self, item: JobItem) -> JobId {
+    fn send_kept(&mut self, item: ControlItem) -> JobId {
         let lane = SendLane {
             slot: Slot(7),
             group: String::new(),
@@ -87,8 +88,8 @@ impl Driver {
             idempotency: None,
             lanes: vec![lane],
         };
-        let send = JobOperation::SendKept(send, vec![item], vec![Some(KEEP)]);
-        let MessageReply::Sent(sent) = self.run(SOURCE, Operation::Job(send)) else {
+        let send = ControlOp::SendKept(send, vec![item], vec![Some(KEEP)]);
+        let MessageReply::Sent(sent) = self.run(SOURCE, Operation::Control(send)) else {
             panic!("not sent")
         };
         JobId::of(Slot(7), SOURCE, MessageId(uuid_v7(sent[0].wall, item.seed)))
@@ -116,7 +117,7 @@ impl Driver {
             to,
             block,
         };
-        self.run(SOURCE, Operation::Job(JobOperation::Requeue(vec![copy])))
+        self.run(SOURCE, Operation::Control(ControlOp::Requeue(vec![copy])))
     }
 
     /// Releases what is due, as the leader does, and receives all that is ready.
@@ -132,8 +133,8 @@ impl Driver {
             receipts: vec![(leased.receipt, action)],
             lenient: false,
         };
-        let report = JobOperation::Report(settle, vec![Some(Block::default())]);
-        let reply = self.run(SOURCE, Operation::Job(report));
+        let report = ControlOp::Report(settle, vec![Some(Block::default())]);
+        let reply = self.run(SOURCE, Operation::Control(report));
         let tables = &mut self.machine.tables;
         tables.state.finish_load(tables.messages.values()).unwrap();
         matches!(reply, MessageReply::Settled { results, .. } if results == [Ok(())])
@@ -176,7 +177,7 @@ impl Driver {
 #[test]
 fn only_the_live_receipt_writes_and_the_first_result_stays() {
     let mut driver = Driver::new(QueueType::Standard);
-    let id = driver.send_kept(JobItem::default());
+    let id = driver.send_kept(ControlItem::default());
     assert_eq!(driver.view(id).state, JobState::Ready);
     let first = driver.take_ready()[0];
     assert!(driver.report(first, SettleAction::Visibility { seconds: 5 }));
@@ -208,13 +209,13 @@ fn only_the_live_receipt_writes_and_the_first_result_stays() {
 #[test]
 fn a_request_that_acks_a_job_twice_keeps_the_first_result() {
     let mut driver = Driver::new(QueueType::Standard);
-    let id = driver.send_kept(JobItem::default());
+    let id = driver.send_kept(ControlItem::default());
     let settle = Settle {
         receipts: vec![(driver.take_ready()[0].receipt, SettleAction::Ack); 2],
         lenient: false,
     };
-    let report = JobOperation::Report(settle, vec![Some(Block { at: 0, bytes: 9 }); 2]);
-    driver.run(SOURCE, Operation::Job(report));
+    let report = ControlOp::Report(settle, vec![Some(Block { at: 0, bytes: 9 }); 2]);
+    driver.run(SOURCE, Operation::Control(report));
     let record = driver.view(id).record;
     assert_eq!(record.result, Some(Offset(0)));
 
@@ -247,12 +248,12 @@ fn every_end_of_a_message_ends_its_job_and_decides_the_step() {
                 receipts,
                 lenient: false,
             };
-            driver.run(SOURCE, Operation::Job(JobOperation::SettleExpired(settle)));
+            driver.run(SOURCE, Operation::Control(ControlOp::SettleExpired(settle)));
         }),
         (JobEnd::Cancelled, |driver, job| {
             driver.run(
                 SOURCE,
-                Operation::Job(JobOperation::Cancel(job.record.position.unwrap())),
+                Operation::Control(ControlOp::Cancel(job.record.position.unwrap())),
             );
         }),
         (JobEnd::Cancelled, |driver, job| {
@@ -424,9 +425,9 @@ fn an_unsound_workflow_stores_nothing() {
 #[test]
 fn a_replacement_is_the_same_job() {
     let mut driver = Driver::new(QueueType::Standard);
-    let item = JobItem {
+    let item = ControlItem {
         unique: Some(OnDuplicate::Replace),
-        ..JobItem::default()
+        ..ControlItem::default()
     };
     let id = driver.send_kept(item);
     driver.pass(1);
@@ -440,7 +441,7 @@ fn a_replacement_is_the_same_job() {
 #[test]
 fn a_job_that_was_replayed_since_it_was_chosen_is_not_deleted() {
     let mut driver = Driver::new(QueueType::Standard);
-    let id = driver.send_kept(JobItem::default());
+    let id = driver.send_kept(ControlItem::default());
     driver.fail_ready();
     let chosen = driver.finished(RecordKind::Job, 0);
     assert_eq!(chosen, [id.0]);
@@ -463,7 +464,7 @@ fn a_job_that_was_replayed_since_it_was_chosen_is_not_deleted() {
 #[test]
 fn a_job_of_a_deleted_queue_can_be_deleted_before_the_trim() {
     let mut driver = Driver::new(QueueType::Standard);
-    let id = driver.send_kept(JobItem::default());
+    let id = driver.send_kept(ControlItem::default());
     assert_eq!(driver.finished(RecordKind::Job, 0), []);
     driver.delete(SOURCE);
     assert_eq!(driver.finished(RecordKind::Job, 0), [id.0]);

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::steps::decision;
-use crate::messages::jobs::{Job, SCHEDULED_GROUP, id_tag, lane_group};
+use crate::messages::controls::{Controls, SCHEDULED_GROUP, id_tag, lane_group};
+use crate::messages::jobs::{JobEnd, JobId, JobRecord};
 use crate::messages::workflows::{
-    JobEnd, JobId, JobRecord, Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepState,
-    WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX, Workflow, WorkflowCommand, WorkflowId, WorkflowRefusal,
-    WorkflowReply, WorkflowState,
+    Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepState, WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX,
+    Workflow, WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply, WorkflowState,
 };
 use crate::messages::{DeliveryState, LaneName, MessageReply, Receipt, ReceiptError, Rejection};
 use crate::parking::MessageAction;
@@ -122,7 +122,7 @@ impl Engine<'_> {
             if row.is_fifo() || row.single_slot || row.project != plan.project {
                 return refuse(WorkflowRefusal::Invalid);
             }
-            self.check_job_room(queue).or_else(reject)?;
+            self.check_control_room(queue).or_else(reject)?;
             names.insert(row.name.clone());
         }
         let added = new
@@ -147,7 +147,7 @@ impl Engine<'_> {
     fn job_with_key(&self, id: WorkflowId, job: &NewJob) -> Option<JobId> {
         self.tables
             .index
-            .records
+            .steps
             .keys
             .get(&(id, job.step, job.key?))
             .copied()
@@ -192,14 +192,14 @@ impl Engine<'_> {
             group,
         };
         let position = self.append_moved(job.queue, name, None, job.block);
-        let controls = Job {
+        let controls = Controls {
             tag: id_tag(record.message),
             sent: record.sent,
             due,
             follows: is_held,
-            ..Job::default()
+            ..Controls::default()
         };
-        self.add_jobs(position, &[controls], false);
+        self.add_controls(position, &[controls], false);
         let member = Member {
             workflow: id,
             step: job.step,

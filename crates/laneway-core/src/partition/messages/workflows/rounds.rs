@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::index::{OPEN, Pending};
-use crate::messages::workflows::{JobEnd, JobId, Phase, StepState, WorkflowId};
+use crate::messages::jobs::{JobEnd, JobId};
+use crate::messages::workflows::{Phase, StepState, WorkflowId};
 use crate::messages::{DeliveryState, MessageKey, Position};
 use crate::partition::messages::Engine;
 
@@ -13,13 +14,13 @@ impl Engine<'_> {
     pub(in crate::partition::messages) fn run_round(&mut self, mut budget: usize) {
         let now = self.now.wall;
         while budget > 0 {
-            let index = &self.tables.index.records;
+            let (index, jobs) = (&self.tables.index.steps, &self.tables.index.jobs);
             let done = if let Some(&(id, step)) = index.unfinished.first() {
                 self.finish_step(id, step, budget)
             } else if let Some(&(_, id)) = index.deadlines.first().filter(|first| first.0 <= now) {
                 self.pass_workflow_deadline(id);
                 1
-            } else if let Some(&(_, id)) = index.expiring.first().filter(|first| first.0 <= now) {
+            } else if let Some(&(_, id)) = jobs.expiring.first().filter(|first| first.0 <= now) {
                 self.remove_record(id);
                 1
             } else {
@@ -42,7 +43,7 @@ impl Engine<'_> {
         let jobs: Vec<_> = self
             .tables
             .index
-            .records
+            .steps
             .pending(id, step, kinds)
             .take(budget)
             .collect();
@@ -90,10 +91,15 @@ impl Engine<'_> {
 
     /// Times a workflow out, or removes one row of an expired one.
     fn pass_workflow_deadline(&mut self, id: WorkflowId) {
-        let (workflow, index) = (&self.tables.workflows[&id], &mut self.tables.index.records);
+        let (workflow, index) = (&self.tables.workflows[&id], &mut self.tables.index);
         if workflow.ended.is_none() {
             self.cancel_workflow(id);
-        } else if let Some((_, &job)) = index.members.range((id, 0, 0)..=(id, u8::MAX, u32::MAX)).next() {
+        } else if let Some((_, &job)) = index
+            .steps
+            .members
+            .range((id, 0, 0)..=(id, u8::MAX, u32::MAX))
+            .next()
+        {
             self.remove_record(job);
         } else {
             index.set_workflow(id, workflow, false);

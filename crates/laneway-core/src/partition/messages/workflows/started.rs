@@ -4,19 +4,20 @@
 
 use std::collections::BTreeMap;
 
-use super::index::adjust;
 use crate::ids::{LaneId, Offset};
-use crate::messages::workflows::{JobRecord, JobState, StepCounts, WorkflowId};
+use crate::messages::jobs::{JobRecord, JobState};
+use crate::messages::workflows::{StepCounts, WorkflowId};
 use crate::messages::{Delivery, DeliveryState, Position};
 use crate::partition::messages::MessageTables;
 use crate::partition::messages::edit::search;
+use crate::partition::messages::jobs::index::adjust;
 use crate::time::WallTime;
 
-pub(super) type Pages = BTreeMap<Position, Vec<Delivery>>;
+pub(crate) type Pages = BTreeMap<Position, Vec<Delivery>>;
 
 /// What a message's delivery record says about its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Activity {
+pub(crate) enum Activity {
     Ready,
     Running,
     Waiting,
@@ -26,7 +27,7 @@ pub(super) enum Activity {
 
 impl Activity {
     /// A deleted message equals one without a record, so that dropping its record changes no counter.
-    pub(super) fn of(delivery: Option<&Delivery>) -> Self {
+    pub(crate) fn of(delivery: Option<&Delivery>) -> Self {
         let Some(delivery) = delivery else {
             return Self::Ready;
         };
@@ -41,7 +42,7 @@ impl Activity {
         Self::of(search(deliveries, offset).ok().map(|at| &deliveries[at]))
     }
 
-    pub(super) fn state(self, now: WallTime) -> JobState {
+    pub(crate) fn state(self, now: WallTime) -> JobState {
         match self {
             Self::Running => JobState::Running,
             Self::Ready => JobState::Ready,
@@ -107,8 +108,9 @@ impl MessageTables {
     /// Call it before editing a page, and pass the result to [`Self::recount_page`]. `None` if no counter can
     /// change.
     pub(in crate::partition::messages) fn page_activity(&self, page: Position) -> Option<PageActivity> {
-        let (index, lane) = (&self.index.records, page..=Position::end_of(page.lane));
-        let has_jobs = !index.started.counts.is_empty() && index.by_position.range(lane).next().is_some();
+        let (index, lane) = (&self.index, page..=Position::end_of(page.lane));
+        let has_jobs =
+            !index.steps.started.counts.is_empty() && index.jobs.by_position.range(lane).next().is_some();
         has_jobs.then(|| PageActivity::of(deliveries(&self.pages, page)))
     }
 
@@ -123,8 +125,8 @@ impl MessageTables {
         for (offset, from, to) in to_ready.chain(from_ready) {
             let job = self.job_id(Position { offset, ..page });
             if let Some(key) = job.and_then(|id| step_lane(&self.records[&id])) {
-                self.index.records.started.count(key, from, false);
-                self.index.records.started.count(key, to, true);
+                self.index.steps.started.count(key, from, false);
+                self.index.steps.started.count(key, to, true);
             }
         }
     }
@@ -132,7 +134,7 @@ impl MessageTables {
     /// Adds a step's started jobs. It visits the step's lanes, and the due times whose jobs are yet to be
     /// released.
     pub(super) fn count_started(&self, id: WorkflowId, step: u8, now: WallTime, counts: &mut StepCounts) {
-        let started = &self.index.records.started;
+        let started = &self.index.steps.started;
         let first = ((id, step, LaneId(0)), Activity::Ready);
         let last = ((id, step, LaneId(u64::MAX)), Activity::Waiting);
         let mut add = |state: JobState, jobs: u64| {

@@ -26,8 +26,8 @@ pub(super) fn decision(plan: &StepPlan, steps: &[(StepState, WallTime)]) -> Step
 
 impl Engine<'_> {
     /// Ends the steps that have no open job, and decides those that waited for them.
-    pub(super) fn decide(&mut self, id: WorkflowId) {
-        let (workflow, index) = (&self.tables.workflows[&id], &self.tables.index.records);
+    pub(crate) fn decide(&mut self, id: WorkflowId) {
+        let (workflow, index) = (&self.tables.workflows[&id], &self.tables.index.steps);
         if workflow.ended.is_some() {
             return;
         }

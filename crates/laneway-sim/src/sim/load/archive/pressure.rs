@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::join;
 use laneway_node::TransactRequest;
-use laneway_node::internal::Job;
+use laneway_node::internal::Outgoing;
 use laneway_node::internal::state::{MessageOp, MessageOpAction, StateRequest};
 use laneway_node::messages::{
     DEFAULT_PROJECT, NewMessage, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest,
@@ -151,17 +151,17 @@ async fn check_empty(broker: &mut SimBroker, queue: &str) -> Checked {
 }
 
 /// A job with a record, in a FIFO group of its own.
-fn job(name: &str) -> (NewMessage, Job) {
+fn job(name: &str) -> Outgoing {
     let message = NewMessage {
         body: name.to_owned().into(),
         group_id: Some(name.to_owned()),
         ..NewMessage::default()
     };
-    let job = Job {
+    Outgoing {
+        message,
         keep_seconds: Some(KEEP_SECONDS),
-        ..Job::default()
-    };
-    (message, job)
+        ..Outgoing::default()
+    }
 }
 
 /// Adds the jobs that were acknowledged to `owed`. Returns whether one was rejected for lack of memory.
@@ -169,7 +169,7 @@ async fn send(client: &mut Client, count: u32, owed: &mut BTreeSet<Bytes>) -> bo
     let names: Vec<_> = (0..count).map(|_| client.request_id()).collect();
     let batch = names.iter().map(|name| job(name)).collect();
     let sent = client.broker.on_queue(SOURCE, None, async |api, queue, key| {
-        api.send_jobs(queue, batch, key).await
+        api.send_outgoing(queue, batch, key).await
     });
     let mut errors = Vec::new();
     match sent.await {

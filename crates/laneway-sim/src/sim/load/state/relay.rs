@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join3;
 use laneway_core::internal::state::{Action, Key, Kind};
-use laneway_node::internal::Job;
+use laneway_node::internal::Controls;
 use laneway_node::internal::state::{Aborted, MessageOp, MessageOpAction, StateRequest};
 use laneway_node::messages::{DEFAULT_PROJECT, NewMessage, QueueRef, ReceiveRequest};
 use laneway_node::{PushItem, TransactRequest};
@@ -218,7 +218,7 @@ fn check_jobs(jobs: &Copies, arrived: &BTreeMap<(String, u64), String>) -> Check
 fn send(queue: &str, message: NewMessage) -> MessageOp {
     MessageOp {
         queue: QueueRef::new(DEFAULT_PROJECT, queue),
-        action: MessageOpAction::Send(Box::new((message, Job::default()))),
+        action: MessageOpAction::Send(Box::new((message, Controls::default()).into())),
     }
 }
 

@@ -1,34 +1,34 @@
 //! Job controls. Every command also checks that the indexes follow from the rows.
 
 use super::*;
-use crate::messages::jobs::*;
+use crate::messages::controls::*;
 use crate::messages::limits::{Limit, Rate};
 use crate::messages::metadata::Flag;
 
 const ACK: SettleAction = SettleAction::Ack;
 
-fn unique(on_duplicate: OnDuplicate) -> JobItem {
-    JobItem {
+fn unique(on_duplicate: OnDuplicate) -> ControlItem {
+    ControlItem {
         seed: 9,
         unique: Some(on_duplicate),
-        ..JobItem::default()
+        ..ControlItem::default()
     }
 }
 
-fn later(seconds: u32) -> JobItem {
-    JobItem {
+fn later(seconds: u32) -> ControlItem {
+    ControlItem {
         seed: seconds.into(),
         due: Some(Due::AfterSeconds(seconds)),
-        ..JobItem::default()
+        ..ControlItem::default()
     }
 }
 
 impl Driver {
-    fn job(&mut self, operation: JobOperation) -> MessageReply {
-        self.run(SOURCE, Operation::Job(operation))
+    fn job(&mut self, operation: ControlOp) -> MessageReply {
+        self.run(SOURCE, Operation::Control(operation))
     }
 
-    fn send_job(&mut self, job: JobItem) -> Sent {
+    fn send_job(&mut self, job: ControlItem) -> Sent {
         let lane = SendLane {
             slot: Slot(7),
             group: job.due.map_or("", |_| SCHEDULED_GROUP).into(),
@@ -40,7 +40,7 @@ impl Driver {
             idempotency: None,
             lanes: vec![lane],
         };
-        match self.job(JobOperation::Send(send, vec![job])) {
+        match self.controls_at(ControlOp::Send(send, vec![job])) {
             MessageReply::Sent(sent) => sent[0],
             other => panic!("{other:?}"),
         }
@@ -48,7 +48,7 @@ impl Driver {
 
     fn requeue(&mut self, from: Position, to: RequeueTo) -> MessageReply {
         let (tag, sent, block) = (from.offset.0, WallTime(0), Block::default());
-        self.job(JobOperation::Requeue(vec![Requeue {
+        self.controls_at(ControlOp::Requeue(vec![Requeue {
             from,
             tag,
             sent,
@@ -92,7 +92,7 @@ impl Driver {
             debt_us: 0,
         };
         let receive = self.receive_request(100);
-        match self.job(JobOperation::Receive(receive, grant)) {
+        match self.controls_at(ControlOp::Receive(receive, grant)) {
             MessageReply::Received(received) => Ok(offsets(&received.messages)),
             MessageReply::Rejected(rejection) => Err(rejection),
             other => panic!("{other:?}"),
@@ -138,11 +138,11 @@ fn released_message_is_found_by_its_tag_until_it_is_gone() {
     let at = driver.tables().find_tag(SOURCE, 0).unwrap();
     let leased = driver.receive(SOURCE, 1);
     assert_eq!(
-        driver.job(JobOperation::Cancel(at)),
+        driver.controls_at(ControlOp::Cancel(at)),
         MessageReply::Changed(vec![Err(Unchanged::InFlight)])
     );
     driver.settle(&leased, NACK).unwrap();
-    driver.job(JobOperation::Cancel(at));
+    driver.controls_at(ControlOp::Cancel(at));
     assert_eq!(
         (driver.tables().find_tag(SOURCE, 0), driver.counts(SOURCE)),
         (None, [0; 3])
@@ -176,15 +176,15 @@ fn expired_message_is_never_delivered_but_one_in_flight_may_finish() {
         let mut driver = Driver::new(QueueType::Standard);
         driver.patch(|patch| patch.set_flag(Flag::DeadLetterOnExpiry, moves));
         for seed in 0..3 {
-            driver.send_job(JobItem {
+            driver.send_job(ControlItem {
                 seed,
                 ttl_ms: Some(5000),
-                ..JobItem::default()
+                ..ControlItem::default()
             });
         }
         let leased = driver.receive(SOURCE, 2);
         driver.pass(5);
-        driver.job(JobOperation::Expire);
+        driver.controls_at(ControlOp::Expire);
         driver.settle(&leased[..1], ACK).unwrap();
         driver.settle(&leased[1..], NACK).unwrap();
         assert_eq!(driver.receive(SOURCE, 9), []);
@@ -195,7 +195,7 @@ fn expired_message_is_never_delivered_but_one_in_flight_may_finish() {
         );
         assert_eq!(
             (
-                driver.tables().job_queue(SOURCE).expired,
+                driver.tables().control_state(SOURCE).expired,
                 driver.tables().next_due()
             ),
             (2, None)
@@ -216,7 +216,7 @@ fn receive_needs_the_latest_dispatchers_grant_and_keeps_to_its_priority() {
         MessageReply::Rejected(Rejection::Outdated)
     );
     for epoch in [2, 1] {
-        driver.job(JobOperation::Fence(FencingToken {
+        driver.controls_at(ControlOp::Fence(FencingToken {
             epoch,
             ..FencingToken::default()
         }));
@@ -289,17 +289,17 @@ fn source_sends_each_sequence_number_once_and_deleting_the_queue_leaves_no_rows(
     });
     driver.send("key", &[0]);
     driver.receive(SOURCE, 1);
-    driver.send_job(JobItem {
+    driver.send_job(ControlItem {
         ttl_ms: Some(1),
         ..later(9)
     });
-    driver.job(JobOperation::Fence(FencingToken::default()));
+    driver.controls_at(ControlOp::Fence(FencingToken::default()));
     let duplicates = [5, 5, 4, 6].map(|sequence| {
         let once = Some(Once { source: 1, sequence });
         driver
-            .send_job(JobItem {
+            .send_job(ControlItem {
                 once,
-                ..JobItem::default()
+                ..ControlItem::default()
             })
             .duplicate
     });
@@ -321,14 +321,14 @@ fn replacement_runs_at_its_own_time_while_its_predecessor_backs_off() {
         let is_due = driver
             .tables()
             .has_superseded(SOURCE, driver.machine.stamps().wall);
-        driver.job(JobOperation::Supersede);
+        driver.controls_at(ControlOp::Supersede);
         (is_due, driver.release_due().len(), driver.counts(SOURCE))
     };
     driver.send_job(unique(OnDuplicate::Replace));
     let running = driver.receive(SOURCE, 1);
     driver.send_job(unique(OnDuplicate::Replace));
     assert_eq!(supersede(&mut driver), (false, 0, [0, 1, 1]), "in flight");
-    driver.send_job(JobItem {
+    driver.send_job(ControlItem {
         due: Some(Due::AfterSeconds(10)),
         ..unique(OnDuplicate::Replace)
     });

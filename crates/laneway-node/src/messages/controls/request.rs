@@ -1,7 +1,7 @@
 //! The job controls of one message, as a sender asks for them.
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::{Due, Flag, JobOperation, Once, PRIORITY_MAX};
+use laneway_core::internal::controls::{ControlOp, Due, Flag, Once, PRIORITY_MAX};
 use laneway_core::messages::{AdminAction, Operation, QueueAction};
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
@@ -11,16 +11,15 @@ use tokio::time::timeout_at;
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::idempotency::hash64;
 use crate::messages::leader::Apply;
-use crate::messages::{
-    Attribute, DeadLetterInfo, Error, Messages, NewMessage, Queue, QueuePatch, WallTime, validate,
-};
+use crate::messages::send::Outgoing;
+use crate::messages::{Attribute, DeadLetterInfo, Error, Messages, Queue, QueuePatch, WallTime, validate};
 
 /// How far ahead a message can be due.
 const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
 
 /// The job controls of a message to send. All need feature level 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Job {
+pub struct Controls {
     pub due: Option<Due>,
     pub priority: u8,
     pub unique: Option<Unique>,
@@ -35,10 +34,6 @@ pub struct Job {
     /// With the time 0 it failed when it is appended, so that each lane stays in the order of failures.
     #[serde(skip)]
     pub dead_letter: Option<Box<DeadLetterInfo>>,
-    /// Keeps a record of the message until this long after its end. Needs feature level 4. It is hashed
-    /// separately, so that a send without it hashes as it did in 0.3.
-    #[serde(skip)]
-    pub keep_seconds: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -55,28 +50,26 @@ pub(in crate::messages) fn tenant_hash(tenant: &str) -> u64 {
 impl Messages {
     /// Whether a send would accept the message.
     #[doc(hidden)]
-    pub fn check_job(&self, queue: &Queue, message: &NewMessage, job: &Job) -> Result<(), Error> {
-        self.check_controls(queue, message, job)?;
-        validate::message(queue, message, self.attribute_prefix())
+    pub fn check_outgoing(&self, queue: &Queue, outgoing: &Outgoing) -> Result<(), Error> {
+        self.check_controls(queue, outgoing)?;
+        validate::message(queue, &outgoing.message, self.attribute_prefix())
     }
 
-    pub(in crate::messages) fn check_controls(
-        &self,
-        queue: &Queue,
-        message: &NewMessage,
-        job: &Job,
-    ) -> Result<(), Error> {
-        validate::range("priority", u32::from(job.priority), 0..=PRIORITY_MAX.into())?;
-        let ttl_seconds = job
+    pub(crate) fn check_controls(&self, queue: &Queue, outgoing: &Outgoing) -> Result<(), Error> {
+        let (message, controls) = (&outgoing.message, &outgoing.controls);
+        validate::range("priority", u32::from(controls.priority), 0..=PRIORITY_MAX.into())?;
+        let ttl_seconds = controls
             .ttl_ms
             .map(|ms| u32::try_from(ms.div_ceil(1000)).unwrap_or(u32::MAX));
         validate::range("ttl", ttl_seconds, 1..=DELAY_SECONDS_MAX)?;
-        validate::range("keep", job.keep_seconds, validate::KEEP_SECONDS)?;
-        job.due.map_or(Ok(()), |due| self.check_due(due))?;
-        if queue.is_fifo() && job.priority > 0 {
+        validate::range("keep", outgoing.keep_seconds, validate::KEEP_SECONDS)?;
+        controls.due.map_or(Ok(()), |due| self.check_due(due))?;
+        if queue.is_fifo() && controls.priority > 0 {
             return Err(Error::invalid("priority applies only to standard queues"));
         }
-        let Some(unique) = &job.unique else { return Ok(()) };
+        let Some(unique) = &controls.unique else {
+            return Ok(());
+        };
         if queue.is_fifo() {
             return Err(Error::invalid("uniqueKey applies only to standard queues"));
         }
@@ -103,17 +96,17 @@ impl Messages {
 
     /// Whether the cluster's feature level allows job controls.
     #[doc(hidden)]
-    pub fn has_jobs(&self) -> bool {
+    pub fn has_controls(&self) -> bool {
         self.router.feature_level() >= FeatureLevel::RELEASE_0_3
     }
 
     /// Rejects job controls below feature level 3.
     #[doc(hidden)]
-    pub async fn require_jobs(&self, feature: &str) -> Result<(), RequestError> {
+    pub async fn require_controls(&self, feature: &str) -> Result<(), RequestError> {
         Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_3, feature)).await
     }
 
-    /// [`Self::require_jobs`] for the errors of message queues, which have no code for a conflict.
+    /// [`Self::require_controls`] for the errors of message queues, which have no code for a conflict.
     pub(in crate::messages) async fn check_level(&self, feature: &str) -> Result<(), Error> {
         self.check_level_at(FeatureLevel::RELEASE_0_3, feature).await
     }
@@ -153,7 +146,7 @@ impl Messages {
     /// Removes the sequence numbers of a source that has ended. An error only leaves a small row behind.
     #[doc(hidden)]
     pub async fn forget_source(&self, queue: &Queue, source: u128) {
-        let forget = Apply::new(queue, None, Operation::Job(JobOperation::ForgetSource(source)));
+        let forget = Apply::new(queue, None, Operation::Control(ControlOp::ForgetSource(source)));
         Box::pin(
             self.router
                 .on_each_partition(|route| self.apply(route, forget.clone())),

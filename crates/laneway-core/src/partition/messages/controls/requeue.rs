@@ -3,7 +3,7 @@
 
 use crate::history::HistoryKey;
 use crate::ids::QueueId;
-use crate::messages::jobs::{Job, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged};
+use crate::messages::controls::{Controls, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged};
 use crate::messages::{DeliveryState, LaneName, Position};
 use crate::partition::messages::Engine;
 use crate::time::WallTime;
@@ -27,17 +27,17 @@ impl Engine<'_> {
             source: None,
             group,
         };
-        let job = Job {
+        let row = Controls {
             tag: copy.tag,
             sent: copy.sent,
             due,
-            ..self.take_job(copy.from).unwrap_or_default()
+            ..self.take_controls(copy.from).unwrap_or_default()
         };
         let history = self.histories().take(HistoryKey::of_message(copy.from));
         let id = self.detach_job(copy.from, queue);
         self.edit_messages(&[copy.from], |_, record| record.state = DeliveryState::Done);
         let position = self.append_moved(queue, name, None, copy.block);
-        self.add_jobs(position, &[job], true);
+        self.add_controls(position, &[row], true);
         self.resume_job(id, position);
         if let Some(history) = history {
             self.histories().put(HistoryKey::of_message(position), history);

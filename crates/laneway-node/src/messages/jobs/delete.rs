@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::workflows::{DeleteRecords, RecordFilter};
+use laneway_core::internal::jobs::{DeleteRecords, RecordFilter};
 use laneway_core::messages::{MessageCommand, MessageReply};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
 use super::errors::failed;
-use super::read::Response;
+use super::records::Response;
 use crate::api::RequestError;
 use crate::messages::leader::Leader;
 use crate::messages::{Error, Messages};

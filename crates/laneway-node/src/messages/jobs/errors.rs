@@ -10,11 +10,11 @@ fn error(class: ErrorClass, code: &'static str, message: impl Into<String>) -> R
     RequestError { class, code, message }
 }
 
-pub(super) fn failed(Error { code, message }: Error) -> RequestError {
+pub(crate) fn failed(Error { code, message }: Error) -> RequestError {
     error(code.class(), code.as_str(), message)
 }
 
-pub(super) fn job_not_found() -> RequestError {
+pub(crate) fn job_not_found() -> RequestError {
     error(
         ErrorClass::NotFound,
         "job_not_found",
@@ -22,7 +22,7 @@ pub(super) fn job_not_found() -> RequestError {
     )
 }
 
-pub(super) fn workflow_not_found() -> RequestError {
+pub(crate) fn workflow_not_found() -> RequestError {
     error(
         ErrorClass::NotFound,
         "workflow_not_found",
@@ -30,7 +30,7 @@ pub(super) fn workflow_not_found() -> RequestError {
     )
 }
 
-pub(super) fn step_not_found() -> RequestError {
+pub(crate) fn step_not_found() -> RequestError {
     error(
         ErrorClass::NotFound,
         "step_not_found",
@@ -39,7 +39,7 @@ pub(super) fn step_not_found() -> RequestError {
 }
 
 /// For the failed read after a change, whose own error would say that nothing was done.
-pub(super) fn done_but_unread(cause: RequestError) -> RequestError {
+pub(crate) fn done_but_unread(cause: RequestError) -> RequestError {
     if cause.class == ErrorClass::NotFound {
         return cause;
     }
@@ -50,7 +50,7 @@ pub(super) fn done_but_unread(cause: RequestError) -> RequestError {
     failed(Error::new(ErrorCode::OutcomeUnknown, message))
 }
 
-pub(super) fn refused(refusal: WorkflowRefusal) -> RequestError {
+pub(crate) fn refused(refusal: WorkflowRefusal) -> RequestError {
     failed(match refusal {
         WorkflowRefusal::NotFound => return workflow_not_found(),
         WorkflowRefusal::Succeeded => {

@@ -77,7 +77,7 @@ impl Wait {
 
 /// The job controls of a queue, in one partition or in all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobCounts {
+pub struct ControlCounts {
     pub scheduled: u64,
     pub expired: u64,
     /// Visible messages and those in flight, for each priority that has any.
@@ -90,9 +90,9 @@ pub struct JobCounts {
     debt_us: u64,
 }
 
-impl JobCounts {
+impl ControlCounts {
     fn of(tables: &MessageTables, now: Stamps, queue: QueueId) -> Self {
-        let (all, state) = (tables.counts(queue), tables.job_queue(queue));
+        let (all, state) = (tables.counts(queue), tables.control_state(queue));
         let (mut priorities, mut rest) = (BTreeMap::new(), (all.visible, all.in_flight));
         for (priority, counts) in tables.priority_counts(queue) {
             priorities.insert(priority, (counts.visible, counts.in_flight));
@@ -148,7 +148,7 @@ impl JobCounts {
 
 /// The job controls of a peeked message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobState {
+pub struct ControlView {
     pub priority: u8,
     pub unique_key: Option<String>,
     pub due: Option<WallTime>,
@@ -156,17 +156,19 @@ pub struct JobState {
     pub waits_for: Option<Wait>,
 }
 
-impl JobState {
+impl ControlView {
     /// What the message's partition knows. `None` if it does not have the message.
     fn of(tables: &MessageTables, now: Stamps, queue: QueueId, at: Position) -> Option<Self> {
-        let (row, message, job) = (
+        let (row, message, controls) = (
             tables.queue(queue)?,
             tables.message_at(queue, at)?,
-            tables.job(at),
+            tables.controls_at(at),
         );
         let head = || tables.messages_from(Position::start_of(at.lane)).next();
         let (due, waits_for) = match (message.due(), message.state()) {
-            _ if job.is_some_and(|job| job.follows) => (job.map(|job| job.due), Some(Wait::UniqueKey)),
+            _ if controls.is_some_and(|controls| controls.follows) => {
+                (controls.map(|controls| controls.due), Some(Wait::UniqueKey))
+            }
             (Some(due), _) => (Some(due), Some(Wait::Time)),
             (None, DeliveryState::Delayed(until)) => {
                 let due = WallTime(now.wall.0 + until.0.saturating_sub(now.lease.0));
@@ -188,7 +190,7 @@ impl JobState {
         };
         Some(Self {
             due,
-            expires: job.and_then(|job| job.expires()),
+            expires: controls.and_then(|controls| controls.expires()),
             waits_for,
             ..Self::default()
         })
@@ -198,12 +200,12 @@ impl JobState {
 impl Messages {
     /// The job counts of each queue. Empty below feature level 3.
     #[doc(hidden)]
-    pub async fn job_counts(&self, queues: &[Arc<Queue>]) -> Result<Vec<JobCounts>, Error> {
-        if !self.has_jobs() || queues.is_empty() {
+    pub async fn control_counts(&self, queues: &[Arc<Queue>]) -> Result<Vec<ControlCounts>, Error> {
+        if !self.has_controls() || queues.is_empty() {
             return Ok(Vec::new());
         }
-        let mut sums = vec![JobCounts::default(); queues.len()];
-        let count = CountJobs(queues.iter().map(|queue| queue.queue_id()).collect());
+        let mut sums = vec![ControlCounts::default(); queues.len()];
+        let count = CountControls(queues.iter().map(|queue| queue.queue_id()).collect());
         for shares in Box::pin(self.router.ask_all(count)).await? {
             sums.iter_mut()
                 .zip(shares)
@@ -217,12 +219,12 @@ impl Messages {
 
     /// Like [`Self::peek`], with each message's job controls.
     #[doc(hidden)]
-    pub async fn peek_jobs(
+    pub async fn peek_controls(
         &self,
         queue: &QueueRef,
         state: Option<MessageState>,
         page: &PageRequest,
-    ) -> Result<Page<(PeekedMessage, JobState)>, Error> {
+    ) -> Result<Page<(PeekedMessage, ControlView)>, Error> {
         let (queue, Page { items, next_cursor }) = self.peek_stored(queue, state, page).await?;
         let items = items
             .into_iter()
@@ -236,12 +238,12 @@ impl Messages {
         &self,
         queue: &Queue,
         items: Vec<(Position, PeekedMessage)>,
-    ) -> Result<Vec<(PeekedMessage, JobState)>, RequestError> {
-        let (mut states, mut counts) = (BTreeMap::new(), JobCounts::default());
-        if self.has_jobs() && !items.is_empty() {
+    ) -> Result<Vec<(PeekedMessage, ControlView)>, RequestError> {
+        let (mut states, mut counts) = (BTreeMap::new(), ControlCounts::default());
+        if self.has_controls() && !items.is_empty() {
             let positions = items.iter().map(|(position, _)| *position).collect();
             for (share, found) in
-                Box::pin(self.router.ask_all(ExplainJobs(queue.queue_id(), positions))).await?
+                Box::pin(self.router.ask_all(ExplainControls(queue.queue_id(), positions))).await?
             {
                 counts.add(share);
                 states.extend(found);
@@ -257,7 +259,7 @@ impl Messages {
             let Header {
                 priority, unique_key, ..
             } = self.show(&mut peeked.message);
-            let mut state = JobState {
+            let mut state = ControlView {
                 priority,
                 unique_key,
                 ..states.remove(&position).unwrap_or_default()
@@ -316,11 +318,11 @@ impl Throttling {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct CountJobs(Vec<QueueId>);
+pub(crate) struct CountControls(Vec<QueueId>);
 
-impl AtLeader for CountJobs {
+impl AtLeader for CountControls {
     const WRITES: bool = false;
-    type Answer = Vec<JobCounts>;
+    type Answer = Vec<ControlCounts>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let (leader, mut all) = (Leader::new(replicas, replicas.own_partition(group)?)?, Vec::new());
@@ -329,7 +331,7 @@ impl AtLeader for CountJobs {
             let counts = leader.query(move |tables, now| {
                 queues
                     .into_iter()
-                    .map(|queue| JobCounts::of(tables, now, queue))
+                    .map(|queue| ControlCounts::of(tables, now, queue))
                     .collect::<Vec<_>>()
             });
             all.extend(counts.await?);
@@ -340,18 +342,18 @@ impl AtLeader for CountJobs {
 
 /// Describes those of the messages that a partition has. It follows a scan, which has confirmed the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ExplainJobs(QueueId, Vec<Position>);
+pub(crate) struct ExplainControls(QueueId, Vec<Position>);
 
-impl AtLeader for ExplainJobs {
+impl AtLeader for ExplainControls {
     const WRITES: bool = false;
-    type Answer = (JobCounts, Vec<(Position, JobState)>);
+    type Answer = (ControlCounts, Vec<(Position, ControlView)>);
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let (leader, Self(queue, positions)) = (Leader::new(replicas, replicas.own_partition(group)?)?, self);
         let found = leader.query(move |tables, now| {
-            let describe = |at| Some((at, JobState::of(tables, now, queue, at)?));
+            let describe = |at| Some((at, ControlView::of(tables, now, queue, at)?));
             (
-                JobCounts::of(tables, now, queue),
+                ControlCounts::of(tables, now, queue),
                 positions.into_iter().filter_map(describe).collect(),
             )
         });

@@ -1,57 +1,34 @@
-//! The records of jobs as a leader reads them, and the part of one that travels with a delivery.
+//! Reading and cancelling one job. All reads are linearizable.
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
+use futures_util::future::{BoxFuture, join_all};
+use laneway_core::ids::{LaneId, Offset, PartitionId};
+use laneway_core::internal::jobs::{JobId, JobView};
 use laneway_core::internal::state::value_lane;
-use laneway_core::internal::workflows::{JobId, JobView, WorkflowId};
-use laneway_core::messages::Received;
+use laneway_core::internal::workflows::{WorkflowCommand, WorkflowRefusal};
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
-use laneway_storage::codec;
 use laneway_storage::payload::StoredMessage;
 use serde::{Deserialize, Serialize};
 
-use super::header::HEADER_NAME;
-use super::leader::Leader;
-use super::payloads::Stored;
-use super::{Attribute, Messages, ReceivedMessage};
+use super::errors::{done_but_unread, job_not_found, refused};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::budget;
+use crate::messages::Messages;
+use crate::messages::leader::Leader;
+use crate::messages::send::Accepted;
 use crate::routing::AtLeader;
 
 pub const RESULT_BYTES_MAX: usize = 64 << 10;
 pub const PROGRESS_BYTES_MAX: usize = 4 << 10;
 
 /// About what a job takes of a response, without its values and its error.
-pub(super) const JOB_BYTES: usize = 512;
+pub(crate) const JOB_BYTES: usize = 512;
 
-/// A received message, with its job if it is one.
-pub type Delivered = (ReceivedMessage, Option<JobContext>);
+/// Room for one job or one workflow.
+pub(crate) const RECORD_BYTES: u64 = (JOB_BYTES + RESULT_BYTES_MAX + PROGRESS_BYTES_MAX) as u64;
 
-/// What a worker is told of the job that it runs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobContext {
-    pub id: JobId,
-    pub workflow: Option<WorkflowId>,
-    pub step: Option<String>,
-    pub progress: Option<Bytes>,
-}
-
-impl JobContext {
-    /// It travels to the gateway behind the header, under the same reserved name but with a type. It is never
-    /// stored.
-    fn to_attribute(&self) -> Attribute {
-        Attribute {
-            name: HEADER_NAME.to_owned(),
-            data_type: Some(String::new()),
-            value: codec::encode(self).into(),
-        }
-    }
-
-    pub(super) fn take(attributes: &mut Vec<Attribute>) -> Option<Self> {
-        let attribute = attributes.pop_if(|last| last.data_type.is_some() && last.name == HEADER_NAME)?;
-        codec::decode(&attribute.value).ok()
-    }
-}
+pub(crate) type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobStatus {
@@ -61,7 +38,7 @@ pub struct JobStatus {
 }
 
 impl JobStatus {
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let values: usize = self.progress.iter().chain(&self.result).map(Bytes::len).sum();
         (JOB_BYTES + values + self.job.record.error.as_deref().map_or(0, str::len)) as u64
     }
@@ -69,7 +46,7 @@ impl JobStatus {
 
 impl Leader<'_> {
     /// Reads the jobs' results and progress, and stops after the job that reaches `bytes_max`.
-    pub(super) async fn with_values(
+    pub(crate) async fn with_values(
         &self,
         jobs: Vec<JobView>,
         bytes_max: u64,
@@ -89,51 +66,6 @@ impl Leader<'_> {
         };
         let message = "a job's result or progress was replaced before it could be read; retry";
         found.ok_or_else(|| RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message))
-    }
-
-    /// Gives each leased job its context, and leaves out those that were cancelled since the lease.
-    pub(super) async fn add_contexts(
-        &self,
-        queue: QueueId,
-        received: &Received,
-        stored: &mut [Option<Stored>],
-    ) -> Result<(), RequestError> {
-        let mut tagged = Vec::new();
-        for (at, (leased, stored)) in received.messages.iter().zip(&*stored).enumerate() {
-            if stored.as_ref().is_some_and(Stored::is_job) {
-                tagged.push((at, leased.receipt.position));
-            }
-        }
-        let found = self.query(move |tables, now| {
-            let (mut gone, mut indexes, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
-            for (at, position) in tagged {
-                let id = tables.job_id_at(queue, position);
-                if let Some(job) = id.and_then(|id| tables.job_view(id, now.wall)) {
-                    indexes.push(at);
-                    jobs.push(job);
-                } else if tables.message_at(queue, position).is_none() {
-                    gone.push(at);
-                }
-            }
-            (gone, indexes, jobs)
-        });
-        let (gone, indexes, jobs) = found.await?;
-        for at in gone {
-            stored[at] = None;
-        }
-        let jobs = self.with_values(jobs, u64::MAX).await?;
-        for (at, JobStatus { job, progress, .. }) in indexes.into_iter().zip(jobs) {
-            let context = JobContext {
-                id: job.id,
-                workflow: job.record.member.map(|member| member.workflow),
-                step: job.step,
-                progress,
-            };
-            if let Some(stored) = &mut stored[at] {
-                stored.envelope.attributes.push(context.to_attribute());
-            }
-        }
-        Ok(())
     }
 }
 
@@ -170,7 +102,7 @@ fn read_values<E>(
 
 /// A linearizable read of a job of this project.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadJob(pub(super) String, pub(super) JobId);
+pub(crate) struct ReadJob(pub(crate) String, pub(crate) JobId);
 
 impl AtLeader for ReadJob {
     const WRITES: bool = false;
@@ -204,19 +136,75 @@ impl AtLeader for HasJob {
     }
 }
 
+#[doc(hidden)]
 impl Messages {
-    /// Those of the ids of duplicates whose first message is no job. The send has succeeded, so an id that
-    /// cannot be checked is not among them.
-    pub(crate) async fn missing_jobs(&self, ids: Vec<JobId>) -> Vec<JobId> {
+    /// Reads a job, once it has ended or the wait is over.
+    pub fn job<'a>(
+        &'a self,
+        project: &'a str,
+        id: JobId,
+        wait_seconds: u32,
+        stop: BoxFuture<'a, ()>,
+    ) -> Response<'a, JobStatus> {
+        let read = move || -> Response<'a, (JobStatus, bool)> {
+            Box::pin(async move {
+                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
+                let status = self.read_job(project, id).await?;
+                let has_ended = status.job.record.end.is_some();
+                grant.keep(if has_ended { status.bytes() } else { 0 });
+                Ok((status, has_ended))
+            })
+        };
+        Box::pin(self.until_ended((id.slot(), id.0), wait_seconds, stop, read))
+    }
+
+    /// Removes the job's message, also in flight, and returns the job afterwards.
+    pub fn cancel_job<'a>(&'a self, project: &'a str, id: JobId) -> Response<'a, JobStatus> {
+        Box::pin(async move {
+            self.read_job(project, id).await?;
+            match self.cancel(WorkflowCommand::CancelJob(id)).await? {
+                None => self.read_job(project, id).await.map_err(done_but_unread),
+                Some(WorkflowRefusal::NotFound) => Err(job_not_found()),
+                Some(refusal) => Err(refused(refusal)),
+            }
+        })
+    }
+
+    pub(crate) async fn require_records(&self) -> Result<(), RequestError> {
+        Box::pin(
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_4, "a job or workflow"),
+        )
+        .await
+    }
+
+    pub(crate) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {
+        self.require_records().await?;
+        let found = self
+            .router
+            .at_slot(id.slot(), ReadJob(project.to_owned(), id))
+            .await?;
+        let mut status = found.ok_or_else(job_not_found)?;
+        self.open_values(&mut status)?;
+        Ok(status)
+    }
+
+    pub(crate) fn open_values(&self, job: &mut JobStatus) -> Result<(), RequestError> {
+        let mut values = job.progress.iter_mut().chain(&mut job.result);
+        values.try_for_each(|value| self.keyring.open_body(value))
+    }
+
+    /// Takes the job's id from each duplicate whose first message is no job. The send has succeeded, so an id
+    /// that cannot be checked stays.
+    pub(crate) async fn confirm_duplicates(&self, all: Vec<&mut Accepted>) {
         let mut calls = Vec::new();
-        for id in &ids {
-            calls.push(self.router.at_slot(id.slot(), HasJob(*id)));
+        for Accepted { job, .. } in all.into_iter().filter(|it| it.is_duplicate_job()) {
+            calls.extend(job.map(|id| async move {
+                if self.router.at_slot(id.slot(), HasJob(id)).await == Ok(false) {
+                    *job = None;
+                }
+            }));
         }
-        let found = join_all(calls).await;
-        let missing = ids
-            .into_iter()
-            .zip(found)
-            .filter(|(_, found)| *found == Ok(false));
-        missing.map(|(id, _)| id).collect()
+        join_all(calls).await;
     }
 }

@@ -1,4 +1,4 @@
-use laneway_core::internal::jobs::Rate;
+use laneway_core::internal::controls::Rate;
 
 use super::*;
 

@@ -3,8 +3,8 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ids::{MessageId, Offset, QueueId};
-use crate::messages::jobs::{
-    JOBS_MAX, Job, JobItem, MovedKey, OnDuplicate, Once, SCHEDULED_GROUP, SlotKey, id_tag,
+use crate::messages::controls::{
+    CONTROLLED_MAX, ControlItem, Controls, MovedKey, OnDuplicate, Once, SCHEDULED_GROUP, SlotKey, id_tag,
 };
 use crate::messages::{
     DEDUP_WINDOW_SECONDS, DeliveryState, MessageKey, Position, Rejection, SendBatch, SendItem, SendLane,
@@ -22,47 +22,47 @@ fn tag(sent: WallTime, seed: u128) -> u64 {
 }
 
 impl Engine<'_> {
-    pub(super) fn send_jobs(
+    pub(super) fn send_controlled(
         &mut self,
         queue: QueueId,
         send: SendBatch,
-        items: &[JobItem],
+        items: &[ControlItem],
         keeps: &[Option<u32>],
     ) -> Result<Vec<Sent>, Rejection> {
         self.check_send(queue, &send)?;
-        self.check_job_room(queue)?;
+        self.check_control_room(queue)?;
         self.check_record_room(keeps.iter().flatten().count())?;
-        Ok(self.store_jobs(queue, send, items, keeps))
+        Ok(self.store_controlled(queue, send, items, keeps))
     }
 
-    pub(in crate::partition::messages) fn check_job_room(&self, queue: QueueId) -> Result<(), Rejection> {
+    pub(in crate::partition::messages) fn check_control_room(&self, queue: QueueId) -> Result<(), Rejection> {
         let index = &self.tables.index.queues[&queue];
-        if index.counts.tracked + index.jobs.rows >= JOBS_MAX {
-            return Err(Rejection::JobsFull);
+        if index.counts.tracked + index.controls.rows >= CONTROLLED_MAX {
+            return Err(Rejection::ControlsFull);
         }
         Ok(())
     }
 
     /// Stores a send that was checked. `keeps` may be empty if no item is a job.
-    pub(in crate::partition::messages) fn store_jobs(
+    pub(in crate::partition::messages) fn store_controlled(
         &mut self,
         queue: QueueId,
         mut send: SendBatch,
-        mut items: &[JobItem],
+        mut items: &[ControlItem],
         keeps: &[Option<u32>],
     ) -> Vec<Sent> {
         let count: usize = send.lanes.iter().map(|lane| lane.items.len()).sum();
-        assert_eq!(count, items.len(), "one job item for each item of a send");
+        assert_eq!(count, items.len(), "one control item for each item of a send");
         self.bind_key(queue, &send);
         let mut results = Vec::with_capacity(count);
         for lane in &mut send.lanes {
-            let jobs = items.split_off(..lane.items.len()).expect("counted above");
+            let asked = items.split_off(..lane.items.len()).expect("counted above");
             let keeps = keeps.get(results.len()..).unwrap_or_default();
-            if let ([item], [job]) = (&lane.items[..], jobs)
+            if let ([item], [row]) = (&lane.items[..], asked)
                 && item.known.is_none()
             {
                 let item = *item;
-                let sent = self.send_one(queue, lane, job, keeps.first().copied().flatten());
+                let sent = self.send_one(queue, lane, row, keeps.first().copied().flatten());
                 // The row has the time of the original, which must be recent enough for it to outlast the
                 // retries.
                 if sent.wall.plus_seconds(DEDUP_WINDOW_SECONDS) > self.now.wall {
@@ -73,11 +73,13 @@ impl Engine<'_> {
                 let new = lane
                     .items
                     .iter()
-                    .zip(jobs)
+                    .zip(asked)
                     .filter(|(item, _)| item.known.is_none());
-                let rows: Vec<_> = new.map(|(item, job)| self.new_job(queue, item, job)).collect();
-                self.add_jobs(first, &rows, false);
-                self.keep_jobs(first, &lane.items, jobs, keeps);
+                let rows: Vec<_> = new
+                    .map(|(item, row)| self.new_controls(queue, item, row))
+                    .collect();
+                self.add_controls(first, &rows, false);
+                self.keep_jobs(first, &lane.items, asked, keeps);
             }
         }
         results
@@ -88,35 +90,41 @@ impl Engine<'_> {
         &mut self,
         mut position: Position,
         items: &[SendItem],
-        jobs: &[JobItem],
+        rows: &[ControlItem],
         keeps: &[Option<u32>],
     ) {
-        let all = items.iter().zip(jobs).zip(keeps);
-        for ((_, job), keep) in all.filter(|((item, _), _)| item.known.is_none()) {
+        let all = items.iter().zip(rows).zip(keeps);
+        for ((_, row), keep) in all.filter(|((item, _), _)| item.known.is_none()) {
             if let Some(seconds) = keep {
-                self.keep_job(position, (self.now.wall, job.seed), *seconds);
+                self.keep_job(position, (self.now.wall, row.seed), *seconds);
             }
             position = position.successor();
         }
     }
 
-    fn new_job(&self, queue: QueueId, item: &SendItem, job: &JobItem) -> Job {
+    fn new_controls(&self, queue: QueueId, item: &SendItem, row: &ControlItem) -> Controls {
         let now = self.now.wall;
         let default_delay = self.tables.queues[&queue].queue.settings.delay_seconds;
         let after_delay = now.plus_seconds(item.delay_seconds.unwrap_or(default_delay).into());
-        Job {
-            tag: tag(now, job.seed),
+        Controls {
+            tag: tag(now, row.seed),
             sent: now,
-            due: job.due.map_or(after_delay, |due| due.resolve(now)),
-            unique: job.unique.map(|_| job.seed),
-            ttl_ms: job.ttl_ms,
-            ..Job::default()
+            due: row.due.map_or(after_delay, |due| due.resolve(now)),
+            unique: row.unique.map(|_| row.seed),
+            ttl_ms: row.ttl_ms,
+            ..Controls::default()
         }
     }
 
     /// Stores the only item of a lane, unless its source or unique key makes it a duplicate.
-    fn send_one(&mut self, queue: QueueId, lane: &mut SendLane, item: &JobItem, keep: Option<u32>) -> Sent {
-        let mut job = self.new_job(queue, &lane.items[0], item);
+    fn send_one(
+        &mut self,
+        queue: QueueId,
+        lane: &mut SendLane,
+        item: &ControlItem,
+        keep: Option<u32>,
+    ) -> Sent {
+        let mut row = self.new_controls(queue, &lane.items[0], item);
         let sent = |offset, wall, duplicate| Sent {
             offset,
             wall,
@@ -128,33 +136,33 @@ impl Engine<'_> {
         {
             return sent(Offset(0), self.now.wall, true);
         }
-        let holders = job
+        let holders = row
             .unique
             .map_or_else(Vec::new, |key| self.tables.holders(queue, key));
         assert!(holders.len() <= 2, "{holders:?} have one unique key");
         let mut is_replacement = false;
-        if let Some(&(position, last)) = holders.iter().max_by_key(|(_, job)| job.follows) {
+        if let Some(&(position, last)) = holders.iter().max_by_key(|(_, row)| row.follows) {
             if item.unique != Some(OnDuplicate::Replace) {
                 return sent(position.offset, last.sent, true);
             }
             is_replacement = self.tables.idle_message(queue, position).is_ok();
             if is_replacement {
-                self.take_job(position);
+                self.take_controls(position);
                 self.edit_messages(&[position], |_, record| record.state = DeliveryState::Done);
-                (job.tag, job.sent) = (last.tag, last.sent);
+                (row.tag, row.sent) = (last.tag, last.sent);
             }
-            job.follows = holders.len() > usize::from(is_replacement);
+            row.follows = holders.len() > usize::from(is_replacement);
         }
-        if job.follows {
+        if row.follows {
             SCHEDULED_GROUP.clone_into(&mut lane.group);
             lane.items[0].delay_seconds = Some(0);
         }
         let position = self.store(queue, lane).expect("the item is new");
-        self.add_jobs(position, &[job], false);
+        self.add_controls(position, &[row], false);
         if let Some(seconds) = keep {
-            self.keep_job(position, (job.sent, item.seed), seconds);
+            self.keep_job(position, (row.sent, item.seed), seconds);
         }
-        sent(position.offset, job.sent, is_replacement)
+        sent(position.offset, row.sent, is_replacement)
     }
 
     /// Returns whether the sequence number is new.
@@ -195,13 +203,13 @@ impl Engine<'_> {
             return;
         };
         let sent = sent.unwrap_or(self.now.wall);
-        let job = Job {
+        let row = Controls {
             tag: tag(sent, key),
             sent,
             due: self.now.wall,
             unique: Some(key),
-            ..Job::default()
+            ..Controls::default()
         };
-        self.put_job(position, job);
+        self.put_controls(position, row);
     }
 }

@@ -1,7 +1,7 @@
 //! Expiring messages by their time to live, and moving expired messages to the dead-letter queue.
 
 use crate::ids::QueueId;
-use crate::messages::jobs::{Job, REASON_EXPIRED};
+use crate::messages::controls::{Controls, REASON_EXPIRED};
 use crate::messages::metadata::Flag;
 use crate::messages::{DeliveryState, ExpiredPrefix, Position};
 use crate::partition::messages::{Engine, MessageTables};
@@ -21,18 +21,18 @@ impl MessageTables {
 }
 
 impl Engine<'_> {
-    pub(super) fn expire_jobs(&mut self, queue: QueueId) {
+    pub(super) fn expire_by_ttl(&mut self, queue: QueueId) {
         let now = self.now.wall;
-        let checks = self.tables.index.queues[&queue].jobs.checks.iter();
+        let checks = self.tables.index.queues[&queue].controls.checks.iter();
         let due = checks.take_while(|(check, _)| *check <= now).take(MESSAGES_MAX);
         let mut positions: Vec<_> = due.map(|(_, position)| *position).collect();
         positions.sort_unstable();
         self.expire_messages(queue, positions.clone());
         // A message in flight may finish. It expires if it comes back.
         for position in positions {
-            if let Some(&job) = self.tables.jobs.get(&position) {
+            if let Some(&row) = self.tables.controls.get(&position) {
                 let check = Some(now.plus_seconds(1));
-                self.put_job(position, Job { check, ..job });
+                self.put_controls(position, Controls { check, ..row });
             }
         }
     }
@@ -44,7 +44,7 @@ impl Engine<'_> {
         positions: &[Position],
     ) -> bool {
         let is_overdue = |at: &&Position| {
-            let expires = self.tables.jobs.get(at).and_then(Job::expires);
+            let expires = self.tables.controls.get(at).and_then(Controls::expires);
             expires.is_some_and(|expires| expires <= self.now.wall)
         };
         let overdue: Vec<_> = positions.iter().filter(is_overdue).copied().collect();
@@ -121,7 +121,7 @@ impl Engine<'_> {
 
     fn count_expired(&mut self, queue: QueueId, count: u64) {
         if count > 0 {
-            self.job_queue_mut(queue).expired += count;
+            self.control_state_mut(queue).expired += count;
         }
     }
 }

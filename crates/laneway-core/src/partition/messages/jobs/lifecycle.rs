@@ -2,8 +2,9 @@
 
 use crate::command::Block;
 use crate::ids::{MessageId, QueueId};
-use crate::messages::jobs::JobOperation;
-use crate::messages::workflows::{JobEnd, JobId, JobRecord, Phase, RECORDS_MAX};
+use crate::messages::controls::ControlOp;
+use crate::messages::jobs::{JobEnd, JobId, JobRecord, RECORDS_MAX};
+use crate::messages::workflows::Phase;
 use crate::messages::{
     Delivery, MessageReply, Operation, Position, Rejection, Settle, SettleAction, uuid_v7,
 };
@@ -13,16 +14,16 @@ use crate::time::WallTime;
 
 impl JobEnd {
     /// How a job ends whose message the operation deletes.
-    pub(in crate::partition::messages) fn of(operation: &Operation) -> Self {
+    pub(crate) fn of(operation: &Operation) -> Self {
         match operation {
-            Operation::Settle(_) | Operation::Job(JobOperation::Report(..)) => Self::Succeeded,
+            Operation::Settle(_) | Operation::Control(ControlOp::Report(..)) => Self::Succeeded,
             Operation::Receive(_)
             | Operation::Expire(_)
-            | Operation::Job(
-                JobOperation::Receive(..)
-                | JobOperation::Expire
-                | JobOperation::Retention(_)
-                | JobOperation::SettleExpired(_),
+            | Operation::Control(
+                ControlOp::Receive(..)
+                | ControlOp::Expire
+                | ControlOp::Retention(_)
+                | ControlOp::SettleExpired(_),
             ) => Self::Expired,
             Operation::Send(_)
             | Operation::Purge
@@ -35,13 +36,13 @@ impl JobEnd {
             | Operation::FinishBatch(_)
             | Operation::Transfer(_)
             | Operation::Intervene(_)
-            | Operation::Job(_) => Self::Cancelled,
+            | Operation::Control(_) => Self::Cancelled,
         }
     }
 }
 
 impl Engine<'_> {
-    pub(in crate::partition::messages) fn check_record_room(&self, added: usize) -> Result<(), Rejection> {
+    pub(crate) fn check_record_room(&self, added: usize) -> Result<(), Rejection> {
         if added > 0 && self.tables.record_count() + added > RECORDS_MAX {
             return Err(Rejection::RecordsFull);
         }
@@ -49,7 +50,7 @@ impl Engine<'_> {
     }
 
     /// The record of a message that is being sent, without its place.
-    pub(super) fn new_record(&self, queue: QueueId, sent: WallTime, seed: u128) -> JobRecord {
+    pub(crate) fn new_record(&self, queue: QueueId, sent: WallTime, seed: u128) -> JobRecord {
         let row = &self.tables.queues[&queue].queue;
         JobRecord {
             queue,
@@ -71,12 +72,7 @@ impl Engine<'_> {
 
     /// Makes a new message a job. A replacement has the id of the message that it replaces, so it starts that
     /// job again.
-    pub(in crate::partition::messages) fn keep_job(
-        &mut self,
-        position: Position,
-        (sent, seed): (WallTime, u128),
-        keep_seconds: u32,
-    ) {
+    pub(crate) fn keep_job(&mut self, position: Position, (sent, seed): (WallTime, u128), keep_seconds: u32) {
         let queue = self.tables.lanes[&position.lane].queue;
         let record = JobRecord {
             keep_seconds,
@@ -93,7 +89,7 @@ impl Engine<'_> {
     }
 
     /// Records that a job's message has left its queue, or that its dead letter has.
-    pub(in crate::partition::messages) fn end_job(&mut self, id: JobId, end: JobEnd, last: Option<Delivery>) {
+    pub(crate) fn end_job(&mut self, id: JobId, end: JobEnd, last: Option<Delivery>) {
         let (record, now) = (&self.tables.records[&id], self.now.wall);
         let workflow = record
             .member
@@ -121,18 +117,14 @@ impl Engine<'_> {
     }
 
     /// Ends a job whose message is in a purged or deleted queue.
-    pub(in crate::partition::messages) fn end_retired_job(&mut self, id: JobId, position: Position) {
+    pub(crate) fn end_retired_job(&mut self, id: JobId, position: Position) {
         let (end, last) = (self.tables.retired_end(position), self.tables.record(position));
         self.end_job(id, end, last.cloned());
     }
 
     /// Lets a job outlive its message, which the caller replaces with a copy before it calls
     /// [`Self::resume_job`].
-    pub(in crate::partition::messages) fn detach_job(
-        &mut self,
-        position: Position,
-        to: QueueId,
-    ) -> Option<JobId> {
+    pub(crate) fn detach_job(&mut self, position: Position, to: QueueId) -> Option<JobId> {
         let id = self.tables.job_id(position)?;
         if self.tables.live_record(id, self.now.wall)?.queue != to {
             return None;
@@ -146,7 +138,7 @@ impl Engine<'_> {
     }
 
     /// Gives a job a message in its own queue again.
-    pub(in crate::partition::messages) fn resume_job(&mut self, id: Option<JobId>, position: Position) {
+    pub(crate) fn resume_job(&mut self, id: Option<JobId>, position: Position) {
         let Some(id) = id else { return };
         self.edit_record(id, |record| {
             (record.position, record.end) = (Some(position), None);
@@ -156,14 +148,14 @@ impl Engine<'_> {
         });
     }
 
-    pub(in crate::partition::messages) fn link_dead_letter(&mut self, id: Option<JobId>, position: Position) {
+    pub(crate) fn link_dead_letter(&mut self, id: Option<JobId>, position: Position) {
         if let Some(id) = id {
             self.edit_record(id, |record| record.position = Some(position));
         }
     }
 
     /// Settles, and stores the values of the receipts that were live.
-    pub(in crate::partition::messages) fn report(
+    pub(crate) fn report(
         &mut self,
         queue: QueueId,
         settle: &Settle,

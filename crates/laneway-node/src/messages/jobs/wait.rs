@@ -18,7 +18,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 impl Messages {
     /// Reads until `read` says that the record has ended, the time is up, or `stop` resolves.
-    pub(super) async fn until_ended<'a, T: Send>(
+    pub(crate) async fn until_ended<'a, T: Send>(
         &'a self,
         (slot, id): (Slot, u128),
         wait_seconds: u32,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::jobs::{Due, JobOperation, Requeue, RequeueTo, Unchanged, id_tag, lane_group};
+use laneway_core::internal::controls::{ControlOp, Due, Requeue, RequeueTo, Unchanged, id_tag, lane_group};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position};
 use laneway_replica::Replicas;
 use laneway_replica::partition::PartitionHandle;
@@ -85,7 +85,7 @@ impl Leader<'_> {
         });
         let (due, expires) = found.await?;
         if expires {
-            self.run(queue, Operation::Job(JobOperation::Expire)).await?;
+            self.run(queue, Operation::Control(ControlOp::Expire)).await?;
         }
         if due.is_empty() {
             return Ok(false);
@@ -107,7 +107,7 @@ impl Leader<'_> {
             sleep(ERROR_PAUSE).await;
             return Ok(false);
         }
-        let command = MessageCommand::on(queue, Operation::Job(JobOperation::Requeue(copies)));
+        let command = MessageCommand::on(queue, Operation::Control(ControlOp::Requeue(copies)));
         self.propose(command, blob.into()).await?;
         Ok(has_more)
     }
@@ -195,7 +195,7 @@ impl AtLeader for ChangeMessage {
                 return Ok(MessageReply::Changed(vec![Err(Unchanged::DeadLetter)]));
             }
             return leader
-                .run(queue, Operation::Job(JobOperation::Cancel(position)))
+                .run(queue, Operation::Control(ControlOp::Cancel(position)))
                 .await;
         };
         replicas.check_disk()?;
@@ -208,7 +208,7 @@ impl AtLeader for ChangeMessage {
         };
         let mut blob = Vec::new();
         let copies = vec![requeue(position, stored, RequeueTo::Later(due), &mut blob)];
-        let command = MessageCommand::on(queue, Operation::Job(JobOperation::Requeue(copies)));
+        let command = MessageCommand::on(queue, Operation::Control(ControlOp::Requeue(copies)));
         leader.propose(command, blob.into()).await
     }
 }

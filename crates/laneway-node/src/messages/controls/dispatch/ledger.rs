@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::{CatalogVersion, PartitionId};
-use laneway_core::internal::jobs::{FencingToken, Grant, Limit};
+use laneway_core::internal::controls::{FencingToken, Grant, Limit};
 use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};

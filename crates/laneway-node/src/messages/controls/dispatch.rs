@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::jobs::{FencingToken, Grant, JobOperation};
+use laneway_core::internal::controls::{ControlOp, FencingToken, Grant};
 use laneway_core::messages::{Operation, Rejection};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
@@ -28,9 +28,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use self::ledger::{Ledger, Question, Status, Verdict, Wanted};
 use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
+use crate::messages::jobs::context::Delivered;
 use crate::messages::leader::Leader;
 use crate::messages::lease::{GrantedLease, Lease};
-use crate::messages::{Error, ErrorCode, Messages, Queue, ReceivedMessage};
+use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{AtLeader, Route, RouteTable};
 
 /// The longest that one call waits for a limit. A long poll then calls again.
@@ -60,7 +61,7 @@ pub(crate) enum Outcome {
 }
 
 /// `None` if nothing was leased.
-pub(in crate::messages) type Dispatched = (Option<Vec<ReceivedMessage>>, Outcome);
+pub(in crate::messages) type Dispatched = (Option<Vec<Delivered>>, Outcome);
 
 #[derive(Debug, Default)]
 pub(in crate::messages) struct Dispatchers(Mutex<BTreeMap<QueueId, Arc<Dispatcher>>>);
@@ -429,12 +430,12 @@ impl AtLeader for Survey {
         let leader = Leader::at_version(replicas, group, version).await?;
         if let Some(token) = fence {
             leader
-                .run(queue, Operation::Job(JobOperation::Fence(token)))
+                .run(queue, Operation::Control(ControlOp::Fence(token)))
                 .await?;
         }
         let status = leader.partition.look_linear(move |running| {
             let tables = running.machine.messages();
-            let (state, counts) = (tables.job_queue(queue), tables.counts(queue));
+            let (state, counts) = (tables.control_state(queue), tables.counts(queue));
             Status {
                 fence: state.fence,
                 in_flight: counts.in_flight,

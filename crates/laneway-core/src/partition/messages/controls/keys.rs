@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::keys_of;
 use crate::ids::{LaneId, QueueId};
-use crate::messages::jobs::{KeyRate, SlotKey};
+use crate::messages::controls::{KeyRate, SlotKey};
 use crate::messages::limits::Limit;
 use crate::messages::{MessageKey, MessageLane, Position, Queue};
 use crate::partition::messages::index::{PageSummary, rekey, set_member};

@@ -1,7 +1,7 @@
 //! Job controls: replacements, and limits while a partition is down.
 
 use laneway_core::ids::Slot;
-use laneway_node::internal::{Job, Limit, Rate, Unique};
+use laneway_node::internal::{Controls, Limit, Rate, Unique};
 
 use super::*;
 use crate::three::Cluster;
@@ -15,11 +15,13 @@ async fn replacement_does_not_wait_for_the_backoff_of_its_predecessor() {
             key: "k".to_owned(),
             replaces: true,
         });
-        let job = Job {
+        let controls = Controls {
             unique,
-            ..Job::default()
+            ..Controls::default()
         };
-        let sent = q.api.send_jobs(&q.queue, vec![(numbered(number), job)], None);
+        let sent = q
+            .api
+            .send_outgoing(&q.queue, vec![(numbered(number), controls).into()], None);
         sent.await.unwrap().remove(0).unwrap();
     };
     replace(1).await;

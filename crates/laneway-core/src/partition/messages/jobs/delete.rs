@@ -1,6 +1,7 @@
 //! Finding finished records, and deleting them before their `keep` has passed.
 
-use crate::messages::workflows::{DeleteRecords, JobId, JobRecord, RecordFilter, RecordKind, WorkflowId};
+use crate::messages::jobs::{DeleteRecords, JobId, JobRecord, RecordFilter, RecordKind};
+use crate::messages::workflows::WorkflowId;
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;
 
@@ -77,7 +78,7 @@ impl MessageTables {
 
 impl Engine<'_> {
     /// Checks each record again, because a job may have been replayed or replaced since the leader chose it.
-    pub(in crate::partition::messages) fn delete_records(&mut self, command: &DeleteRecords) {
+    pub(crate) fn delete_records(&mut self, command: &DeleteRecords) {
         for &id in &command.ids {
             match command.kind {
                 RecordKind::Job => self.delete_job(JobId(id), command.age_seconds),

@@ -1,0 +1,103 @@
+//! What a worker is told of the job that it receives.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use laneway_core::ids::QueueId;
+use laneway_core::internal::jobs::JobId;
+use laneway_core::internal::workflows::WorkflowId;
+use laneway_core::messages::Received;
+use laneway_storage::codec;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::records::JobStatus;
+use crate::api::RequestError;
+use crate::messages::header::HEADER_NAME;
+use crate::messages::leader::Leader;
+use crate::messages::payloads::Stored;
+use crate::messages::{Attribute, ReceivedMessage};
+
+/// A received message, with its job if it is one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivered {
+    pub received: ReceivedMessage,
+    pub job: Option<JobContext>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobContext {
+    pub id: JobId,
+    pub workflow: Option<WorkflowId>,
+    pub step: Option<String>,
+    pub progress: Option<Bytes>,
+}
+
+/// Peers of 0.4 know only the message, so its encoding carries the job as a last attribute with a reserved name.
+impl Serialize for Delivered {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Some(job) = &self.job else {
+            return self.received.serialize(serializer);
+        };
+        let mut received = self.received.clone();
+        received.message.attributes.push(Attribute {
+            name: HEADER_NAME.to_owned(),
+            data_type: Some(String::new()),
+            value: codec::encode(job).into(),
+        });
+        received.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Delivered {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut received = ReceivedMessage::deserialize(deserializer)?;
+        let attributes = &mut received.message.attributes;
+        let last = attributes.pop_if(|last| last.data_type.is_some() && last.name == HEADER_NAME);
+        let job = last.and_then(|last| codec::decode(&last.value).ok());
+        Ok(Self { received, job })
+    }
+}
+
+impl Leader<'_> {
+    /// The contexts of the leased jobs by index. It removes the jobs that were cancelled since the lease.
+    pub(crate) async fn contexts(
+        &self,
+        queue: QueueId,
+        received: &Received,
+        stored: &mut [Option<Stored>],
+    ) -> Result<BTreeMap<usize, JobContext>, RequestError> {
+        let mut tagged = Vec::new();
+        for (at, (leased, stored)) in received.messages.iter().zip(&*stored).enumerate() {
+            if stored.as_ref().is_some_and(Stored::is_job) {
+                tagged.push((at, leased.receipt.position));
+            }
+        }
+        let found = self.query(move |tables, now| {
+            let (mut gone, mut indexes, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
+            for (at, position) in tagged {
+                let id = tables.job_id_at(queue, position);
+                if let Some(job) = id.and_then(|id| tables.job_view(id, now.wall)) {
+                    indexes.push(at);
+                    jobs.push(job);
+                } else if tables.message_at(queue, position).is_none() {
+                    gone.push(at);
+                }
+            }
+            (gone, indexes, jobs)
+        });
+        let (gone, indexes, jobs) = found.await?;
+        for at in gone {
+            stored[at] = None;
+        }
+        let jobs = self.with_values(jobs, u64::MAX).await?;
+        let contexts = jobs
+            .into_iter()
+            .map(|JobStatus { job, progress, .. }| JobContext {
+                id: job.id,
+                workflow: job.record.member.map(|member| member.workflow),
+                step: job.step,
+                progress,
+            });
+        Ok(indexes.into_iter().zip(contexts).collect())
+    }
+}

@@ -1,0 +1,93 @@
+//! The messages that a receive has leased, from their lease until a client has them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::messages::controls::dispatch::Outcome;
+use crate::messages::header::Header;
+use crate::messages::jobs::context::Delivered;
+use crate::messages::lease::Lease;
+use crate::messages::{Error, Messages, Queue};
+use crate::routing::{RouteError, Target};
+
+/// Who leases a batch.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    Partition(Target),
+    /// With how long it may wait for a limit.
+    Dispatcher(Duration),
+}
+
+/// Messages leased in one partition. Those still in it when it is dropped are released.
+pub(super) struct Batch {
+    pub(super) owner: Messages,
+    pub(super) queue: Arc<Queue>,
+    pub(super) lease: Lease,
+    pub(super) messages: Vec<Delivered>,
+}
+
+impl Batch {
+    pub(super) async fn fill(
+        mut self,
+        source: Source,
+    ) -> Result<(Option<Self>, Option<Outcome>), RouteError<Error>> {
+        let Messages { router, replicas, .. } = &self.owner;
+        let (leased, outcome) = match source {
+            Source::Partition(target) => {
+                let leased = router.at_target(&**replicas, Instant::now(), target, self.lease);
+                (leased.await.map_err(|error| error.map(Error::from))??, None)
+            }
+            Source::Dispatcher(wait) => {
+                let (leased, outcome) = Box::pin(self.owner.dispatch(&self.queue, self.lease, wait)).await?;
+                (leased, Some(outcome))
+            }
+        };
+        let Some(messages) = leased else {
+            return Ok((None, outcome));
+        };
+        self.messages = messages;
+        self.open()?;
+        Ok((Some(self), outcome))
+    }
+
+    /// Decrypts the messages. From one that this node cannot decrypt on, they are released, which costs them
+    /// no attempt.
+    fn open(&mut self) -> Result<(), Error> {
+        for at in 0..self.messages.len() {
+            let Delivered { received, job } = &mut self.messages[at];
+            let message = &mut received.message;
+            Header::take(&mut message.attributes);
+            let progress = job.as_mut().and_then(|job| job.progress.as_mut());
+            let opened = progress.map_or(Ok(()), |progress| self.owner.keyring.open_body(progress));
+            if let Err(error) = opened.and_then(|()| self.owner.keyring.open_body(&mut message.body)) {
+                drop(Self {
+                    owner: self.owner.clone(),
+                    queue: Arc::clone(&self.queue),
+                    lease: self.lease,
+                    messages: self.messages.split_off(at),
+                });
+                return if at == 0 { Err(error.into()) } else { Ok(()) };
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        if self.messages.is_empty() || self.lease.replay_key.is_some() {
+            return;
+        }
+        let receipts = self.messages.iter().map(|it| it.received.receipt).collect();
+        let (owner, queue, lenient) = (
+            self.owner.clone(),
+            Arc::clone(&self.queue),
+            self.lease.expires_at_once,
+        );
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { owner.release_undelivered(&queue, receipts, lenient).await });
+        }
+    }
+}
