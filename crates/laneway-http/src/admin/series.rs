@@ -245,7 +245,7 @@ pub(super) fn tasks(page: &mut Page, node: &Node) {
     for (task, stats) in node.background().stats() {
         let labels = [("task", task.name())];
         page.add_all(&labels, &[
-            ("task_failures_total", stats.failures, "Rounds of a background task that failed, and its panics."),
+            ("task_failures_total", stats.failures, "Errors and panics of a background task."),
             ("task_panics_total", stats.panics, "Panics of a background task. It is restarted after each."),
         ]);
         if let Some(at) = stats.last_success {
