@@ -295,6 +295,9 @@ impl Node {
                 self.inner.replicas.data_dir.display()
             ));
         }
+        if let Some(reason) = self.inner.router.peers.as_ref().and_then(|peers| peers.failure()) {
+            return Some(format!("{reason}: restart the node"));
+        }
         let error = self.inner.replicas.wal.failure()?;
         Some(format!(
             "{error}: everything acknowledged is on disk; fix the disk and restart"

@@ -1,4 +1,6 @@
-//! Changes the membership of a group that is not running, without consensus. Calls block.
+//! Changes the membership of a stopped group without consensus, by writing straight to its log in the WAL.
+//!
+//! A recovery from a lost quorum and a restore use this to make one replica the only voter. Calls block.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -70,7 +72,8 @@ pub fn stored_term(wal: &Wal, group: PartitionId) -> io::Result<u64> {
 
 /// The first checkpoint of a group that starts over with `raft_id` as its only member.
 ///
-/// It is later than [`CheckpointName::forked`], so a replica that a late split creates gets a snapshot.
+/// Its index is higher than that of [`CheckpointName::forked`]. So a replica that another node creates
+/// afterwards, by applying the split, counts as behind and gets a snapshot.
 pub fn sole_voter_checkpoint(raft_id: u64) -> io::Result<CheckpointName> {
     let (index, term, leader) = (2, 0, 0);
     let at = format::log_id((index, term, leader));

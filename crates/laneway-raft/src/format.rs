@@ -214,6 +214,10 @@ fn membership_row(membership: &Membership) -> MembershipRow {
 }
 
 fn membership(row: MembershipRow) -> Result<Membership, FormatError> {
+    if row.voters.iter().any(BTreeSet::is_empty) {
+        let reason = "a set of voters is empty".to_owned();
+        return Err(FormatError::Membership { reason });
+    }
     Membership::new(row.voters, row.members).map_err(|error| FormatError::Membership {
         reason: error.to_string(),
     })

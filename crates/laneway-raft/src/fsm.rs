@@ -1,4 +1,7 @@
-//! The messages that a group sends to its finite state machine (FSM), and the types in them.
+//! The messages that a Raft group sends to its finite state machine (FSM), and the types in them.
+//!
+//! The state machine is the partition's or catalog's actor in `laneway-replica`. It applies the committed
+//! entries, and writes the checkpoints (`docs/internals/snapshots.md`).
 
 use std::fmt;
 
@@ -38,7 +41,8 @@ pub enum FsmMsg {
     /// A snapshot from the leader has replaced the replica's files. The state machine is now stale: it must
     /// stop with its group and be reopened from disk. Entries may still arrive until then.
     SnapshotPlaced,
-    /// The group stopped by itself. Not sent after [`Group::shutdown`](crate::Group::shutdown).
+    /// The group or one of its tasks failed. Call [`Group::shutdown`](crate::Group::shutdown), and open it
+    /// again. Not sent after a shutdown.
     Stopped { reason: String },
 }
 

@@ -1,4 +1,8 @@
-//! [`Group`], the handle of one Raft replica. It opens openraft and starts the tasks around it.
+//! [`Group`], the handle of one Raft replica. It opens openraft on the WAL, and starts four tasks around it:
+//! the proposer, the reader, the leadership watcher and the election timer.
+//!
+//! `fsm` is the channel to the replica's state machine. Checkpoints and held snapshots are described in
+//! `docs/internals/snapshots.md`.
 
 mod error;
 mod follow;
@@ -17,10 +21,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use laneway_storage::wal::{RecoveredPartition, Wal};
-use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
+use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch as latest};
 
@@ -40,13 +46,14 @@ use crate::machine::{KnownCheckpoint, Machine};
 use crate::network::PeerNetwork;
 use crate::peer::{Peers, Registration};
 use crate::snapshot::{Receiver, SnapshotStore};
+use crate::supervise;
 use crate::timers::Timers;
 use crate::types::Types;
 
 /// Longest wait of [`Group::purge`] for the log to be purged on disk.
 pub const PURGE_WAIT_MS_MAX: u64 = 1_000;
 
-/// The wait for the state machine's checkpoint before triggering again. openraft runs one query at a time.
+/// How long [`Group::name_checkpoint`] waits for the state machine's reply before it asks again.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(10);
 
 /// openraft's handle. Its calls go to one task, which the comments in this crate call the *core*.
@@ -72,6 +79,7 @@ struct Inner {
     reads: mpsc::UnboundedSender<oneshot::Sender<Result<u64, ReadIndexError>>>,
     leadership: latest::Receiver<Leadership>,
     watches: Watches,
+    /// Set by a shutdown or the first failure. [`FsmMsg::Stopped`] is not sent after that.
     closing: Arc<AtomicBool>,
     /// The log after a snapshot that is held here is not purged.
     snapshots: Option<Arc<dyn SnapshotStore>>,
@@ -108,34 +116,6 @@ impl Watches {
 impl Drop for Watches {
     fn drop(&mut self) {
         self.close_log();
-    }
-}
-
-/// The group's registration with [`Peers`], and the snapshots that it serves to them.
-struct Endpoint {
-    registration: Option<Registration>,
-    snapshots: Option<Arc<dyn SnapshotStore>>,
-}
-
-impl Endpoint {
-    fn open(
-        raft: &Raft,
-        partition: laneway_core::ids::PartitionId,
-        fsm: &mpsc::UnboundedSender<FsmMsg>,
-        peers: Option<Peers>,
-        snapshots: Option<Arc<dyn SnapshotStore>>,
-        timers: &Arc<Timers>,
-    ) -> Self {
-        let registration = peers.map(|peers| {
-            let receiver = snapshots
-                .clone()
-                .map(|store| Receiver::new(partition, store, peers.clone(), fsm.clone()));
-            peers.register(partition, raft.clone(), receiver, Arc::clone(timers))
-        });
-        Self {
-            registration,
-            snapshots,
-        }
     }
 }
 
@@ -241,21 +221,16 @@ impl Group {
 
             let (mut log, purged) = LogStore::new(wal, options.partition, vote, committed);
             let unsynced = Arc::downgrade(&log.unsynced());
-            let (machine, known) = Machine::new(
-                fsm.clone(),
-                membership,
-                newest,
-                log.unsynced().durable(),
-                snapshots.clone(),
-            );
+            let (machine, known) = Machine::new(fsm.clone(), membership, newest, &log, snapshots.clone());
+            log.checkpoint = known.clone();
             let timers = Timers::new(options, peers.as_ref());
             log.appended = timers.appended.clone();
-            let network = PeerNetwork::new(
-                options.partition,
-                peers.clone(),
-                snapshots.clone(),
-                Arc::clone(&timers),
-            );
+            let network = PeerNetwork {
+                partition: options.partition,
+                peers: peers.clone(),
+                snapshots: snapshots.clone(),
+                timers: Arc::clone(&timers),
+            };
             let build = Raft::build(options.node_id, config, network, log, machine);
             let raft = Box::pin(build).await.map_err(|fatal| OpenError::Replay {
                 reason: fatal.to_string(),
@@ -267,34 +242,60 @@ impl Group {
                 purged,
                 unsynced,
             };
-            let endpoint = Endpoint::open(&raft, options.partition, &fsm, peers, snapshots, &timers);
-            Ok(Self::start(raft, &options, fsm, term, watches, endpoint, timers))
+            Ok(Self::start(raft, fsm, term, watches, peers, snapshots, timers))
         })
     }
 
+    /// Starts the core and the tasks around it. If one fails, the state machine is told, and its owner
+    /// reopens the replica.
     fn start(
         raft: Raft,
-        options: &GroupOptions,
         fsm: mpsc::UnboundedSender<FsmMsg>,
         term: u64,
         watches: Watches,
-        endpoint: Endpoint,
+        peers: Option<Peers>,
+        snapshots: Option<Arc<dyn SnapshotStore>>,
         timers: Arc<Timers>,
     ) -> Self {
+        let GroupOptions {
+            partition, node_id, ..
+        } = timers.options;
+        let registration = peers.map(|peers| {
+            let receiver = |store| Receiver::new(partition, store, peers.clone(), fsm.clone());
+            let receiver = snapshots.clone().map(receiver);
+            peers.register(partition, raft.clone(), receiver, Arc::clone(&timers))
+        });
         let closing = Arc::new(AtomicBool::new(false));
-        let (watcher, leadership) =
-            LeadershipWatcher::new(options.node_id, term, &raft, fsm.clone(), Arc::clone(&closing));
+        let (watcher, leadership) = LeadershipWatcher::new(node_id, term, &raft, fsm.clone());
         let (proposals, inbox) = mpsc::unbounded_channel();
-        let proposer = Proposer::new(raft.clone(), options.node_id, fsm.clone(), leadership.clone());
+        let proposer = Proposer::new(raft.clone(), fsm.clone(), leadership.clone());
         let (reads, read_requests) = mpsc::unbounded_channel();
         let reader = Reader::new(raft.clone(), leadership.clone());
 
+        // Only the first failure is reported, and none after a shutdown.
+        let report = || {
+            let (closing, fsm) = (Arc::clone(&closing), fsm.clone());
+            move |reason| {
+                if !closing.swap(true, Ordering::AcqRel) {
+                    let _ = fsm.send(FsmMsg::Stopped { reason });
+                }
+            }
+        };
+        let (core, log) = (raft.clone(), Weak::clone(&watches.unsynced));
+        // The timers fail only if the core has. The watcher reports that, once the core has surely stopped.
+        let timing = Arc::clone(&timers).run(raft.clone(), log);
+        let timing = timing.then(|_| async move { core.shutdown().await.map_err(|error| error.to_string()) });
+
         raft.run();
-        tokio::spawn(watcher.run());
-        tokio::spawn(proposer.run(inbox, Arc::clone(&timers)));
-        tokio::spawn(reader.run(read_requests));
-        let timer_task = tokio::spawn(Arc::clone(&timers).run(raft.clone(), Weak::clone(&watches.unsynced)));
-        let partition = options.partition;
+        supervise::spawn("leadership watcher", watcher.run().map(Err), report());
+        // These two end only with the last handle.
+        supervise::spawn(
+            "proposer",
+            proposer.run(inbox, Arc::clone(&timers)).map(Ok),
+            report(),
+        );
+        supervise::spawn("reader", reader.run(read_requests).map(Ok), report());
+        let timer_task = supervise::spawn("election timer", timing, report());
         let inner = Inner {
             raft,
             partition,
@@ -304,9 +305,9 @@ impl Group {
             leadership,
             watches,
             closing,
-            snapshots: endpoint.snapshots,
-            registration: Mutex::new(endpoint.registration),
-            timer_task: timer_task.abort_handle(),
+            snapshots,
+            registration: Mutex::new(registration),
+            timer_task,
             timers,
         };
         Self {
@@ -342,8 +343,6 @@ impl Group {
     /// Whether this replica is a member according to its own log. True if there is no membership yet.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        use openraft::async_runtime::watch::WatchReceiver;
-
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let mut members = metrics
@@ -404,9 +403,6 @@ impl Group {
 
     #[must_use]
     pub fn metrics(&self) -> GroupMetrics {
-        use openraft::Instant;
-        use openraft::async_runtime::watch::WatchReceiver;
-
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         GroupMetrics {
@@ -509,7 +505,7 @@ impl Group {
         self.inner.closing.store(true, Ordering::Release);
         self.inner.watches.close_log();
         drop(self.inner.registration.lock().take());
-        if let Err(error) = Box::pin(self.inner.raft.shutdown()).await {
+        if let Err(error) = Box::pin(self.inner.raft.try_shutdown()).await {
             tracing::warn!(partition = %self.inner.partition, %error, "raft group ended with an error");
         }
     }

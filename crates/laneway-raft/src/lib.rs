@@ -13,7 +13,7 @@
 //! * `peer`: the connections between nodes, which all groups share.
 //! * `snapshot`: snapshot transfer (`docs/internals/snapshots.md`).
 //! * `offline`, `force`, `rewind`: edits to the log of a stopped group, for restore and recovery.
-//! * `blocking`, `offload`: keep slow work from delaying other tasks.
+//! * `blocking`, `offload`: keep slow work from delaying other tasks. `supervise`: reports tasks that fail.
 //!
 //! # Invariants
 //!
@@ -48,6 +48,7 @@ mod peer;
 mod responder;
 mod rewind;
 mod snapshot;
+mod supervise;
 mod timers;
 mod types;
 

@@ -1,4 +1,7 @@
 //! Implements openraft's log storage on the group's part of the shared WAL (`docs/internals/wal.md`).
+//!
+//! Appends and truncations go through [`Unsynced`], which keeps entries while the disk is full. A vote is
+//! saved only once it and all earlier entries are durable. `format.rs` defines the stored bytes.
 
 mod unsynced;
 
@@ -7,7 +10,8 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
-use futures_util::stream::{self, Stream, StreamExt};
+use bytes::Bytes;
+use futures_util::stream::{self, Stream};
 use laneway_core::ids::PartitionId;
 use laneway_storage::failpoint;
 use laneway_storage::wal::{Wal, WalEntry, WalError};
@@ -18,7 +22,8 @@ use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::unsynced::{Durable, Unsynced};
 use crate::format;
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::machine::KnownCheckpoint;
+use crate::types::{Entry, EntryBody, LogId, Payload, Types, Vote};
 
 /// Bytes of entries that one read of the WAL asks for; one entry may be larger.
 pub(crate) const READ_BYTES_MAX: u64 = 4 << 20;
@@ -27,9 +32,12 @@ pub(crate) const READ_BYTES_MAX: u64 = 4 << 20;
 pub(crate) struct LogStore {
     reader: LogReader,
     committed: Option<LogId>,
+    /// Publishes the index up to which the log is purged on disk.
     purged: watch::Sender<Option<u64>>,
     /// Publishes the index of each append's last entry, for [`crate::network::Pacing`].
     pub(crate) appended: watch::Sender<Option<u64>>,
+    /// No purge may pass this checkpoint.
+    pub(crate) checkpoint: watch::Receiver<KnownCheckpoint>,
 }
 
 /// Reads entries from the WAL, or from [`Unsynced`] while they wait for disk space.
@@ -63,9 +71,14 @@ impl LogStore {
                 committed,
                 purged,
                 appended: watch::Sender::default(),
+                checkpoint: watch::Sender::default().subscribe(),
             },
             receiver,
         )
+    }
+
+    pub(crate) fn reader(&self) -> LogReader {
+        self.reader.clone()
     }
 
     pub(crate) fn unsynced(&self) -> Arc<Unsynced> {
@@ -91,6 +104,8 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let saved = *self.reader.vote.lock();
+        assert!(Some(*vote) >= saved, "vote {vote} goes back behind {saved:?}");
         let (done, synced) = oneshot::channel();
         let LogReader { wal, partition, .. } = &self.reader;
         failpoint::hit("vote-before-save");
@@ -145,6 +160,11 @@ impl RaftLogStorage<Types> for LogStore {
 
     // Not awaited: a purge that is lost only brings back entries that the checkpoint covers.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
+        let checkpoint = self.checkpoint.borrow().newest.as_ref().map(|name| name.index);
+        assert!(
+            Some(upto.index) <= checkpoint,
+            "purge up to {upto} passes the checkpoint at {checkpoint:?}"
+        );
         let purged = self.purged.clone();
         let done = Box::new(move |result: Result<(), WalError>| {
             if result.is_ok() {
@@ -198,7 +218,7 @@ impl LogReader {
     }
 
     /// The first entries of `range`, at least one unless it is empty.
-    fn read(&self, range: Range<u64>) -> Result<Vec<Entry>, io::Error> {
+    pub(crate) fn read(&self, range: Range<u64>) -> Result<Vec<Entry>, io::Error> {
         if range.is_empty() {
             return Ok(Vec::new());
         }
@@ -213,24 +233,18 @@ impl LogReader {
             .zip(&stored)
             .all(|(index, entry)| entry.index == index);
         if stored.is_empty() || !contiguous {
-            return Err(missing_entries(range));
+            let error = format!(
+                "the log lacks entries from {} up to {}",
+                range.start,
+                range.end - 1
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
         stored
             .into_iter()
             .map(|entry| format::entry(entry).map_err(io::Error::from))
             .collect()
     }
-}
-
-/// The log did not return entries that it should hold.
-#[derive(Debug, thiserror::Error)]
-#[error("the log lacks entries from {} up to {}", .range.start, .range.end.saturating_sub(1))]
-struct MissingEntries {
-    range: Range<u64>,
-}
-
-fn missing_entries(range: Range<u64>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, MissingEntries { range })
 }
 
 fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
@@ -263,6 +277,8 @@ impl RaftLogReader<Types> for LogReader {
         }
     }
 
+    // These are the entries to apply. openraft collects them all first, without a limit on their bytes. So
+    // they come without bodies, which `Machine` reads batch by batch.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -270,34 +286,24 @@ impl RaftLogReader<Types> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let reader = self.clone();
-        let wanted = bounds(&range);
-        let available = self.available(&range);
-        // These are the entries to apply. openraft would skip a missing one, so fail and stop the group.
-        let missing = (available != wanted && wanted.end != u64::MAX).then(|| Err(missing_entries(wanted)));
-        let left = if missing.is_some() { 0..0 } else { available };
-        let start = (reader, left, Vec::new().into_iter());
-        let entries = stream::unfold(start, |(reader, mut left, mut chunk)| async move {
-            if let Some(entry) = chunk.next() {
-                return Some((Ok(entry), (reader, left, chunk)));
+        let (mut left, mut entries) = (bounds(&range), Vec::new());
+        while !left.is_empty() {
+            if !entries.is_empty() {
+                tokio::task::yield_now().await;
             }
-            if left.is_empty() {
-                return None;
-            }
-            match reader.read(left.clone()) {
-                Ok(entries) => {
-                    left.start += u64::try_from(entries.len()).expect("a chunk's length fits u64");
-                    chunk = entries.into_iter();
-                    let first = chunk.next()?;
-                    Some((Ok(first), (reader, left, chunk)))
+            // A missing entry is an error, which stops the group.
+            let Ok(chunk) = self.read(left.clone()).map_err(|error| entries.push(Err(error))) else {
+                break;
+            };
+            for mut entry in chunk {
+                if let Payload::Normal(EntryBody(body)) = &mut entry.payload {
+                    *body = Bytes::new();
                 }
-                Err(error) => {
-                    left.start = left.end; // ends the stream after the error
-                    Some((Err(error), (reader, left, chunk)))
-                }
+                left.start += 1;
+                entries.push(Ok(entry));
             }
-        });
-        stream::iter(missing).chain(entries)
+        }
+        stream::iter(entries)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {

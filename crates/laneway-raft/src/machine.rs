@@ -1,8 +1,13 @@
-//! Implements openraft's `RaftStateMachine` by forwarding to the real state machine over a channel.
+//! Implements openraft's `RaftStateMachine` by forwarding to the real state machine (FSM) over a channel.
+//!
+//! Committed entries go out in batches. What openraft calls a snapshot is only the name of a checkpoint here:
+//! it tells openraft how far the log may be purged. The files are in `docs/internals/snapshots.md`.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use futures_util::stream::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder, SnapshotMeta};
@@ -10,7 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::format;
 use crate::fsm::{CheckpointName, CommittedEntry, CommittedPayload, FsmMsg};
-use crate::log_store::Durable;
+use crate::log_store::{Durable, LogReader, LogStore};
 use crate::snapshot::SnapshotStore;
 use crate::types::{Entry, EntryBody, LeaderId, LogId, Membership, Payload, StoredMembership, Types};
 
@@ -33,7 +38,9 @@ pub(crate) struct Machine {
     fsm: mpsc::UnboundedSender<FsmMsg>,
     applied: Option<LogId>,
     membership: StoredMembership,
+    /// Shared with [`CheckpointQuery`], which updates it.
     known: watch::Sender<KnownCheckpoint>,
+    log: LogReader,
     durable: Durable,
     snapshots: Option<Arc<dyn SnapshotStore>>,
 }
@@ -44,7 +51,7 @@ impl Machine {
         fsm: mpsc::UnboundedSender<FsmMsg>,
         membership: StoredMembership,
         newest: Option<CheckpointName>,
-        durable: Durable,
+        log: &LogStore,
         snapshots: Option<Arc<dyn SnapshotStore>>,
     ) -> (Self, watch::Receiver<KnownCheckpoint>) {
         let applied = newest
@@ -57,11 +64,51 @@ impl Machine {
                 applied,
                 membership,
                 known,
-                durable,
+                log: log.reader(),
+                durable: log.unsynced().durable(),
                 snapshots,
             },
             receiver,
         )
+    }
+
+    async fn apply_all(
+        &mut self,
+        mut committed: impl Stream<Item = io::Result<EntryResponder<Types>>> + Unpin,
+    ) -> io::Result<()> {
+        let mut ended = false;
+        while !ended {
+            let (mut entries, mut responders, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let mut last = self.applied;
+            while bytes < APPLY_BYTES_MAX && entries.len() < APPLY_ENTRIES_MAX {
+                let Some((mut entry, responder)) = committed.try_next().await? else {
+                    ended = true;
+                    break;
+                };
+                let (index, next) = (entry.log_id.index, last.map_or(0, |last| last.index + 1));
+                assert_eq!(index, next, "entries are not applied in sequence");
+                // `LogReader::entries_stream` leaves the bodies out. Only the replay at startup has them.
+                if matches!(&entry.payload, Payload::Normal(EntryBody(body)) if body.is_empty()) {
+                    entry = self.log.read(index..index + 1)?.swap_remove(0);
+                }
+                last = Some(entry.log_id);
+                let entry = self.committed_entry(entry);
+                if let CommittedPayload::Normal(body) = &entry.payload {
+                    bytes += body.len();
+                }
+                entries.push(entry);
+                responders.extend(responder);
+            }
+            if let Some(index) = entries.last().map(|entry| entry.index) {
+                // A quorum of other nodes may have committed the entry before it is durable here. Wait,
+                // because payloads are read from the log, and a checkpoint must not be ahead of it.
+                self.durable.wait_for_index(index).await?;
+                self.apply_batch(entries).await?;
+                self.applied = last;
+                responders.into_iter().for_each(|responder| responder.send(()));
+            }
+        }
+        Ok(())
     }
 
     async fn apply_batch(&mut self, entries: Vec<CommittedEntry>) -> Result<(), io::Error> {
@@ -72,6 +119,7 @@ impl Machine {
         applied.await.map_err(|_| io::Error::other(MachineGone))
     }
 
+    /// Converts the entry, and remembers it if it is a membership.
     fn committed_entry(&mut self, entry: Entry) -> CommittedEntry {
         let (index, term, leader) = format::log_id_parts(&entry.log_id);
         let payload = match entry.payload {
@@ -96,11 +144,6 @@ impl Machine {
 #[error("the state machine failed")]
 struct MachineGone;
 
-/// Snapshots bypass openraft's installation; see [`crate::snapshot`].
-#[derive(Debug, thiserror::Error)]
-#[error("a snapshot is not installed through the group")]
-struct NoInstall;
-
 impl RaftStateMachine<Types> for Machine {
     type SnapshotData = CheckpointName;
     type SnapshotBuilder = CheckpointQuery;
@@ -109,37 +152,13 @@ impl RaftStateMachine<Types> for Machine {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<Strm>(&mut self, mut committed: Strm) -> Result<(), io::Error>
+    async fn apply<Strm>(&mut self, committed: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut ended = false;
-        while !ended {
-            let (mut entries, mut responders, mut bytes) = (Vec::new(), Vec::new(), 0);
-            let mut last = self.applied;
-            while bytes < APPLY_BYTES_MAX && entries.len() < APPLY_ENTRIES_MAX {
-                let Some((entry, responder)) = committed.try_next().await? else {
-                    ended = true;
-                    break;
-                };
-                last = Some(entry.log_id);
-                let entry = self.committed_entry(entry);
-                if let CommittedPayload::Normal(body) = &entry.payload {
-                    bytes += body.len();
-                }
-                entries.push(entry);
-                responders.extend(responder);
-            }
-            if let Some(index) = entries.last().map(|entry| entry.index) {
-                // A quorum of other nodes may have committed the entry before it is durable here. Wait,
-                // because payloads are read from the log, and a checkpoint must not be ahead of it.
-                self.durable.wait_for_index(index).await?;
-                self.apply_batch(entries).await?;
-                self.applied = last;
-                responders.into_iter().for_each(|responder| responder.send(()));
-            }
-        }
-        Ok(())
+        // An error stops the group at once. openraft would notice a panic only at the next commit.
+        let applied = AssertUnwindSafe(self.apply_all(committed)).catch_unwind().await;
+        applied.unwrap_or_else(|_| Err(io::Error::other("applying entries panicked")))
     }
 
     async fn get_snapshot_builder(&mut self) -> CheckpointQuery {
@@ -154,7 +173,8 @@ impl RaftStateMachine<Types> for Machine {
         _meta: &SnapshotMeta<LeaderId, Membership>,
         _snapshot: CheckpointName,
     ) -> Result<(), io::Error> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, NoInstall))
+        // Snapshots bypass openraft: the replica is reopened from their files (`snapshot.rs`).
+        Err(io::Error::other("a snapshot is not installed through the group"))
     }
 
     // Does not ask the state machine, which may be waiting for this group to open. A snapshot held for

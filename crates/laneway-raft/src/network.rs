@@ -7,9 +7,12 @@ mod cadence;
 mod pacing;
 mod pipeline;
 
+use std::fmt::Display;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered, StreamExt};
@@ -35,30 +38,15 @@ type Request = AppendEntriesRequest<Types>;
 /// One request, then the stream `S`.
 type Prefixed<S> = stream::Chain<stream::Iter<std::array::IntoIter<Request, 1>>, S>;
 type Failure = RPCError<Types>;
+type Voted = Result<VoteResponse<Types>, Failure>;
 type Appended = Result<AppendResult<Types>, Failure>;
 
 /// Creates the links of one group.
 pub(crate) struct PeerNetwork {
-    partition: PartitionId,
-    peers: Option<Peers>,
-    snapshots: Option<Arc<dyn SnapshotStore>>,
-    timers: Arc<Timers>,
-}
-
-impl PeerNetwork {
-    pub(crate) fn new(
-        partition: PartitionId,
-        peers: Option<Peers>,
-        snapshots: Option<Arc<dyn SnapshotStore>>,
-        timers: Arc<Timers>,
-    ) -> Self {
-        Self {
-            partition,
-            peers,
-            snapshots,
-            timers,
-        }
-    }
+    pub(crate) partition: PartitionId,
+    pub(crate) peers: Option<Peers>,
+    pub(crate) snapshots: Option<Arc<dyn SnapshotStore>>,
+    pub(crate) timers: Arc<Timers>,
 }
 
 impl RaftNetworkFactory<Types> for PeerNetwork {
@@ -85,24 +73,11 @@ pub(crate) struct PeerLink {
     timers: Arc<Timers>,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("group {partition} cannot reach peer {peer:#018x}: this node has no peers")]
-struct NoPeers {
-    partition: PartitionId,
-    peer: u64,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("the response of peer {peer:#018x} is malformed: {reason}")]
-struct Malformed {
-    peer: u64,
-    reason: String,
-}
-
-fn failure(error: &PeerCallError) -> Failure {
+/// openraft backs off after `Unreachable`, and retries sooner after a `NetworkError`.
+fn failure(error: PeerCallError) -> Failure {
     match error {
-        PeerCallError::NotConnected { .. } | PeerCallError::Refused { .. } => Unreachable::new(error).into(),
-        PeerCallError::NoAnswer { .. } => NetworkError::new(error).into(),
+        PeerCallError::NotConnected { .. } | PeerCallError::Refused { .. } => Unreachable::new(&error).into(),
+        PeerCallError::NoAnswer { .. } => NetworkError::new(&error).into(),
     }
 }
 
@@ -113,58 +88,36 @@ impl PeerLink {
         self.peers.as_ref()?.should_log(&subject, kind)
     }
 
-    fn peers(&self) -> Result<&Peers, Failure> {
-        self.peers.as_ref().ok_or_else(|| {
-            let error = NoPeers {
-                partition: self.partition,
-                peer: self.peer,
-            };
-            Unreachable::new(&error).into()
+    pub(crate) fn peers(&self) -> Result<&Peers, PeerCallError> {
+        self.peers.as_ref().ok_or_else(|| PeerCallError::NotConnected {
+            node: crate::node_number(self.peer),
+            reason: "this node has no peers".to_owned(),
         })
     }
 
-    async fn call(
-        &self,
-        within: Duration,
-        verb: Verb,
-        body: Vec<bytes::Bytes>,
-    ) -> Result<bytes::Bytes, Failure> {
-        self.peers()?
-            .call_raft(self.peer, self.partition, within, verb, body)
-            .await
-            .map_err(|error| failure(&error))
+    async fn call(&self, within: Duration, verb: Verb, body: Vec<Bytes>) -> Result<Bytes, Failure> {
+        let peers = self.peers().map_err(failure)?;
+        let call = peers.call_raft(self.peer, self.partition, within, verb, body);
+        call.await.map_err(failure)
     }
 
-    /// Makes a snapshot RPC, on the bulk connection.
-    pub(crate) async fn call_bulk(
-        &self,
-        within: Duration,
-        verb: Verb,
-        body: Vec<bytes::Bytes>,
-    ) -> Result<bytes::Bytes, PeerCallError> {
-        let peers = self.peers.as_ref().ok_or_else(|| PeerCallError::NotConnected {
-            node: crate::node_number(self.peer),
-            reason: "this node has no peers".to_owned(),
-        })?;
-        peers
-            .call_bulk(self.peer, self.partition, within, verb, body)
-            .await
+    async fn request_vote(&self, verb: Verb, request: VoteRequest<Types>, option: RPCOption) -> Voted {
+        let body = vec![peer::encode_vote(&request)];
+        let reply = self.call(option.hard_ttl(), verb, body).await?;
+        decode_vote_response(&reply).map_err(|error| self.malformed(&error))
     }
 
-    fn malformed(&self, reason: &impl ToString) -> Failure {
-        let error = Malformed {
-            peer: self.peer,
-            reason: reason.to_string(),
-        };
-        NetworkError::new(&error).into()
+    fn malformed(&self, reason: &impl Display) -> Failure {
+        let error = format!("the response of peer {:#018x} is malformed: {reason}", self.peer);
+        NetworkError::new(&io::Error::other(error)).into()
     }
 
     /// Sends an append without entries: a heartbeat, or the probe that starts a replication stream.
     async fn append_empty(&self, request: AppendEntriesRequest<Types>, within: Duration) -> Appended {
         let (term, prev) = (request.vote.leader_id.term, request.prev_log_id);
         let body = peer::encode_append(request);
-        // openraft waits for the response before its next heartbeat. Repeating this one keeps the follower's
-        // election timer quiet over a slow link, or while the follower syncs.
+        // openraft sends no further heartbeat until this returns, however long that takes. So repeat this
+        // one, lest a follower on a slow link start an election, and give up after `within`.
         let mut calls = FuturesUnordered::new();
         let reply = loop {
             calls.push(self.call(within, Verb::Append, body.clone()));
@@ -198,10 +151,10 @@ impl PeerLink {
         S: Stream<Item = Request> + Unpin,
     {
         let (stream, responses) = self
-            .peers()?
-            .open(self.peer, self.partition)
+            .peers()
+            .and_then(|peers| peers.open(self.peer, self.partition))
             .inspect_err(|_| self.timers.record_replication(self.peer, false))
-            .map_err(|error| failure(&error))?;
+            .map_err(failure)?;
         let term = first.vote.leader_id.term;
         let requests = stream::iter([first]).chain(rest);
         let pipeline = Pipeline::new(self.clone(), term, requests, stream, responses);
@@ -209,10 +162,11 @@ impl PeerLink {
     }
 }
 
-/// The state of the response stream that [`PeerLink::stream_append`] returns.
+/// The stages of the response stream that [`PeerLink::stream_append`] returns, in order.
 enum Appends<S> {
     /// The response to a first request without entries, and the remaining requests.
-    First(Appended, S),
+    First(AppendResult<Types>, S),
+    /// No pipeline is open yet. A heartbeat has no further request, and so never opens one.
     Requests(S),
     Pipeline(Box<Pipeline<Prefixed<S>>>),
 }
@@ -240,62 +194,36 @@ impl RaftNetworkV2<Types> for PeerLink {
             };
             let start = if first.entries.is_empty() {
                 let response = self.append_empty(first, option.hard_ttl()).await?;
-                Appends::First(Ok(response), input)
+                Appends::First(response, input)
             } else {
                 Appends::Pipeline(self.pipeline(first, input)?)
             };
             let link = &*self;
             let appends = stream::unfold(Some(start), move |state| async move {
-                match state? {
-                    Appends::First(Ok(Ok(matching)), input) => {
-                        Some((Ok(Ok(matching)), Some(Appends::Requests(input))))
+                let mut pipeline = match state? {
+                    Appends::First(response, input) => {
+                        let rest = response.is_ok().then_some(Appends::Requests(input));
+                        return Some((Ok(response), rest));
                     }
-                    Appends::First(end, _) => Some((end, None)),
-                    Appends::Requests(mut input) => {
-                        let next = input.next().await?;
-                        match link.pipeline(next, input) {
-                            Ok(mut pipeline) => {
-                                let appended = pipeline.next().await?;
-                                Some((appended, Some(Appends::Pipeline(pipeline))))
-                            }
-                            Err(error) => Some((Err(error), None)),
-                        }
-                    }
-                    Appends::Pipeline(mut pipeline) => {
-                        let appended = pipeline.next().await?;
-                        Some((appended, Some(Appends::Pipeline(pipeline))))
-                    }
-                }
+                    Appends::Requests(mut input) => match link.pipeline(input.next().await?, input) {
+                        Ok(pipeline) => pipeline,
+                        Err(error) => return Some((Err(error), None)),
+                    },
+                    Appends::Pipeline(pipeline) => pipeline,
+                };
+                Some((pipeline.next().await?, Some(Appends::Pipeline(pipeline))))
             });
             Ok(appends.boxed())
         })
     }
 
-    async fn vote(
-        &mut self,
-        request: VoteRequest<Types>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<Types>, Failure> {
-        let reply = self
-            .call(option.hard_ttl(), Verb::Vote, vec![peer::encode_vote(&request)])
-            .await?;
-        decode_vote_response(&reply).map_err(|error| self.malformed(&error))
+    async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Voted {
+        self.request_vote(Verb::Vote, request, option).await
     }
 
     // openraft's default implementation would grant every pre-vote.
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<Types>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<Types>, Failure> {
-        let reply = self
-            .call(
-                option.hard_ttl(),
-                Verb::PreVote,
-                vec![peer::encode_vote(&request)],
-            )
-            .await?;
-        decode_vote_response(&reply).map_err(|error| self.malformed(&error))
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Voted {
+        self.request_vote(Verb::PreVote, request, option).await
     }
 
     async fn transfer_leader(
@@ -303,13 +231,9 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, Failure> {
-        self.call(
-            option.hard_ttl(),
-            Verb::TransferLeader,
-            vec![peer::encode_transfer(&request)],
-        )
-        .await
-        .map(|_| Ok(()))
+        let body = vec![peer::encode_transfer(&request)];
+        self.call(option.hard_ttl(), Verb::TransferLeader, body).await?;
+        Ok(Ok(()))
     }
 
     async fn full_snapshot(

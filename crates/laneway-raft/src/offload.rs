@@ -10,7 +10,8 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// Work on fewer bytes is too short to be worth a thread switch.
 const OFFLOAD_BYTES_MIN: usize = 2 << 20;
 
-/// Runs `work` on `bytes` of data. If that is large, the worker's other tasks move to another thread first.
+/// Runs `work`, which handles `bytes` bytes, on this thread. If that is large, the worker's other tasks move
+/// to another thread first.
 pub fn offload<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     let has_workers = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     if bytes >= OFFLOAD_BYTES_MIN && Handle::try_current().is_ok_and(has_workers) {

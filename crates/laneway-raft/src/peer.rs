@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +41,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use admission::Caller;
@@ -138,12 +139,14 @@ pub struct Peers {
 
 struct Inner {
     transport: Arc<dyn PeerTransport>,
+    /// The protocol versions and feature levels that this node supports.
     offer: watch::Sender<Offer>,
     introduction: Mutex<NodeIntroduction>,
     takeover: Duration,
     book: book::Book,
     moves: moves::Moves,
     fence: fence::Fence,
+    /// Which process last connected under each node number.
     callers: Mutex<HashMap<u16, Caller>>,
     /// The current incoming connection of each node and class. Dropping the sender closes it.
     incoming: Mutex<HashMap<(u16, Class), oneshot::Sender<()>>>,
@@ -153,6 +156,8 @@ struct Inner {
     matched: Matched,
     cadence: Arc<Cadence>,
     stopping: Stopping,
+    /// See [`Peers::failure`].
+    failure: OnceLock<String>,
 }
 
 impl Peers {
@@ -195,11 +200,19 @@ impl Peers {
             matched: Matched::default(),
             cadence: Arc::default(),
             stopping: Stopping::default(),
+            failure: OnceLock::new(),
         });
         inner.set_addresses(&options.addresses);
-        tokio::spawn(accept(Arc::clone(&inner), listener));
-        tokio::spawn(keepalive::run(Arc::clone(&inner)));
+        inner.spawn_loop("peer listener", accept(Arc::clone(&inner), listener));
+        inner.spawn_loop("peer keepalive", keepalive::run(Arc::clone(&inner)));
         Ok(Self { inner })
+    }
+
+    /// Why the connections can no longer be relied on, if one of their tasks has died. The node must stop.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failure(&self) -> Option<&str> {
+        self.inner.failure.get().map(String::as_str)
     }
 
     /// Numbers of all peers.
@@ -222,8 +235,8 @@ impl Peers {
 
     /// Sets the identity for future handshakes, and closes connections to nodes of other clusters.
     pub fn introduce_as(&self, introduction: NodeIntroduction) {
-        *lock(&self.inner.introduction) = introduction;
-        // Wakes `incompatible_with`.
+        *self.inner.introduction.lock() = introduction;
+        // Each open connection checks its peer again when the offer changes.
         self.inner.offer.send_modify(|_| ());
     }
 
@@ -288,7 +301,7 @@ impl Peers {
         self.inner.stopping.stop();
     }
 
-    /// Makes a Raft RPC over the control connection. Fails unless the peer has exactly this Raft id.
+    /// Makes a Raft RPC, over the connection for its verb. Fails unless the peer has exactly this Raft id.
     pub(crate) async fn call_raft(
         &self,
         raft_id: u64,
@@ -297,32 +310,11 @@ impl Peers {
         verb: Verb,
         body: Vec<Bytes>,
     ) -> Result<Bytes, PeerCallError> {
-        self.call_replica(Class::Control, raft_id, partition, within, verb, body)
-            .await
-    }
-
-    /// Like [`Peers::call_raft`], but over the bulk connection, for snapshots.
-    pub(crate) async fn call_bulk(
-        &self,
-        raft_id: u64,
-        partition: PartitionId,
-        within: Duration,
-        verb: Verb,
-        body: Vec<Bytes>,
-    ) -> Result<Bytes, PeerCallError> {
-        self.call_replica(Class::Bulk, raft_id, partition, within, verb, body)
-            .await
-    }
-
-    async fn call_replica(
-        &self,
-        class: Class,
-        raft_id: u64,
-        partition: PartitionId,
-        within: Duration,
-        verb: Verb,
-        body: Vec<Bytes>,
-    ) -> Result<Bytes, PeerCallError> {
+        let class = if verb.is_snapshot() {
+            Class::Bulk
+        } else {
+            Class::Control
+        };
         let key = (crate::node_number(raft_id), class);
         let body = verb.body(body);
         self.inner.call(key, Some(raft_id), partition, within, body).await
@@ -339,7 +331,7 @@ impl Peers {
         partition: PartitionId,
     ) -> Result<(ClientStream, mpsc::Receiver<Response>), PeerCallError> {
         let link = self.inner.link((crate::node_number(raft_id), Class::Entries))?;
-        link.open(raft_id, partition)
+        link.client(Some(raft_id))?.open(partition)
     }
 
     /// Lets peers reach this group until the registration is dropped.
@@ -391,13 +383,29 @@ impl Drop for Registration {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Inner {
+    /// Starts a task that must run until the shutdown. Any other end becomes [`Peers::failure`].
+    fn spawn_loop(
+        self: &Arc<Self>,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
+        let (inner, stopping) = (Arc::clone(self), self.stopping.clone());
+        let task = async move {
+            task.await;
+            let is_stopping = *stopping.0.borrow();
+            is_stopping
+                .then_some(())
+                .ok_or_else(|| format!("the {name} ended"))
+        };
+        crate::supervise::spawn(name, task, move |reason| {
+            tracing::error!(reason, "a task of the peer connections failed");
+            inner.failure.get_or_init(|| reason);
+        })
+    }
+
     fn introduction(&self) -> NodeIntroduction {
-        lock(&self.introduction).clone()
+        self.introduction.lock().clone()
     }
 
     fn link(&self, key: (u16, Class)) -> Result<Arc<Link>, PeerCallError> {
@@ -415,8 +423,8 @@ impl Inner {
         within: Duration,
         body: Vec<Bytes>,
     ) -> Response {
-        let link = self.link(key)?;
-        let call = std::pin::pin!(link.call(raft_id, partition, body));
+        let client = self.link(key)?.client(raft_id)?;
+        let call = std::pin::pin!(client.call(partition, body));
         tokio::time::timeout(within, call).await.unwrap_or_else(|_| {
             Err(PeerCallError::NoAnswer {
                 node: key.0,
@@ -447,6 +455,7 @@ impl Inner {
         }
     }
 
+    /// Publishes that `node` is connected, and lets the leaders here resume replication without a backoff.
     fn peer_up(&self, link: &Link, node: u16, welcome: &NodeIntroduction) {
         let view = PeerView {
             peer: Some(welcome.clone()),
@@ -463,6 +472,7 @@ impl Inner {
         });
     }
 
+    /// Publishes that `node` is not connected. If its process is `gone`, the groups that it led elect now.
     fn peer_down(self: &Arc<Self>, link: &Link, node: u16, gone: bool, refusal: Option<String>) {
         let peer = None;
         let Some(before) = self.book.report(node, link, PeerView { peer, gone, refusal }) else {
@@ -494,6 +504,7 @@ impl Inner {
     }
 }
 
+/// Accepts connections until the shutdown, and serves each in its own task.
 async fn accept(inner: Arc<Inner>, listener: Box<dyn PeerListener>) {
     let stopping = inner.stopping.clone();
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
@@ -555,6 +566,7 @@ async fn replace_dead_leader(partition: PartitionId, replica: LocalReplica, dead
         return;
     }
     tracing::info!(%partition, dead, "the leader's process is gone: starting an election");
+    // Acting as if the dead leader had handed over makes the other followers ignore its lease.
     let request = TransferLeaderRequest::new(vote, own_id, None);
     match raft.handle_transfer_leader(request).await {
         Ok(Ok(())) => {}

@@ -1,4 +1,6 @@
-//! Tells the state machine when one of its proposals fails.
+//! Tells the state machine (`fsm`) when one of its proposals fails, and whether it may still be applied.
+//!
+//! The proposer gives openraft one responder with each write, and openraft calls it with the outcome.
 
 use std::fmt;
 
@@ -24,7 +26,8 @@ pub(crate) enum WriteOutcome {
 pub(crate) struct ProposalResponder<T> {
     proposal: u64,
     fsm: mpsc::UnboundedSender<FsmMsg>,
-    outcome_of: fn(&T) -> WriteOutcome, // openraft wants one type for all T
+    /// openraft requires a responder for any result type `T`, although it only ever uses one.
+    outcome_of: fn(&T) -> WriteOutcome,
     completed: bool,
 }
 

@@ -1,4 +1,6 @@
-//! Helpers for standbys and restores, whose logs get their entries from [`crate::Group::feed`].
+//! Log helpers for a standby or a restore, which gets its entries from an archive ([`crate::Group::feed`]).
+//!
+//! If only part of a restore point was fed, the logs are cut back to the last whole one.
 
 use std::io;
 
@@ -17,6 +19,8 @@ pub fn rewind(wal: &Wal, group: PartitionId, index: u64) -> io::Result<()> {
     let missing = || format!("the log of {group} lacks entry {index}");
     let last = last.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, missing()))?;
     wal.save_committed(group, format::encode_committed(&format::log_id(last)));
+    // A vote from a dropped entry's term would reject the entries that are fed next. Saving the vote also
+    // makes the committed position durable.
     let vote = format::encode_vote(&Vote::new_committed(last.1, last.2));
     wait(wal, |done| wal.save_vote(group, vote, done))
 }

@@ -47,8 +47,8 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// Postpones the expiry of snapshot `id`, because its receiver is still working on it. Does not block.
     fn keep(&self, id: u64);
 
-    /// A receiver has reached `index`. If the held snapshot ends there, it may expire soon, unless others
-    /// still read it. Does not block.
+    /// A receiver has installed everything up to `index`. If the held snapshot ends there, it may expire
+    /// soon, unless others still read it. Does not block.
     fn taken(&self, index: u64);
 
     /// Opens a directory to receive `offer` in, keeping what an earlier attempt fetched. Fails if the disk

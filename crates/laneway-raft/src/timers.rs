@@ -1,8 +1,11 @@
-//! When a replica sends heartbeats, starts an election, or steps down.
+//! Decides when a replica sends heartbeats, starts an election, or steps down.
 //!
 //! openraft also uses its heartbeat interval and election timeout as RPC timeouts, so quick failure detection
 //! would rule out slow links. It therefore gets long timeouts with its timers off, and this module runs them
-//! at the configured pace. Only availability depends on this: a quorum confirms reads, never a lease.
+//! at the configured pace.
+//!
+//! The *lease* is the time after it last heard its leader in which a follower rejects other candidates. Only
+//! availability depends on it, because a quorum confirms every read. The *core* is openraft's task.
 
 mod floor;
 mod leader;
@@ -15,7 +18,7 @@ use std::time::Duration;
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, ServerState};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -30,19 +33,20 @@ use crate::types::{LogId, NO_NODE, Types, Vote};
 
 /// The timers of one replica, and what the peer transport reports to them.
 pub(crate) struct Timers {
-    options: GroupOptions,
+    pub(crate) options: GroupOptions,
     /// See [`Peers::set_vote_floor`].
     floor: Option<LogId>,
     state: Mutex<State>,
+    /// This field and the next two are for `network/pacing.rs`, which delays appends that may wait.
     pub(crate) pacing: Pacing,
     /// The index of the entry that was last appended to the log, if known.
     pub(crate) appended: watch::Sender<Option<u64>>,
     pub(crate) cadence: Arc<Cadence>,
+    /// Whether the group is idle and its timers are paused; see [`quiet`].
     quiet: watch::Sender<bool>,
 }
 
 struct State {
-    started: Instant,
     /// The election timeout starts no earlier than this.
     deferred_until: Instant,
     /// Peers whose last append failed.
@@ -55,6 +59,8 @@ struct Status {
     vote: Vote,
     /// When the vote last changed or its leader was last heard.
     contact: Instant,
+    /// False for a vote that names no leader yet, or that was only read from disk.
+    has_lease: bool,
     last_log_id: Option<LogId>,
     is_leader: bool,
     is_only_voter: bool,
@@ -68,11 +74,13 @@ impl Status {
             let silence = state
                 .vote_last_modified()
                 .map_or(Duration::ZERO, |at| at.elapsed());
+            let is_leader = state.server_state == ServerState::Leader;
             Self {
                 vote: *state.vote_ref(),
                 contact: now - silence,
+                has_lease: is_leader || state.last_leader_contact().is_some(),
                 last_log_id: state.log_ids.last().copied(),
-                is_leader: state.server_state == ServerState::Leader,
+                is_leader,
                 is_only_voter: state.membership_state.effective().voter_ids().eq([id]),
             }
         })
@@ -86,7 +94,6 @@ impl Timers {
             .and_then(|peers| peers.vote_floor(options.partition))
             .map(crate::format::log_id);
         let state = Mutex::new(State {
-            started: Instant::now(),
             deferred_until: Instant::now(),
             failing: BTreeSet::new(),
             keepalives: Keepalives::default(),
@@ -121,12 +128,8 @@ impl Timers {
         Duration::from_millis(rand::rng().random_range(range))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn defer_election(&self, by: Duration) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.deferred_until = state.deferred_until.max(Instant::now() + by);
     }
 
@@ -137,7 +140,7 @@ impl Timers {
 
     /// Records whether replication to `peer` works.
     pub(crate) fn record_replication(&self, peer: u64, works: bool) {
-        let failing = &mut self.state().failing;
+        let failing = &mut self.state.lock().failing;
         if works {
             failing.remove(&peer);
         } else {
@@ -145,19 +148,20 @@ impl Timers {
         }
     }
 
-    /// A vote that was only read from disk carries no lease.
+    /// Unlike openraft, this gives a restarted follower no lease until it hears its leader. No read relies on
+    /// one, and it would delay the first election.
     fn lease_end(&self, status: &Status) -> Instant {
-        let contact = self
-            .last_keepalive(status.vote)
-            .map_or(status.contact, |at| at.max(status.contact));
-        if status.vote.committed && contact > self.state().started {
+        let keepalive = self.last_keepalive(status.vote);
+        let contact = keepalive.map_or(status.contact, |at| at.max(status.contact));
+        if status.has_lease || keepalive.is_some() {
             contact + self.lease()
         } else {
             contact
         }
     }
 
-    /// Rejects a vote or pre-vote while this follower hears its leader. `None` lets openraft decide.
+    /// Rejects a vote or pre-vote while this follower hears its leader. `None` lets openraft decide, on
+    /// `request` as this leaves it.
     pub(crate) async fn reject_during_lease(
         &self,
         raft: &Raft,
@@ -167,7 +171,8 @@ impl Timers {
             return Ok(Some(rejection));
         }
         let status = Status::of(raft).await?;
-        // A transfer overrides the lease only if the leader that this follower hears authorized it.
+        // A transfer overrides the lease only if it comes from the current term. The wire does not name its
+        // leader, and openraft compares whole votes, so pass ours.
         if let Some(from) = &mut request.leadership_transfer_from
             && from.leader_id.term == status.vote.leader_id.term
         {
@@ -181,9 +186,9 @@ impl Timers {
         Ok(None)
     }
 
-    /// Runs until the Raft core ends.
+    /// Sends heartbeats while this replica leads, and otherwise campaigns whenever the lease and a random
+    /// timeout have passed. Runs until the core ends.
     pub(crate) async fn run(self: Arc<Self>, raft: Raft, log: Weak<Unsynced>) -> Result<(), Fatal<Types>> {
-        self.state().started = Instant::now();
         self.defer_election(Duration::ZERO);
         let mut timeout = self.random_timeout();
         let mut commits = CommitWatch::new();
@@ -210,7 +215,7 @@ impl Timers {
                 continue;
             }
             let lease_end = self.lease_end(&status);
-            let due = lease_end.max(self.state().deferred_until) + timeout;
+            let due = lease_end.max(self.state.lock().deferred_until) + timeout;
             if due <= Instant::now() {
                 end_openraft_lease(&raft, status.vote).await?;
                 if self.may_campaign(&raft).await {
@@ -227,7 +232,8 @@ impl Timers {
     }
 }
 
-/// Turns off openraft's longer lease for the leader of `vote`, by announcing a transfer to no node.
+/// Turns off openraft's longer lease for as long as `vote` is current, so that only ours counts. openraft has
+/// no call for that, but does it for any transfer, so this announces one to no node.
 async fn end_openraft_lease(raft: &Raft, vote: Vote) -> Result<(), Fatal<Types>> {
     let request = TransferLeaderRequest::new(vote, NO_NODE, None);
     raft.handle_transfer_leader(request).await.map(drop)

@@ -84,7 +84,7 @@ pub enum PurgeError {
 /// A membership change failed.
 ///
 /// "Definite" means that this call has not changed the membership and never will. For
-/// [`Group::set_voters`](super::Group::set_voters), that covers only the first of its two entries: if the
+/// [`Group::set_voters`](super::Group::set_voters), that covers only the first entry: if a
 /// second failed, [`Members::joint`](super::Members::joint) is set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {

@@ -1,6 +1,8 @@
-//! Lets a standby or restore append the entries that another cluster committed, by acting as its leader.
+//! Lets a standby or a restore *feed* a replica with archived entries that another cluster committed.
 //!
-//! The replica has no peers. It must not be a member of its group, so that it never starts an election.
+//! The entries reach openraft as appends from the leader that once wrote them, so they are stored and applied
+//! as on any follower. The replica has no peers. It must not be a member of its group, so that it never
+//! starts an election.
 
 use std::io;
 
@@ -13,7 +15,7 @@ use crate::format;
 use crate::types::{Types, Vote};
 
 impl Group {
-    /// Durably appends `entries` after `previous`, without committing them.
+    /// Durably appends `entries` after `previous` (index, term and leader), without committing them.
     #[doc(hidden)]
     pub fn feed(&self, previous: LogPosition, entries: Vec<WalEntry>) -> BoxFuture<'_, io::Result<()>> {
         let (term, leader) = entries

@@ -1,4 +1,7 @@
-//! Starts the group of a partition that a split created, from the state of its parent.
+//! Starts the Raft group of a partition that a split created.
+//!
+//! Each replica of the parent partition *forks* the same first checkpoint for the new one, so the group needs
+//! no [`Group::initialize`]. One replica then campaigns, to get a leader sooner.
 
 use bytes::Bytes;
 
@@ -10,7 +13,8 @@ use crate::types::StoredMembership;
 impl CheckpointName {
     /// The first checkpoint of a group that inherits its state and its `membership`.
     ///
-    /// The log has no entry up to it, so an empty replica always gets a snapshot. Term 0 precedes all votes.
+    /// It claims index 1, although the log has no such entry. So a replica that joins empty gets a snapshot,
+    /// which has the inherited state. Term 0 precedes every election.
     pub fn forked(membership: &Bytes) -> Result<Self, OpenError> {
         let (index, term, leader) = (1, 0, 0);
         let members = format::decode_stored_membership(membership)?.membership().clone();

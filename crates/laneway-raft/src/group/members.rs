@@ -1,4 +1,6 @@
-//! Reads and changes a group's membership.
+//! Reads and changes a group's membership: its voters, and its learners, which get entries but do not vote.
+//!
+//! Only the leader can change it, and only after the first entry of its term is committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +12,6 @@ use openraft::{ChangeMembers, RaftMetrics};
 use super::Group;
 use super::error::ChangeError;
 use crate::types::Types;
-
-type Failed = RaftError<Types, ClientWriteError<Types>>;
 
 /// A group's members by Raft id, from the newest membership in one replica's log, committed or not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -117,7 +117,8 @@ impl Group {
             .await
     }
 
-    /// Replaces the voters, through a joint membership (two entries) unless they are unchanged.
+    /// Replaces the voters. That takes one entry if every old quorum overlaps every new one, as when one
+    /// voter is added or removed, and otherwise two, of which the first is a joint membership.
     ///
     /// Each new voter must already be a member. Former voters leave the group, and other learners stay. A
     /// leader that removes itself leads until that is committed, and then hands over.
@@ -154,6 +155,7 @@ impl Group {
         self.change_with(change, false).await
     }
 
+    /// `demote` keeps former voters as learners. Boxed, so that callers do not compile openraft's code again.
     fn change_with(
         &self,
         change: ChangeMembers<u64, ()>,
@@ -171,8 +173,8 @@ impl Group {
         })
     }
 
-    /// Returns the leader, if known, when this replica is not a voter. A removed leader keeps leading until
-    /// it hands over, and openraft would accept a membership change then and fail its own assertion.
+    /// `Some` if this replica is no longer a voter, with the leader if another one is known. A removed leader
+    /// keeps leading until it hands over, and must not change the members meanwhile.
     fn leader_when_removed(&self) -> Option<Option<u64>> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -190,7 +192,7 @@ pub(super) fn matched(metrics: &RaftMetrics<Types>) -> BTreeMap<u64, Option<u64>
         .collect()
 }
 
-fn change_error(error: Failed) -> ChangeError {
+fn change_error(error: RaftError<Types, ClientWriteError<Types>>) -> ChangeError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => {
             ChangeError::NotLeader { leader: to.leader_id }

@@ -53,8 +53,8 @@ impl GroupOptions {
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
-            // A restarted leader must win a new term. In its old one it would append no blank entry, and its
-            // proposals from before the restart could not be told from new ones.
+            // A restarted leader would otherwise campaign at once, without a pre-vote, and depose its
+            // successor.
             enable_leader_restore: Some(false),
             // Lets a follower whose data was rolled back catch up while it is told to stop (see
             // `PeerService::reverted`). Otherwise openraft retries one entry for ever, or panics in debug.
@@ -64,8 +64,9 @@ impl GroupOptions {
         let config = config.validate().map_err(|error| OpenError::InvalidOptions {
             reason: error.to_string(),
         })?;
-        // `Timers` keeps the configured pace. openraft uses these values only as the timeouts of a heartbeat
-        // and a vote, and as the time for which a leader accepts writes without hearing from a quorum.
+        // Only the configured values are validated, because `Timers` runs on those. openraft gets longer
+        // ones. It uses them only as the timeouts of a heartbeat and a vote, and as the time for which a
+        // leader accepts writes without hearing from a quorum.
         let allowance = self.election_ms_max.saturating_mul(LATENCY_ALLOWANCE);
         Ok(Config {
             enable_tick: false,

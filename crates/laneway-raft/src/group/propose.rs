@@ -1,4 +1,7 @@
-//! The task that passes proposals to openraft, in order. A leadership transfer can pause it.
+//! The task that passes proposals from [`Group::propose`](super::Group::propose) to openraft, in order.
+//!
+//! It does not wait for commits: the state machine (`fsm`) later gets the entry, or a failure. A leadership
+//! transfer pauses it, so that the target can catch up with a log that no longer grows.
 
 use std::sync::Arc;
 
@@ -14,6 +17,7 @@ use crate::types::{EntryBody, LeaderId};
 /// An entry body that may be appended only in `term`.
 pub(super) struct Proposal {
     pub(super) term: u64,
+    /// The state machine's number for it, by which a failure is reported.
     pub(super) proposal: u64,
     pub(super) body: Bytes,
 }
@@ -58,7 +62,6 @@ impl Drop for Pause {
 
 pub(super) struct Proposer {
     raft: Raft,
-    node_id: u64,
     fsm: mpsc::UnboundedSender<FsmMsg>,
     leadership: watch::Receiver<Leadership>,
 }
@@ -66,13 +69,11 @@ pub(super) struct Proposer {
 impl Proposer {
     pub(super) fn new(
         raft: Raft,
-        node_id: u64,
         fsm: mpsc::UnboundedSender<FsmMsg>,
         leadership: watch::Receiver<Leadership>,
     ) -> Self {
         Self {
             raft,
-            node_id,
             fsm,
             leadership,
         }
@@ -93,11 +94,12 @@ impl Proposer {
                     // If the caller has gone, dropping its guard has queued a `Resume`.
                     let _ = reply.send(());
                 }
-                ProposerMsg::Resume => pauses -= 1,
+                ProposerMsg::Resume => pauses = pauses.checked_sub(1).expect("each resume follows its pause"),
             }
         }
     }
 
+    /// Tells the state machine that the proposal is not in the log and never will be.
     fn reject(&self, proposal: u64) {
         let _ = self.fsm.send(FsmMsg::ProposalFailed {
             proposal,
@@ -111,10 +113,10 @@ impl Proposer {
             // This also covers a stopped group, which has no leader.
             return self.reject(proposal);
         }
-        // Leadership may be lost before the core gets the write, so the core checks the leader again.
+        // Leadership may be lost before openraft gets the write, so openraft checks the leader again.
         let leader = LeaderId {
             term,
-            node_id: self.node_id,
+            node_id: *self.raft.node_id(),
         };
         let responder = ProposalResponder::new(proposal, self.fsm.clone());
         let write = self

@@ -1,4 +1,7 @@
-//! The task that serves linearizable reads (Raft's ReadIndex). Concurrent reads share one quorum check.
+//! The task that serves linearizable reads (Raft's ReadIndex).
+//!
+//! A quorum confirms that this replica still leads, and the read then waits until all that was committed
+//! before is applied here. Concurrent reads share one confirmation.
 
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -71,6 +74,7 @@ impl Reader {
     }
 }
 
+/// Waits until the read's entry is applied, and returns the applied index.
 async fn applied(linearizer: Linearizer<Types>, raft: &Raft) -> Result<u64, ReadIndexError> {
     let state = linearizer
         .await_ready(raft)

@@ -1,8 +1,12 @@
 //! Transfers leadership to another voter.
 //!
 //! Once openraft starts a transfer, it accepts no proposals and sends no heartbeats in this term, even if the
-//! transfer fails. So that step comes last. First the target catches up while proposals are accepted. Then it
-//! gets the last entries while they are paused, which can still be undone. Only the election remains.
+//! transfer fails. So that comes last:
+//!
+//! 1. The target catches up while proposals are accepted.
+//! 2. It gets the last entries while proposals are paused, which can still be undone.
+//! 3. openraft tells it to campaign. If it does not, the other voters' election timers expire, or else this
+//!    leader steps down (`timers/leader.rs`).
 
 use std::time::Duration;
 

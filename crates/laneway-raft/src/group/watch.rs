@@ -1,7 +1,4 @@
-//! The task that tells the state machine about leadership changes, and that the group has stopped.
-
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+//! The task that tells the state machine about leadership changes, which it finds in openraft's metrics.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
@@ -21,8 +18,8 @@ pub(super) struct LeadershipWatcher {
     server: Latest<RaftServerMetrics<Types>>,
     metrics: Latest<RaftMetrics<Types>>,
     fsm: mpsc::UnboundedSender<FsmMsg>,
+    /// What was announced last. The group's handle and its other tasks read it.
     current: watch::Sender<Leadership>,
-    closing: Arc<AtomicBool>,
 }
 
 impl LeadershipWatcher {
@@ -32,7 +29,6 @@ impl LeadershipWatcher {
         term: u64,
         raft: &Raft,
         fsm: mpsc::UnboundedSender<FsmMsg>,
-        closing: Arc<AtomicBool>,
     ) -> (Self, watch::Receiver<Leadership>) {
         let first = Leadership {
             term,
@@ -48,14 +44,13 @@ impl LeadershipWatcher {
                 metrics: raft.metrics(),
                 fsm,
                 current,
-                closing,
             },
             seen,
         )
     }
 
-    /// Runs until the core has ended.
-    pub(super) async fn run(mut self) {
+    /// Runs until openraft's task has ended, and returns the reason.
+    pub(super) async fn run(mut self) -> String {
         while self.server.changed().await.is_ok() {
             let next = leadership(&self.server.borrow_watched(), self.node_id);
             self.announce(next);
@@ -66,12 +61,9 @@ impl LeadershipWatcher {
             leader: None,
             is_self: false,
         });
-        if !self.closing.load(Ordering::Acquire) {
-            let reason = match &self.metrics.borrow_watched().running_state {
-                Err(fatal) => fatal.to_string(),
-                Ok(()) => "the raft core panicked".to_owned(),
-            };
-            let _ = self.fsm.send(FsmMsg::Stopped { reason });
+        match &self.metrics.borrow_watched().running_state {
+            Err(fatal) => fatal.to_string(),
+            Ok(()) => "the raft core panicked".to_owned(),
         }
     }
 
@@ -81,6 +73,7 @@ impl LeadershipWatcher {
             return;
         }
         // The watch keeps only the newest value, so it can miss the gap between two terms of this leader.
+        // The state machine must see that gap, to drop what it planned in the old term.
         if last.is_self && next.is_self {
             let _ = self.fsm.send(FsmMsg::LeadershipChanged(Leadership {
                 is_self: false,

@@ -6,7 +6,8 @@
 //!
 //! **Invariant:** a vote counts as saved only once all earlier entries are durable. openraft takes a
 //! completed write as proof that earlier ones completed, and acknowledges their entries to the leader. Votes
-//! may use the WAL's reserve, so without [`Unsynced::wait_until_synced`] one could overtake waiting entries.
+//! may use space that the WAL reserves for them, so without [`Unsynced::wait_until_synced`] one could
+//! overtake waiting entries.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,13 +15,15 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use laneway_core::ids::PartitionId;
 use laneway_storage::wal::{Wal, WalEntry, WalError};
 use openraft::storage::IOFlushed;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
+use crate::supervise;
 use crate::types::Types;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,6 +32,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Unsynced {
     wal: Wal,
     partition: PartitionId,
+    /// The retry task is started from the WAL's thread, which has no runtime.
     runtime: Handle,
     /// Held while queueing here and in the WAL, so that both see the same order. Lock it before `state`.
     submit_lock: Mutex<()>,
@@ -40,7 +44,7 @@ pub(crate) struct Unsynced {
 
 #[derive(Clone, Copy, Default)]
 struct Progress {
-    count: u64,
+    /// An append failed for another reason than a full disk.
     failed: bool,
     /// The group is stopping, so nothing should wait for disk space any longer.
     closed: bool,
@@ -115,9 +119,9 @@ impl Unsynced {
     /// Queues entries for the WAL. `callback` runs once they are durable, or the WAL has failed.
     /// It is dropped without running if all its entries are truncated while the WAL is full.
     pub(crate) fn append(self: &Arc<Self>, entries: Vec<WalEntry>, callback: IOFlushed<Types>) {
-        let _submit = lock(&self.submit_lock);
+        let _submit = self.submit_lock.lock();
         let (number, wal_full) = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let number = state.next;
             state.next += 1;
             state.in_flight += usize::from(!state.wal_full);
@@ -138,9 +142,9 @@ impl Unsynced {
 
     /// Drops the entries after `index`, or all for `None`, here and in the WAL.
     pub(crate) fn truncate_after(&self, index: Option<u64>) {
-        let _submit = lock(&self.submit_lock);
+        let _submit = self.submit_lock.lock();
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             for append in &mut state.appends {
                 append.entries.retain(|entry| Some(entry.index) <= index);
             }
@@ -149,17 +153,17 @@ impl Unsynced {
                 state.appends.retain(|append| !append.entries.is_empty());
             }
         }
-        self.progress.send_modify(|progress| progress.count += 1);
+        self.progress.send_modify(|_| ()); // wakes those that waited for the dropped appends
         let done = Box::new(|_: Result<(), WalError>| ()); // a failed WAL fails the next append too
         self.wal.truncate_after(self.partition, index, done);
     }
 
     /// Waits until all appends so far are durable or truncated. Fails if the WAL fails or the group stops.
     pub(crate) async fn wait_until_synced(&self) -> io::Result<()> {
-        let next = self.state().next;
+        let next = self.state.lock().next;
         let mut progress = self.progress.subscribe();
         let is_synced = |progress: &Progress| {
-            let appends = &self.state().appends;
+            let appends = &self.state.lock().appends;
             progress.failed || progress.closed || appends.front().is_none_or(|oldest| oldest.number >= next)
         };
         match progress.wait_for(is_synced).await {
@@ -175,12 +179,12 @@ impl Unsynced {
 
     /// Whether entries are waiting for disk space.
     pub(crate) fn waits_for_room(&self) -> bool {
-        self.state().wal_full
+        self.state.lock().wal_full
     }
 
     /// One past the index of the last unsynced entry.
     pub(crate) fn end(&self) -> Option<u64> {
-        let state = self.state();
+        let state = self.state.lock();
         state
             .appends
             .iter()
@@ -192,7 +196,7 @@ impl Unsynced {
     /// Reads from the start of `range` until `bytes_max` is reached or passed. Empty if the start is not
     /// here.
     pub(crate) fn read(&self, range: &Range<u64>, bytes_max: u64) -> Vec<WalEntry> {
-        let state = self.state();
+        let state = self.state.lock();
         let mut found: Vec<WalEntry> = Vec::new();
         let mut bytes = 0;
         for entry in state.appends.iter().flat_map(|append| &append.entries) {
@@ -205,13 +209,13 @@ impl Unsynced {
         found
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
     /// The callback of an append. It runs on the WAL's thread, or on the caller's if it is rejected at once.
     fn on_result(self: &Arc<Self>, number: u64, result: Result<(), WalError>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
+        assert!(
+            state.in_flight > 0,
+            "append {number} has a result, but none is in flight"
+        );
         state.in_flight -= 1;
         let oldest = state.appends.front().is_none_or(|append| append.number >= number);
         let must_retry = match &result {
@@ -228,7 +232,15 @@ impl Unsynced {
             state.wal_full = true;
             drop(state);
             tracing::warn!(partition = %self.partition, "no space in the log, entries wait");
-            self.runtime.spawn(retry_appends(Arc::downgrade(self)));
+            // If the task dies, the waiting appends fail, which stops the group.
+            let unsynced = Arc::downgrade(self);
+            let task = retry_appends(Weak::clone(&unsynced)).map(Ok);
+            let _runtime = self.runtime.enter();
+            supervise::spawn("append retry", task, move |_| {
+                if let Some(unsynced) = unsynced.upgrade() {
+                    unsynced.complete_appends(u64::MAX, &Err(WalError::Closed));
+                }
+            });
         }
     }
 
@@ -236,7 +248,7 @@ impl Unsynced {
     fn complete_appends(&self, number: u64, result: &Result<(), WalError>) {
         loop {
             let completed = {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 let due = state
                     .appends
                     .front()
@@ -248,15 +260,18 @@ impl Unsynced {
                 .callback
                 .io_completed(result.clone().map_err(io::Error::other));
         }
-        self.progress.send_modify(|progress| {
-            progress.count += 1;
-            progress.failed |= result.is_err();
-        });
+        self.progress
+            .send_modify(|progress| progress.failed |= result.is_err());
     }
 
+    /// Submits the oldest waiting append again. With none left, new appends go straight to the WAL again.
     fn retry_oldest(&self) -> Retry {
-        let _submit = lock(&self.submit_lock);
-        let mut state = self.state();
+        let _submit = self.submit_lock.lock();
+        let mut state = self.state.lock();
+        assert!(
+            state.wal_full,
+            "a retry runs beside direct appends, which could overtake it"
+        );
         if state.in_flight > 0 {
             return Retry::Later; // wait until the appends in flight have been rejected too
         }
@@ -308,10 +323,6 @@ async fn retry_appends(unsynced: Weak<Unsynced>) {
             this.complete_appends(number, &result);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 fn count(len: usize) -> u64 {
@@ -396,6 +407,13 @@ mod tests {
         more.await.unwrap().unwrap();
         assert_eq!(wal.last(PARTITION), Some((first + 3, 1, 1)));
         assert_eq!(unsynced.end(), None);
+    }
+
+    #[tokio::test]
+    async fn waiting_entries_fail_if_the_retry_task_panics() {
+        supervise::tests::PANICKING.set("append retry");
+        let (_disk, _wal, unsynced, _) = full_log().await;
+        assert!(unsynced.wait_until_synced().await.is_err());
     }
 
     #[tokio::test]

@@ -1,11 +1,14 @@
-//! The tick and the append rate that all groups of a node share, so that delayed messages leave together.
+//! The clock and the append counter that all Raft groups of a node share.
+//!
+//! Heartbeats and delayed appends (`pacing.rs`) of all groups wait for the same *tick*, so that they leave in
+//! one write per peer. Appends are delayed only while the node is *busy*, which a token bucket decides.
 
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A token bucket allows one append per this interval. A node that has emptied the bucket is *busy*.
+/// The bucket gains one token per this interval, and an append takes one. The node is busy while it is empty.
 const APPEND_EVERY: Duration = Duration::from_millis(5);
 
 /// The bucket's capacity.
@@ -13,6 +16,7 @@ const BURST: u32 = 64;
 
 #[derive(Debug)]
 pub(crate) struct Cadence {
+    /// Ticks are counted from here.
     epoch: Instant,
     /// When the token bucket of appends is full again.
     full_at: Mutex<Instant>,
@@ -36,17 +40,13 @@ impl Cadence {
     }
 
     pub(super) fn is_busy(&self, now: Instant) -> bool {
-        *self.full_at() > now + APPEND_EVERY * BURST
+        *self.full_at.lock() > now + APPEND_EVERY * BURST
     }
 
     pub(super) fn count_append(&self, now: Instant) {
-        let mut full_at = self.full_at();
-        // The debt keeps a node busy through the short pauses of a steady load.
+        let mut full_at = self.full_at.lock();
+        // The bucket may be overdrawn by a quarter, so that a short pause in a steady load leaves it empty.
         *full_at = ((*full_at).max(now) + APPEND_EVERY).min(now + APPEND_EVERY * BURST * 5 / 4);
-    }
-
-    fn full_at(&self) -> MutexGuard<'_, Instant> {
-        self.full_at.lock()
     }
 }
 

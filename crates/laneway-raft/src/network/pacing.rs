@@ -1,9 +1,12 @@
 //! Batches the appends that no commit waits for.
 //!
-//! Whatever its size, an append costs its follower a wake-up, and a sync if it has entries. So a busy node
-//! delays two kinds until the next multiple of [`INTERVAL`], when those of all groups leave together: appends
-//! that carry only the commit index, and appends to a *spare* follower, whose last response came after a
-//! quorum's. A spare follower that responds first stops being one.
+//! Whatever its size, an append costs its follower a wake-up, and a sync if it has entries. So a node that
+//! sends many (see [`Cadence`]) delays two kinds until the next multiple of [`INTERVAL`], when those of all
+//! groups leave together:
+//!
+//! * appends that carry only the commit index;
+//! * appends to a *spare* follower, whose last response came after a quorum's. A spare follower that responds
+//!   first stops being one.
 //!
 //! This only delays messages, so safety does not depend on it.
 
@@ -39,6 +42,7 @@ pub(crate) struct Pacing(watch::Sender<State>);
 struct State {
     /// Nothing is delayed while this is empty.
     voters: BTreeSet<u64>,
+    /// The last entry that each follower has acknowledged.
     matched: BTreeMap<u64, LogId>,
     spare: BTreeSet<u64>,
     /// Followers must learn of this commit index at once.
@@ -63,6 +67,7 @@ impl Pacing {
         self.0.send_modify(|state| state.announced = Some(index));
     }
 
+    /// Records an acknowledgment, and decides whether `peer` is spare.
     pub(super) fn record_match(&self, peer: u64, id: LogId) {
         self.0.send_if_modified(|state| {
             if !state.voters.contains(&peer) || state.matched.get(&peer) >= Some(&id) {
@@ -70,7 +75,7 @@ impl Pacing {
             }
             let ahead = state.matched.values().filter(|other| **other >= id).count();
             state.matched.insert(peer, id);
-            // The leader completes the quorum.
+            // Half the voters and the leader are a quorum, so the commit did not need this response.
             if ahead >= state.voters.len() / 2 {
                 state.spare.insert(peer);
                 false
@@ -106,7 +111,9 @@ struct Gate {
     due: Option<Instant>,
     /// Reused, because postponing a timer is cheaper than starting one.
     timer: Pin<Box<Sleep>>,
+    /// The commit index in the last append that was sent.
     sent_commit: Option<u64>,
+    /// The earliest time for an append that [`Pacing::announce`] brings forward.
     next_announcement: Instant,
 }
 
@@ -133,20 +140,22 @@ impl<S: Stream<Item = Request> + Unpin> Paced<S> {
 
     /// The next append to send. Cancel safe.
     ///
-    /// An append without entries delays the commit of those `in_flight`, because the pipeline holds their
-    /// response back for it. So openraft is polled only once there are new entries. If it still builds an
-    /// empty append, that is sent at once.
+    /// While appends are `in_flight`, openraft is polled only once there are new entries, so that the commit
+    /// index travels with those and costs no append of its own. If openraft still builds an empty append,
+    /// that is sent at once.
     pub(super) async fn next(&mut self, in_flight: bool) -> Option<Request> {
         if self.delayed.is_none() {
             if in_flight {
                 let has_unsent = |last: &Option<u64>| last.is_none() || *last > self.sent;
-                // The sender outlives the stream.
+                // This cannot fail, because `Timers` holds the sender.
                 drop(self.appended.wait_for(has_unsent).await);
                 self.gate.wait(true).await;
             }
             self.delayed = Some(self.requests.next().await?);
-            // Unless it has waited already, its wait begins now.
-            self.gate.due.take_if(|_| !in_flight);
+            if !in_flight {
+                // It has not waited above, so an earlier deadline does not apply to it.
+                self.gate.due = None;
+            }
         }
         loop {
             let delayed = self.delayed.as_mut()?;
@@ -205,7 +214,6 @@ impl Gate {
             tokio::select! {
                 biased;
                 () = &mut self.timer => return,
-                // The sender outlives the stream.
                 _ = self.state.changed() => {}
             }
         }

@@ -1,8 +1,7 @@
-//! A stream of appends to one follower, several of them in flight.
+//! Replicates the leader's log to one follower, with several appends in flight.
 //!
-//! **Invariant.** openraft takes a response as proof of leadership at the time it built the *newest* request
-//! that ends at the same entry. An append without entries ends where the previous one does, so the earlier
-//! response would confirm a read that began after it was sent. Only the last such response is passed on.
+//! It takes appends from openraft as [`Paced`] releases them, and returns the follower's responses in the
+//! same order. openraft sets no time limit on a stream, so each append gets one here.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,7 +28,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Response = Result<Bytes, PeerCallError>;
 
-/// Where a pipeline writes its appends.
+/// Where a pipeline writes its appends: a connection, or a counter in tests.
 pub(super) trait AppendSink {
     fn send(&self, body: Vec<Bytes>);
     /// Bytes that are written before the next append, those of other groups included.
@@ -52,6 +51,7 @@ struct InFlight {
     timeout: Duration,
 }
 
+/// Reads appends from the stream `S`, and writes them to `W`.
 pub(super) struct Pipeline<S, W = ClientStream> {
     link: PeerLink,
     term: u64,
@@ -62,6 +62,7 @@ pub(super) struct Pipeline<S, W = ClientStream> {
     in_flight: VecDeque<InFlight>,
     /// For the oldest append in flight. Reused, because postponing a timer is cheaper than starting one.
     deadline: Pin<Box<Sleep>>,
+    /// An append failed or was rejected, which ends the stream. openraft then opens a new one.
     failed: bool,
 }
 
@@ -85,7 +86,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
         }
     }
 
-    /// Sends appends until there is a response for openraft. Nothing is sent between two calls.
+    /// Sends appends until the oldest has a response or times out. Nothing is sent between two calls.
     pub(super) async fn next(&mut self) -> Option<Appended> {
         while !self.failed {
             let waiting = self.in_flight.len();
@@ -104,9 +105,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
                 }
                 else => break,
             };
-            if let Some(appended) = self.receive(response) {
-                return Some(appended);
-            }
+            return self.receive(response);
         }
         None
     }
@@ -124,7 +123,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
         self.sink.send(body);
     }
 
-    /// Handles the response to the oldest append, or its timeout. Returns it unless the invariant forbids.
+    /// Handles the response to the oldest append, or its timeout.
     fn receive(&mut self, response: Option<Response>) -> Option<Appended> {
         let last = self.in_flight.pop_front()?.last;
         let appended = self.decode(response, last);
@@ -136,9 +135,6 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
         self.failed = !matches!(appended, Ok(Ok(_)));
         if let Some(next) = self.in_flight.front().filter(|_| !self.failed) {
             self.deadline.as_mut().reset(Instant::now() + next.timeout);
-            if next.last == last {
-                return None;
-            }
         }
         Some(appended)
     }
@@ -148,7 +144,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
             let error = io::Error::new(io::ErrorKind::TimedOut, "no response to an append");
             NetworkError::new(&error)
         };
-        let body = response.ok_or_else(timed_out)?.map_err(|error| failure(&error))?;
+        let body = response.ok_or_else(timed_out)?.map_err(failure)?;
         match decode_appended(&body).map_err(|error| self.link.malformed(&error))? {
             // Responses are matched by order, so after a surplus one the last entry would never be confirmed.
             Ok(matching) if matching != last => {
@@ -246,14 +242,5 @@ mod tests {
         let refused = pipeline.next().await.unwrap().unwrap_err();
         assert!(refused.to_string().contains("malformed"), "{refused}");
         assert!(pipeline.next().await.is_none());
-    }
-
-    #[tokio::test]
-    async fn response_does_not_vouch_for_a_later_append_without_entries() {
-        let (mut pipeline, confirm) = pipeline(&[(4, 5), (5, 5)]);
-        confirm(5);
-        assert!(pipeline.next().now_or_never().is_none());
-        confirm(5);
-        assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(5))));
     }
 }

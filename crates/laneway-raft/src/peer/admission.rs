@@ -2,6 +2,9 @@
 //!
 //! If two processes claim a number, the one that responds at the node's address wins. Open connections prove
 //! nothing, because a hung process keeps them. While nothing responds there, the first to connect wins.
+//!
+//! A node that returns with a new data directory has a new *generation* in its Raft id. It is admitted only
+//! after the *takeover* delay, in case the process with the old data comes back.
 
 use std::sync::Arc;
 
@@ -10,7 +13,7 @@ use tokio::time::Instant;
 
 use super::handshake::{Class, NodeIntroduction, Refused};
 use super::limiter::Limiter;
-use super::{Inner, PeerView, Peers, lock};
+use super::{Inner, PeerView, Peers};
 
 /// The process that last connected to this node under a given node number.
 #[derive(Clone, Copy, Debug)]
@@ -35,13 +38,14 @@ impl Peers {
     #[doc(hidden)]
     #[must_use]
     pub fn has_callers(&self) -> bool {
-        let callers = lock(&self.inner.callers);
+        let callers = self.inner.callers.lock();
         callers.values().any(|caller| caller.connections > 0)
     }
 }
 
 impl Inner {
-    /// Checks that the peer is in this cluster and not fenced. Cluster id 0, meaning none yet, matches any.
+    /// Checks that the peer is in this cluster, and was not declared lost by a recovery. Cluster id 0,
+    /// meaning none yet, matches any.
     pub(super) fn check_cluster(&self, theirs: &NodeIntroduction) -> Result<(), Refused> {
         let (ours, raft_id) = (self.introduction(), theirs.raft_id);
         if ours.cluster != theirs.cluster {
@@ -102,7 +106,7 @@ impl Inner {
             let theirs = theirs.raft_id;
             return Err(Refused::Twin { node, ours, theirs });
         }
-        let callers = lock(&self.callers);
+        let callers = self.callers.lock();
         let Some(known) = callers.get(&node) else {
             return Ok(limiter);
         };
@@ -140,7 +144,7 @@ impl Inner {
 
     /// See [`Peers::keeps_out`].
     pub(super) fn keeps_out(&self, raft_id: u64) -> bool {
-        let callers = lock(&self.callers);
+        let callers = self.callers.lock();
         let known = callers.get(&crate::node_number(raft_id));
         known.is_some_and(|known| {
             let other_is_connected = known.raft_id != raft_id && known.connections > 0;
@@ -150,7 +154,7 @@ impl Inner {
 
     /// Counts an incoming connection until the guard drops, and closes the node's previous one of this class.
     pub(super) fn connected(self: &Arc<Self>, from: &NodeIntroduction, class: Class) -> Connected {
-        let mut callers = lock(&self.callers);
+        let mut callers = self.callers.lock();
         let fresh = Caller {
             raft_id: from.raft_id,
             process: from.process,
@@ -163,7 +167,7 @@ impl Inner {
         }
         caller.connections += 1;
         let (sender, replaced) = oneshot::channel();
-        lock(&self.incoming).insert((from.node(), class), sender);
+        self.incoming.lock().insert((from.node(), class), sender);
         Connected {
             inner: Arc::clone(self),
             node: from.node(),
@@ -191,10 +195,11 @@ impl Connected {
 
 impl Drop for Connected {
     fn drop(&mut self) {
-        let mut callers = lock(&self.inner.callers);
+        let mut callers = self.inner.callers.lock();
         if let Some(caller) = callers.get_mut(&self.node)
             && caller.process == self.process
         {
+            // The count restarts if two processes take turns, so it may no longer include this connection.
             caller.connections = caller.connections.saturating_sub(1);
             caller.seen = Instant::now();
         }

@@ -1,4 +1,7 @@
-//! The address book: the current peers and the links to each.
+//! The address book: the current peers by node number, and the connections to each.
+//!
+//! A peer has one [`Link`] per traffic [`Class`]. Links are started and stopped here when nodes join, leave
+//! or change their address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::handshake::Class;
 use super::limiter::{Limiter, Limits};
 use super::link::Link;
-use super::{Inner, PeerView, Peers, lock};
+use super::{Inner, PeerView, Peers};
 
 #[derive(Default)]
 pub(super) struct Book(watch::Sender<BTreeMap<u16, Peer>>);
@@ -17,8 +20,11 @@ pub(super) struct Book(watch::Sender<BTreeMap<u16, Peer>>);
 #[derive(Default)]
 struct Peer {
     address: String,
+    /// The state of the control connection, as [`Peers::view`] shows it.
     view: watch::Sender<PeerView>,
+    /// The outgoing connections, each with the task that dials it.
     links: BTreeMap<Class, (Arc<Link>, AbortHandle)>,
+    /// The limits on what this peer sends here. They outlive a change of its address.
     limiters: BTreeMap<Class, Arc<Limiter>>,
 }
 
@@ -56,8 +62,8 @@ impl Peer {
         address.clone_into(&mut self.address);
         for class in Class::ALL {
             let link = Arc::new(Link::new(node, class, address.to_owned()));
-            let task = tokio::spawn(Arc::clone(&link).run(Arc::clone(inner)));
-            self.links.insert(class, (link, task.abort_handle()));
+            let task = inner.spawn_loop("peer dialer", Arc::clone(&link).run(Arc::clone(inner)));
+            self.links.insert(class, (link, task));
             self.limiters
                 .entry(class)
                 .or_insert_with(|| Limiter::new(Limits::of(class)));
@@ -90,7 +96,9 @@ impl Inner {
                 }
             }
         });
-        lock(&self.incoming).retain(|(node, _), _| addresses.contains_key(node));
+        self.incoming
+            .lock()
+            .retain(|(node, _), _| addresses.contains_key(node));
     }
 }
 

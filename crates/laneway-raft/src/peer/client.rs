@@ -1,4 +1,8 @@
-//! The calling side of one open connection: multiplexes calls and streams, and matches responses by number.
+//! The calling side of one open connection to a peer, which all groups share.
+//!
+//! A *call* is one request with one response. A *stream* is an ordered series of appends. Each gets a number,
+//! by which [`Client::dispatch`] matches the responses. `link.rs` owns the socket and runs the reads and
+//! writes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,7 +38,7 @@ pub enum PeerCallError {
     /// The connection ended or the call timed out. The peer may have run it.
     #[error("node {node} did not respond: {reason}")]
     NoAnswer { node: u16, reason: String },
-    /// The peer received the call and rejected it without doing anything.
+    /// The call had no effect: the peer rejected it, or it is larger than the peer accepts.
     #[error("node {node} rejected the request: {reason}")]
     Refused { node: u16, reason: String },
 }
@@ -47,17 +51,21 @@ pub(super) struct Client {
     /// Raft id of the process at the other end.
     pub(super) raft_id: u64,
     node: u16,
+    body_bytes_max: usize,
     frames: mpsc::UnboundedSender<(Frame, Unsent)>,
     /// Body bytes of the frames that are not written yet.
     unsent_bytes: Arc<AtomicUsize>,
+    /// The number of the next call or stream.
     next: AtomicU64,
     pending: Mutex<Pending>,
 }
 
+/// The calls and streams that wait for responses, by number.
 #[derive(Debug, Default)]
 struct Pending {
     calls: HashMap<u64, oneshot::Sender<Response>>,
     streams: HashMap<u64, mpsc::Sender<Response>>,
+    /// Why the connection ended, once it has.
     closed: Option<String>,
 }
 
@@ -103,11 +111,16 @@ impl Drop for Unsent {
 
 impl Client {
     /// Also returns the queue of frames, for [`write_frames`].
-    pub(super) fn new(raft_id: u64, node: u16) -> (Arc<Self>, mpsc::UnboundedReceiver<(Frame, Unsent)>) {
+    pub(super) fn new(
+        raft_id: u64,
+        node: u16,
+        body_bytes_max: usize,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<(Frame, Unsent)>) {
         let (frames, to_write) = mpsc::unbounded_channel();
         let client = Self {
             raft_id,
             node,
+            body_bytes_max,
             frames,
             unsent_bytes: Arc::default(),
             next: AtomicU64::new(1),
@@ -116,16 +129,12 @@ impl Client {
         (Arc::new(client), to_write)
     }
 
-    fn pending(&self) -> parking_lot::MutexGuard<'_, Pending> {
-        self.pending.lock()
-    }
-
     /// Sends a call and waits for the response. Cancel safety: a dropped call may still run.
     pub(super) async fn call(&self, partition: PartitionId, body: Vec<Bytes>) -> Response {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, response) = oneshot::channel();
         let _forget = {
-            let mut pending = self.pending();
+            let mut pending = self.pending.lock();
             if let Some(reason) = &pending.closed {
                 return Err(self.not_connected(reason.clone()));
             }
@@ -145,7 +154,7 @@ impl Client {
     ) -> Result<(ClientStream, mpsc::Receiver<Response>), PeerCallError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, responses) = mpsc::channel(STREAM_RESPONSES_MAX);
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         if let Some(reason) = &pending.closed {
             return Err(self.not_connected(reason.clone()));
         }
@@ -167,20 +176,31 @@ impl Client {
         body: Vec<Bytes>,
         dropped: Option<Arc<AtomicBool>>,
     ) {
-        // If the writer is gone, the connection is or will be closed, which fails the waiting calls.
         let frame = Frame {
             kind,
             partition,
             number,
             body,
         };
-        let bytes = frame.body_bytes();
+        let (bytes, max) = (frame.body_bytes(), self.body_bytes_max);
+        if bytes > max {
+            // Fail only this call or stream. In the writer, the frame would end the connection for all.
+            let body = format!("it has {bytes} bytes, and the limit is {max}").into();
+            let kind = Kind::Failure;
+            return self.dispatch(Received {
+                kind,
+                partition,
+                number,
+                body,
+            });
+        }
         self.unsent_bytes.fetch_add(bytes, Ordering::Relaxed);
         let unsent = Unsent {
             bytes,
             all_bytes: Arc::clone(&self.unsent_bytes),
             dropped,
         };
+        // If the writer is gone, the connection is or will be closed, which fails the waiting calls.
         let _ = self.frames.send((frame, unsent));
     }
 
@@ -194,7 +214,7 @@ impl Client {
             }),
             _ => Ok(frame.body),
         };
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         match frame.kind {
             Kind::Response | Kind::Failure | Kind::ItemResponse => {}
             Kind::Hello | Kind::Call | Kind::Item | Kind::End => return,
@@ -213,7 +233,7 @@ impl Client {
 
     /// Fails all pending and future calls and streams.
     pub(super) fn close(&self, reason: &str) {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         pending.closed = Some(reason.to_owned());
         for (_, call) in pending.calls.drain() {
             let _ = call.send(Err(self.no_response(reason.to_owned())));
@@ -251,7 +271,7 @@ impl ClientStream {
 impl Drop for ClientStream {
     fn drop(&mut self) {
         self.dropped.store(true, Ordering::Relaxed);
-        self.client.pending().streams.remove(&self.number);
+        self.client.pending.lock().streams.remove(&self.number);
         self.client
             .send(Kind::End, self.partition, self.number, Vec::new(), None);
     }
@@ -265,7 +285,7 @@ struct ForgetCall<'a> {
 
 impl Drop for ForgetCall<'_> {
     fn drop(&mut self) {
-        self.client.pending().calls.remove(&self.number);
+        self.client.pending.lock().calls.remove(&self.number);
     }
 }
 

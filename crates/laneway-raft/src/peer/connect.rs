@@ -1,4 +1,7 @@
-//! Sets up a connection on either side: transport security, then the handshake.
+//! Sets up a peer connection, on the side that dials and on the side that accepts.
+//!
+//! The transport first secures it, for example with TLS. Then both nodes exchange their identity and their
+//! [`Offer`], the protocol versions and feature levels that they support.
 
 use std::sync::Arc;
 
@@ -33,6 +36,7 @@ impl Inner {
             offer: self.offer(),
         };
         let introduced = introduce(&mut stream, &hello).await;
+        // Being declared lost makes this node leave the cluster, so only an authenticated peer may say so.
         if let Err(HandshakeError::RefusedByPeer(Refused::Lost { by, .. })) = &introduced
             && authenticate(crate::node_number(*by)).is_ok()
         {

@@ -1,4 +1,8 @@
-//! Rejects the Raft ids that a quorum recovery declared lost, and notices when this node's own is one.
+//! Keeps nodes that a recovery from a lost quorum declared *lost* out of the cluster.
+//!
+//! The survivors go on without them. If lost nodes came back, they could form the old quorum again, with a
+//! diverging log. So the survivors *fence* their Raft ids, which rejects their connections. A node that
+//! learns that it is fenced closes all of its own.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +67,8 @@ impl Inner {
 
     /// Leaves the cluster at once, so that this node cannot form its old quorum with another lost one.
     pub(super) fn rejected_as_lost(&self, by: u64) {
-        // Both sides of a network partition were recovered. They stay apart, and neither discards its data.
+        // If this node has fenced `by` too, both sides of a network partition were recovered. They stay
+        // apart, and neither discards its data.
         if self.check_fence(by).is_err() {
             return;
         }

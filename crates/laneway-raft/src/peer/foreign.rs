@@ -1,4 +1,7 @@
 //! Finds out which other cluster a peer belongs to, from its rejection of a handshake.
+//!
+//! A restore gives the cluster a new id. Nodes that were restored separately from one backup use this to
+//! notice each other, so that they do not serve as separate clusters.
 
 use tokio::time::timeout;
 
@@ -10,7 +13,7 @@ use super::link::{CONNECT_TIMEOUT, Reason};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForeignCluster {
     pub id: u64,
-    /// See [`super::PeerService::is_undecided`].
+    /// Whether the peer may still discard its restored data, and this id with it.
     pub is_undecided: bool,
 }
 
@@ -24,6 +27,7 @@ impl Peers {
         let Ok(Err(Reason::Handshake(HandshakeError::RefusedByPeer(refused)))) = dialed else {
             return None;
         };
+        // The peer wrote the rejection, so `ours` is its id.
         let (id, is_undecided) = match refused {
             Refused::OtherClusterId { ours, .. } => (ours, false),
             Refused::Undecided { cluster_id } => (cluster_id, true),

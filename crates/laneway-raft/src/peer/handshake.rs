@@ -78,18 +78,22 @@ impl NodeIntroduction {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(super) class: Class,
+    /// The number of the node that the sender expects at this address.
     pub(super) to: u16,
     pub(super) from: NodeIntroduction,
+    /// The protocol versions and feature levels that the sender supports.
     pub(super) offer: Offer,
 }
 
+/// The response to a [`Hello`].
 #[derive(Serialize, Deserialize)]
 enum WelcomeRow {
-    Taken(NodeIntroduction, Offer),
+    Accepted(NodeIntroduction, Offer),
     Refused(Refused),
 }
 
-/// Why a handshake was rejected. Both sides show it.
+/// Why a handshake was rejected. Both sides show it. `ours` is the value of the node that rejects, and
+/// `theirs` that of the other. The order of the variants is part of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Refused {
     Version {
@@ -108,6 +112,7 @@ pub(crate) enum Refused {
         ours: u64,
         theirs: u64,
     },
+    /// The address leads to another node than the one that was dialled.
     NotMe {
         ours: u16,
         wanted: u16,
@@ -137,7 +142,7 @@ pub(crate) enum Refused {
     },
     /// The transport does not confirm the node number that the peer claims.
     Unauthenticated(String),
-    /// A recovery has fenced this Raft id at the node with the Raft id `by`. Since feature level 3.
+    /// The node `by` rejects `raft_id`, because a quorum recovery declared it lost. Since feature level 3.
     Lost {
         raft_id: u64,
         by: u64,
@@ -256,7 +261,7 @@ pub(crate) async fn introduce(
 ) -> Result<(NodeIntroduction, Offer), HandshakeError> {
     send(stream, &codec::encode(hello)).await?;
     match codec::decode(&receive(stream).await?.1).map_err(|_| HandshakeError::NotAHandshake)? {
-        WelcomeRow::Taken(welcome, offer) => Ok((welcome, offer)),
+        WelcomeRow::Accepted(welcome, offer) => Ok((welcome, offer)),
         WelcomeRow::Refused(refused) => Err(HandshakeError::RefusedByPeer(refused)),
     }
 }
@@ -281,7 +286,7 @@ pub(crate) async fn welcome(
     us: NodeIntroduction,
     offer: Offer,
 ) -> Result<(), HandshakeError> {
-    send(stream, &codec::encode(&WelcomeRow::Taken(us, offer))).await
+    send(stream, &codec::encode(&WelcomeRow::Accepted(us, offer))).await
 }
 
 pub(crate) async fn refuse(stream: &mut PeerStream, why: Refused) -> Result<(), HandshakeError> {
@@ -322,7 +327,7 @@ pub(super) fn describe(body: Bytes) -> String {
     };
     let hello = codec::decode::<Hello>(&row);
     let welcome = codec::decode::<WelcomeRow>(&row).map(|welcome| match welcome {
-        WelcomeRow::Taken(us, _) => us.cluster,
+        WelcomeRow::Accepted(us, _) => us.cluster,
         WelcomeRow::Refused(why) => why.to_string(),
     });
     format!("{version} {hello:?} {welcome:?}")

@@ -1,7 +1,8 @@
-//! Replaces the heartbeats of all quiet groups (see `timers/quiet.rs`) with one call per peer and interval.
+//! Replaces the heartbeats of idle groups with one call per peer and interval, the *keepalive*.
 //!
-//! For each group, the request has `partition u16 ‖ term u64 ‖ commit index u64`, and the response has one
-//! byte, which is 1 if the follower accepts it.
+//! A group that relies on it is called *quiet* (`timers/quiet.rs`). For each group, the request has
+//! `partition u16 ‖ term u64 ‖ commit index u64`, and the response has one byte, which is 1 if the follower
+//! accepts it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +16,14 @@ use super::{Inner, Peers, Verb};
 use crate::group::HEARTBEAT_MS;
 use crate::timers::Timers;
 
-/// Groups go quiet only on a node with more than this, because the next write takes an extra round trip.
+/// Groups go quiet only on a node with more groups than this, because a quiet group's next write takes an
+/// extra round trip.
 const ACTIVE_GROUPS_MAX: usize = 32;
 
 const ITEM_BYTES: usize = 18;
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The request to one follower, and the timers of its groups in the same order.
 #[derive(Default)]
 struct Keepalive {
     body: Vec<u8>,
@@ -57,13 +60,8 @@ fn poll_groups(inner: &Arc<Inner>) -> Duration {
         }
     }
     for (follower, keepalive) in due {
-        tokio::spawn(send(
-            Peers {
-                inner: Arc::clone(inner),
-            },
-            follower,
-            keepalive,
-        ));
+        let inner = Arc::clone(inner);
+        tokio::spawn(send(Peers { inner }, follower, keepalive));
     }
     groups
         .values()
@@ -100,6 +98,7 @@ pub(super) fn decode(body: &[u8]) -> impl Iterator<Item = (PartitionId, u64, u64
     })
 }
 
+/// The follower's response to a keepalive from `node`.
 pub(super) fn respond(inner: &Inner, node: u16, body: &[u8]) -> Bytes {
     let groups = inner.groups.read();
     let accepts = |(partition, term, index)| {

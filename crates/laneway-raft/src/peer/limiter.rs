@@ -1,6 +1,6 @@
 //! Backpressure for incoming requests: limits a peer's calls, request bytes and unwritten response bytes.
 //!
-//! Each peer has one [`Limiter`] per connection class, which outlives connections, so reconnecting gains
+//! Each of a peer's three connections has a [`Limiter`], which outlives it, so reconnecting gains
 //! nothing. At a limit, the connection is no longer read. That cannot deadlock: only reading waits for a
 //! [`Permit`], and each permit is released once its response is written or its connection ends.
 
@@ -127,7 +127,9 @@ impl Limiter {
     fn release_response(&self, bytes: usize) {
         self.response_bytes.send_if_modified(|used| {
             let paused = *used >= self.limits.response_bytes_pause;
-            *used -= bytes;
+            *used = used
+                .checked_sub(bytes)
+                .expect("a permit releases only what it took");
             paused && *used < self.limits.response_bytes_pause
         });
     }

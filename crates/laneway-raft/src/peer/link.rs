@@ -4,17 +4,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_core::ids::PartitionId;
 use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::client::{Client, ClientStream, PeerCallError, write_frames};
+use super::Inner;
+use super::client::{Client, PeerCallError, write_frames};
 use super::connect::Dialed;
 use super::frame::{FrameError, read_frame};
 use super::handshake::{Class, HandshakeError, Refused};
-use super::{Inner, Response};
 
 /// Longest wait for a connection and for its handshake.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,6 +40,7 @@ pub(super) struct Link {
 #[derive(Debug)]
 enum State {
     Up(Arc<Client>),
+    /// With the reason, which failed calls report.
     Down(String),
 }
 
@@ -55,14 +55,10 @@ impl Link {
         }
     }
 
-    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// The connection, if the peer has this Raft id. `None` accepts any.
-    fn client(&self, raft_id: Option<u64>) -> Result<Arc<Client>, PeerCallError> {
+    pub(super) fn client(&self, raft_id: Option<u64>) -> Result<Arc<Client>, PeerCallError> {
         let node = self.node;
-        let reason = match &*self.state() {
+        let reason = match &*self.state.lock() {
             State::Up(client) if raft_id.is_none_or(|wanted| wanted == client.raft_id) => {
                 return Ok(Arc::clone(client));
             }
@@ -72,26 +68,9 @@ impl Link {
         Err(PeerCallError::NotConnected { node, reason })
     }
 
-    pub(super) async fn call(
-        &self,
-        raft_id: Option<u64>,
-        partition: PartitionId,
-        body: Vec<bytes::Bytes>,
-    ) -> Response {
-        self.client(raft_id)?.call(partition, body).await
-    }
-
-    pub(super) fn open(
-        &self,
-        raft_id: u64,
-        partition: PartitionId,
-    ) -> Result<(ClientStream, tokio::sync::mpsc::Receiver<Response>), PeerCallError> {
-        self.client(Some(raft_id))?.open(partition)
-    }
-
     /// Fails the calls in flight, after the link's task was aborted.
     pub(super) fn close(&self, reason: &str) {
-        let state = std::mem::replace(&mut *self.state(), State::Down(reason.to_owned()));
+        let state = std::mem::replace(&mut *self.state.lock(), State::Down(reason.to_owned()));
         if let State::Up(client) = state {
             client.close(reason);
         }
@@ -108,7 +87,7 @@ impl Link {
         loop {
             let end = self.connect_and_run(&inner).await;
             if matches!(end.reason, Reason::Stopping) {
-                *self.state() = State::Down(end.reason.to_string());
+                *self.state.lock() = State::Down(end.reason.to_string());
                 return;
             }
             let reason = end.reason.to_string();
@@ -119,7 +98,7 @@ impl Link {
                 failures += 1;
                 self.log_attempt(&inner, failures, &end.reason);
             }
-            *self.state() = State::Down(reason);
+            *self.state.lock() = State::Down(reason);
             if self.class == Class::Control {
                 let (gone, refusal) = (end.reason.is_port_closed(), end.reason.rejection());
                 inner.peer_down(&self, self.node, gone, refusal);
@@ -145,7 +124,7 @@ impl Link {
 
     fn log_attempt(&self, inner: &Inner, failures: u32, why: &Reason) {
         let reason = why.to_string();
-        let same = matches!(&*self.state(), State::Down(last) if *last == reason);
+        let same = matches!(&*self.state.lock(), State::Down(last) if *last == reason);
         let address = &self.address;
         if self.class != Class::Control || (failures > ATTEMPTS_LOGGED && same) {
             tracing::debug!(node = self.node, class = ?self.class, address, reason, "cannot connect to peer");
@@ -184,8 +163,8 @@ impl Link {
             Ok(Err(reason)) => return end(reason),
             Err(_) => return end(Reason::TimedOut),
         };
-        let (client, frames) = Client::new(welcome.raft_id, self.node);
-        *self.state() = State::Up(Arc::clone(&client));
+        let (client, frames) = Client::new(welcome.raft_id, self.node, self.class.body_bytes_max());
+        *self.state.lock() = State::Up(Arc::clone(&client));
         if self.class == Class::Control {
             inner.peer_up(self, self.node, &welcome);
         }
@@ -212,6 +191,7 @@ impl Link {
     }
 }
 
+/// How one attempt to connect, or the connection that it made, ended.
 struct End {
     was_up: bool,
     reason: Reason,

@@ -8,15 +8,13 @@ use std::collections::HashMap;
 use laneway_core::ids::PartitionId;
 use parking_lot::Mutex;
 
-use super::lock;
-
 /// Maps (partition, follower's Raft id) to (leader's term, highest index acknowledged in that term).
 #[derive(Debug, Default)]
 pub(super) struct Matched(Mutex<HashMap<(PartitionId, u64), (u64, u64)>>);
 
 impl Matched {
     pub(super) fn record(&self, partition: PartitionId, raft_id: u64, term: u64, index: u64) {
-        let mut matched = lock(&self.0);
+        let mut matched = self.0.lock();
         let last = matched.entry((partition, raft_id)).or_insert((term, index));
         *last = if last.0 == term {
             (term, last.1.max(index))
@@ -26,7 +24,7 @@ impl Matched {
     }
 
     pub(super) fn forget(&self, partition: PartitionId, raft_id: u64) {
-        lock(&self.0).remove(&(partition, raft_id));
+        self.0.lock().remove(&(partition, raft_id));
     }
 
     /// For a follower that lacks `index`: its match index in `term`, if it had acknowledged that entry.
@@ -37,7 +35,7 @@ impl Matched {
         term: u64,
         index: u64,
     ) -> Option<u64> {
-        let matched = lock(&self.0);
+        let matched = self.0.lock();
         let (at, confirmed) = matched.get(&(partition, raft_id))?;
         (*at == term && *confirmed >= index).then_some(*confirmed)
     }

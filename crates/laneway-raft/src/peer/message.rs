@@ -1,5 +1,7 @@
-//! Encodes and decodes the bodies of Raft RPCs. The `…Row` types are the wire format. Entry bodies are never
-//! copied, in either direction.
+//! Encodes and decodes the bodies of Raft RPCs between nodes. `frame.rs` carries them.
+//!
+//! The `…Row` types are the wire format. They are ours, so that a new version of openraft cannot change the
+//! bytes that older nodes read. Entry bodies are never copied, in either direction.
 
 use bytes::{Buf, Bytes};
 use laneway_storage::FileError;
@@ -31,7 +33,7 @@ pub(crate) enum Verb {
     SnapshotState = 7,
     /// Asks the leader for a chunk of a snapshot's file.
     SnapshotChunk = 8,
-    /// Replaces the heartbeats of quiet groups.
+    /// Replaces the heartbeats of idle groups; see `keepalive.rs`.
     Keepalive = 9,
 }
 
@@ -51,6 +53,13 @@ impl Verb {
         })
     }
 
+    pub(crate) fn is_snapshot(self) -> bool {
+        matches!(
+            self,
+            Self::SnapshotOffer | Self::SnapshotState | Self::SnapshotChunk
+        )
+    }
+
     /// Removes the verb from the front of a call's body.
     pub(crate) fn take(body: &mut Bytes) -> Result<Self, MessageError> {
         if body.is_empty() {
@@ -62,6 +71,7 @@ impl Verb {
 
     /// This verb's byte, then `rest`.
     pub(crate) fn body(self, rest: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
+        // A static byte saves an allocation per call.
         const BYTES: [u8; 10] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
         let verb = Bytes::from_static(std::slice::from_ref(&BYTES[self as usize]));
         std::iter::once(verb).chain(rest).collect()
@@ -212,11 +222,14 @@ pub(crate) fn decode_append(mut body: Bytes) -> Result<AppendEntriesRequest<Type
     if !body.is_empty() {
         return Err(DecodeError::Trailing { bytes: body.len() }.into());
     }
+    let vote = head.vote.vote();
     Ok(AppendEntriesRequest {
-        vote: head.vote.vote(),
+        vote,
         prev_log_id: id(head.prev),
         entries,
-        leader_commit: id(head.commit),
+        // A leader of release 0.4 can send a newer term's commit position under its old vote. That position
+        // says nothing about the old term's entries.
+        leader_commit: id(head.commit).filter(|commit| commit.leader_id <= vote.leader_id),
     })
 }
 
@@ -227,6 +240,7 @@ fn split(body: &mut Bytes, bytes: usize) -> Result<Bytes, MessageError> {
     Ok(body.split_to(bytes))
 }
 
+/// Encodes the response to one append of a stream.
 pub(crate) fn encode_appended(appended: &Appended) -> Bytes {
     let row = match appended {
         Ok(matching) => AppendedRow::Done(row(matching.as_ref())),
@@ -283,7 +297,8 @@ pub(crate) fn encode_vote(request: &VoteRequest<Types>) -> Bytes {
 pub(crate) fn decode_vote(body: &[u8]) -> Result<VoteRequest<Types>, MessageError> {
     let row: VoteRequestRow = codec::decode(body)?;
     let vote = row.vote.vote();
-    // The row does not name the leader that handed over. Its successor campaigns in the next term.
+    // The row does not name the leader that handed over, but its term is the one before the candidate's.
+    // `Timers::reject_during_lease` fills in the node.
     let former_leader = Vote::new_committed(vote.leader_id.term.saturating_sub(1), NO_NODE);
     Ok(VoteRequest {
         vote,

@@ -1,4 +1,7 @@
-//! What moving replicas between nodes needs from the transport: vote floors, a bandwidth limit and progress.
+//! The node-wide state for moving replicas between nodes.
+//!
+//! It limits the bandwidth of incoming snapshots, and reports their progress. It also keeps each *vote
+//! floor*: the last entry of a log that this node deleted when a replica moved away (`timers/floor.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,10 +12,10 @@ use laneway_storage::wal::LogPosition;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Peers, Registration, lock};
+use super::{Peers, Registration};
 
-/// The limit never stretches a snapshot beyond this, because its sender cannot purge the log meanwhile and
-/// eventually gives up.
+/// The bandwidth limit never stretches a snapshot beyond this, because its sender cannot purge the log
+/// meanwhile and eventually gives up.
 const THROTTLED_SECONDS_MAX: u64 = 600;
 
 #[derive(Default)]
@@ -26,17 +29,17 @@ pub(super) struct Moves {
 impl Peers {
     /// Records that this node deleted a log of `partition` that ended at `last`. Call before the group opens.
     ///
-    /// Stale members may still count on the deleted entries. So the new replica votes as if it held them, and
+    /// Those entries may have counted towards a commit. So a new replica here votes as if it held them, and
     /// does not campaign until it does.
     pub fn set_vote_floor(&self, partition: PartitionId, last: LogPosition) {
-        lock(&self.inner.moves.floors).insert(partition, last);
+        self.inner.moves.floors.lock().insert(partition, last);
     }
 
     /// See [`Peers::set_vote_floor`].
     #[doc(hidden)]
     #[must_use]
     pub fn vote_floor(&self, partition: PartitionId) -> Option<LogPosition> {
-        lock(&self.inner.moves.floors).get(&partition).copied()
+        self.inner.moves.floors.lock().get(&partition).copied()
     }
 
     /// Limits the rate at which this node receives snapshots, over all partitions. 0 means no limit.
@@ -64,11 +67,12 @@ impl Peers {
 }
 
 impl Moves {
+    /// Books a chunk against the limit, and returns when it may be requested. `None` without a limit.
     fn reserve(&self, now: Instant, chunk_bytes: u32, snapshot_bytes: u64) -> Option<Instant> {
         let limit = Some(self.bytes_per_second.load(Ordering::Relaxed)).filter(|limit| *limit > 0)?;
         let rate = limit.max(snapshot_bytes / THROTTLED_SECONDS_MAX);
         let cost = Duration::from_micros(u64::from(chunk_bytes) * 1_000_000 / rate);
-        let mut busy_until = lock(&self.busy_until);
+        let mut busy_until = self.busy_until.lock();
         *busy_until = Some(busy_until.unwrap_or(now).max(now) + cost);
         *busy_until
     }

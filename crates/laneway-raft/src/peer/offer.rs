@@ -1,4 +1,7 @@
-//! The protocol versions and feature levels that a node supports. Nodes connect only if both ranges overlap.
+//! The protocol versions and feature levels that a node supports, which it *offers* in each handshake.
+//!
+//! Nodes connect only if both ranges overlap, which makes rolling upgrades safe. Feature levels are described
+//! in `docs/upgrading.md`.
 
 use std::fmt;
 

@@ -148,10 +148,11 @@ async fn serve_requests(
             frames,
             unread: Arc::clone(&unread),
         },
+        body_bytes_max: max,
         streams: BTreeMap::new(),
     };
     tokio::select! {
-        error = connection.read(&mut input, max) => error,
+        error = connection.read(&mut input) => error,
         written = write_frames(to_write, &mut output, max) => {
             written.err().unwrap_or(FrameError::Ended).into()
         }
@@ -196,18 +197,21 @@ impl Drop for Stream {
     }
 }
 
+/// The reading side of an incoming connection from `node`.
 struct Connection {
     inner: Arc<Inner>,
     node: u16,
     limiter: Arc<Limiter>,
     responder: Responder,
+    body_bytes_max: usize,
+    /// By group and stream number.
     streams: BTreeMap<(PartitionId, u64), Stream>,
 }
 
 impl Connection {
-    async fn read<R: tokio::io::AsyncRead + Unpin>(mut self, input: &mut R, max: usize) -> ServeError {
+    async fn read<R: tokio::io::AsyncRead + Unpin>(mut self, input: &mut R) -> ServeError {
         loop {
-            let result = match read_frame(input, max).await {
+            let result = match read_frame(input, self.body_bytes_max).await {
                 Ok(frame) => self.dispatch(frame).await,
                 Err(error) => Err(error.into()),
             };
@@ -229,6 +233,7 @@ impl Connection {
         }
     }
 
+    /// Starts a call, once the limiter allows it.
     async fn call(&mut self, mut frame: Received) -> Result<(), ServeError> {
         let request_bytes = frame.body.len();
         let verb = Verb::take(&mut frame.body)?;
@@ -238,6 +243,7 @@ impl Connection {
         };
         let permit = self.limiter.call(request_bytes, response_bytes).await;
         let (inner, responder, node) = (Arc::clone(&self.inner), self.responder.clone(), self.node);
+        let max = self.body_bytes_max;
         let mut call = Box::pin(async move {
             let Received {
                 partition,
@@ -255,10 +261,22 @@ impl Connection {
                 number,
                 body,
             };
-            responder.respond(frame, permit);
+            let bytes = frame.body_bytes();
+            if bytes <= max {
+                responder.respond(frame, permit);
+            } else if let Some(left_out) = inner.should_log(&format!("node {node}"), "large response") {
+                // The call is left to time out. A failure would tell the caller that it had no effect.
+                tracing::warn!(
+                    node,
+                    bytes,
+                    max,
+                    left_out,
+                    "response to a peer is too large to send"
+                );
+            }
         });
-        // Tasks start in any order. Polling once here keeps arrival order, so that a pop's claim follows the
-        // acks that were sent before it, in the same entry.
+        // Tasks start in any order. Polling once here keeps arrival order, so that a forwarded pop
+        // is queued after the acks that were sent before it.
         let is_ordered = verb == Verb::Node && request_bytes <= ORDERED_CALL_BYTES_MAX;
         if !is_ordered || call.as_mut().now_or_never().is_none() {
             tokio::spawn(call);
@@ -266,6 +284,7 @@ impl Connection {
         Ok(())
     }
 
+    /// Passes an append to its stream. The first one opens the stream.
     async fn item(&mut self, frame: Received) -> Result<(), ServeError> {
         let Received {
             partition,
@@ -335,9 +354,6 @@ async fn append(
         let permit = in_progress.try_recv().ok();
         responder.send(Frame::new(kind, partition, number, body), permit);
     }
-    // A stopped group ends the stream without a response, and the leader would keep waiting for one.
-    let reason = Bytes::from(format!("group {partition} closed this stream"));
-    responder.send(Frame::new(Kind::Failure, partition, number, reason), None);
 }
 
 async fn handle_call(
@@ -355,7 +371,7 @@ async fn handle_call(
     }
     let replica = inner.group(partition).ok_or_else(|| group_not_open(partition))?;
     // Both calls are boxed, so that the task of a forwarded request stays small.
-    if let Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk = verb {
+    if verb.is_snapshot() {
         return Box::pin(snapshot(&replica, node, verb, body)).await;
     }
     let response = timeout(RAFT_CALL_TIMEOUT, Box::pin(raft_call(&replica, verb, body))).await;
@@ -410,6 +426,7 @@ async fn raft_call(replica: &LocalReplica, verb: Verb, body: Bytes) -> Result<Ve
     response.map(|body| vec![body]).map_err(|error| error.to_string())
 }
 
+/// Handles a snapshot offer, a status query or a request for a chunk.
 async fn snapshot(replica: &LocalReplica, node: u16, verb: Verb, body: Bytes) -> Result<Vec<Bytes>, String> {
     let malformed = |error: MessageError| error.to_string();
     let Some(receiver) = &replica.receiver else {

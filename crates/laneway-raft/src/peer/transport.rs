@@ -1,4 +1,4 @@
-//! The seam to the network: byte streams between nodes.
+//! Byte streams between nodes, behind traits, so that TLS and the simulation can replace plain TCP.
 
 mod platform;
 
@@ -11,7 +11,7 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Unacknowledged data or silence for so long ends a connection whose other host is gone without a word.
+/// A connection ends after this long without an acknowledgment, as when the other host has lost power.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// One system call reads many small frames.
@@ -54,7 +54,7 @@ impl fmt::Debug for SecuredStream {
     }
 }
 
-/// Makes connections to other nodes and takes theirs.
+/// Connects to other nodes, and listens for their connections.
 pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
     /// Connects to `host:port`. `ConnectionRefused` says that no process listens there.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<PeerStream>>;
@@ -73,16 +73,16 @@ pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// Takes connections.
+/// Accepts connections.
 pub trait PeerListener: fmt::Debug + Send + Sync + 'static {
-    /// The next one, with the address it came from, for the log. Cancel safe.
+    /// The next connection, and its remote address for log lines. Cancel safe.
     fn accept(&self) -> BoxFuture<'_, io::Result<(PeerStream, String)>>;
 
     /// Where it listens.
     fn address(&self) -> String;
 }
 
-/// TCP, as the product uses it.
+/// Plain TCP.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpTransport;
 
@@ -113,6 +113,7 @@ impl PeerListener for TcpListener {
     }
 }
 
+/// Sets the socket's options, and splits it into its two directions.
 fn halves(stream: TcpStream) -> io::Result<PeerStream> {
     stream.set_nodelay(true)?;
     platform::set_send_timeout(&stream, SILENCE_MAX)?;

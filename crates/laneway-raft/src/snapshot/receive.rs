@@ -1,4 +1,7 @@
-//! The follower's side of a snapshot transfer: fetches the files, verifies them, and installs them.
+//! The follower's side of a snapshot transfer. The leader's *offer* lists the files. This fetches them in
+//! chunks, verifies them, and *places* them, which makes them the replica's files on disk.
+//!
+//! See `docs/internals/snapshots.md` for the steps, and for what a crash leaves.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +13,7 @@ use laneway_core::ids::PartitionId;
 use laneway_storage::snapshot::{IncomingSnapshot, SnapshotOffer};
 use laneway_storage::vfs::Vfs;
 use openraft::async_runtime::watch::WatchReceiver;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -93,12 +96,8 @@ impl Receiver {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     pub(crate) fn progress(&self) -> Option<u64> {
-        match &*self.state() {
+        match &*self.state.lock() {
             State::Receiving { bytes, .. } => Some(bytes.load(Ordering::Relaxed)),
             _ => None,
         }
@@ -106,7 +105,7 @@ impl Receiver {
 
     /// Stops receiving. What has arrived stays on disk for the next transfer.
     pub(crate) fn close(&self) {
-        if let State::Receiving { task, .. } = std::mem::replace(&mut *self.state(), State::Closed) {
+        if let State::Receiving { task, .. } = std::mem::replace(&mut *self.state.lock(), State::Closed) {
             task.abort();
         }
     }
@@ -121,7 +120,7 @@ impl Receiver {
         if let Some(status) = early_status(raft, &vote, offer.applied.0) {
             return status;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match &*state {
             State::Receiving { id, bytes, .. } if *id == offer.id => {
                 return SnapshotStatus::Receiving(bytes.load(Ordering::Relaxed));
@@ -143,17 +142,15 @@ impl Receiver {
         }
         let bytes = Arc::new(AtomicU64::new(0));
         let id = offer.id;
-        let this = Arc::clone(self);
-        let counted = Arc::clone(&bytes);
-        let task = tokio::spawn(async move {
+        let (this, owner, counted) = (Arc::clone(self), Arc::clone(self), Arc::clone(&bytes));
+        let transfer = async move {
             let outcome = this.receive(vote.leader_id.node_id, offer, &counted).await;
             this.finish(id, outcome);
-        });
-        *state = State::Receiving {
-            id,
-            bytes,
-            task: task.abort_handle(),
+            Ok(())
         };
+        let on_panic = move |reason| owner.finish(id, Err(ReceiveError::Store(reason)));
+        let task = crate::supervise::spawn("snapshot transfer", transfer, on_panic);
+        *state = State::Receiving { id, bytes, task };
         SnapshotStatus::Receiving(0)
     }
 
@@ -162,7 +159,7 @@ impl Receiver {
         if let Some(status) = early_status(raft, vote, index) {
             return status;
         }
-        match &*self.state() {
+        match &*self.state.lock() {
             State::Receiving { id: ours, bytes, .. } if *ours == id => {
                 SnapshotStatus::Receiving(bytes.load(Ordering::Relaxed))
             }
@@ -176,8 +173,9 @@ impl Receiver {
         self.store.read(part).await
     }
 
+    /// Records the outcome of [`Self::receive`], unless another transfer has replaced this one.
     fn finish(&self, id: u64, outcome: Result<bool, ReceiveError>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !matches!(&*state, State::Receiving { id: ours, .. } if *ours == id) {
             return;
         }
@@ -198,7 +196,7 @@ impl Receiver {
         }
     }
 
-    /// Returns whether the replica must be reopened.
+    /// Fetches, verifies and installs the snapshot. Returns whether the replica must be reopened.
     async fn receive(
         &self,
         from: u64,
@@ -243,6 +241,7 @@ impl Receiver {
         placed.map_err(ReceiveError::Store)
     }
 
+    /// Fetches each file from where its copy on disk ends, and counts the progress in `bytes`.
     async fn fetch_missing(
         &self,
         from: u64,
@@ -287,7 +286,7 @@ impl Receiver {
             let body = vec![peer::encode_snapshot_part(part)];
             let fetched = self
                 .peers
-                .call_bulk(from, self.partition, CHUNK_TIMEOUT, Verb::SnapshotChunk, body)
+                .call_raft(from, self.partition, CHUNK_TIMEOUT, Verb::SnapshotChunk, body)
                 .await;
             match fetched {
                 Ok(chunk) if chunk.len() == usize::try_from(part.bytes).unwrap_or(usize::MAX) => {

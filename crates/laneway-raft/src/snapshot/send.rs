@@ -1,4 +1,7 @@
-//! The leader's side of a snapshot transfer: offers the snapshot, and polls until the follower has it.
+//! The leader's side of a snapshot transfer, which openraft starts for a follower that needs purged entries.
+//!
+//! It offers the list of files, and polls until the follower has fetched and installed them. A snapshot is
+//! *held* on disk while it is sent; see `docs/internals/snapshots.md`.
 
 use std::time::Duration;
 
@@ -62,13 +65,15 @@ impl PeerLink {
         let Some(store) = self.snapshots.clone() else {
             return Err(retry(NotSent::NoStore));
         };
-        // Query first, so that no snapshot is created for a peer that is down or already has it.
+        // Query first, so that no snapshot is created for a peer that is down or already has it. There is no
+        // snapshot id yet, hence 0.
         let query = || vec![peer::encode_snapshot_query(&vote, checkpoint.index, 0)];
         match self.request(Verb::SnapshotState, query()).await.map_err(retry)? {
-            SnapshotStatus::Installed(vote) | SnapshotStatus::HigherVote(vote) => {
+            SnapshotStatus::Installed(theirs) => {
                 store.taken(checkpoint.index);
-                return Ok(SnapshotResponse::new(vote));
+                return Ok(SnapshotResponse::new(theirs));
             }
+            SnapshotStatus::HigherVote(theirs) => return Ok(SnapshotResponse::new(theirs)),
             SnapshotStatus::Receiving(_) | SnapshotStatus::Failed(_) | SnapshotStatus::Unknown => {}
         }
         let offer = store
@@ -114,7 +119,10 @@ impl PeerLink {
     }
 
     async fn request(&self, verb: Verb, body: Vec<bytes::Bytes>) -> Result<SnapshotStatus, NotSent> {
-        let response = self.call_bulk(RPC_TIMEOUT, verb, body).await?;
+        let call = self
+            .peers()?
+            .call_raft(self.peer, self.partition, RPC_TIMEOUT, verb, body);
+        let response = call.await?;
         peer::decode_snapshot_status(&response).map_err(|error| NotSent::Malformed(error.to_string()))
     }
 }

@@ -1,5 +1,8 @@
-//! Keeps a replica whose log was deleted from electing a leader that lacks the deleted entries. The *vote
-//! floor* is the last entry of that log; see [`Peers::set_vote_floor`](crate::Peers::set_vote_floor).
+//! Keeps a replica whose log was deleted from electing a leader that lacks the deleted entries.
+//!
+//! A replica that moves away and later returns starts empty under the same Raft id, although its old entries
+//! may have counted towards a commit. The *vote floor* is the last entry of the deleted log. The replica
+//! votes as if it still held that entry; see [`Peers::set_vote_floor`](crate::Peers::set_vote_floor).
 
 use openraft::errors::Fatal;
 use openraft::raft::{VoteRequest, VoteResponse};
@@ -17,6 +20,7 @@ impl Timers {
                 .is_ok_and(|status| status.last_log_id >= self.floor)
     }
 
+    /// The rejection for a candidate whose log ends before the floor.
     pub(super) async fn reject_below_floor(
         &self,
         raft: &Raft,

@@ -1,4 +1,7 @@
-//! A leader that cannot commit steps down, because its heartbeats keep the others from replacing it.
+//! The checks that a leader's timer makes at each heartbeat.
+//!
+//! A leader that cannot commit steps down, because its heartbeats keep the others from replacing it. It also
+//! tells `network/pacing.rs` who the voters are.
 
 use laneway_core::ids::PartitionId;
 use openraft::Instant as _;
@@ -11,8 +14,8 @@ use super::{Status, Timers};
 use crate::group::Raft;
 use crate::types::{NO_NODE, Types, Vote};
 
-/// Election timeouts without progress before a leader steps down. Followers respond only after a sync, so
-/// this must outlast a burst of large writes.
+/// Election timeouts without progress before a leader steps down. Followers acknowledge entries only after a
+/// sync, so this must outlast a burst of large writes.
 const STUCK_TIMEOUTS: u32 = 16;
 
 /// Election timeouts that a former leader waits before it campaigns, because its longer log would win again.
@@ -41,8 +44,9 @@ impl CommitWatch {
         let since_quorum = metrics
             .last_quorum_acked
             .map(|at| timers.since_quorum(metrics.vote, at.elapsed()));
-        let failing = &mut timers.state().failing;
+        let failing = &mut timers.state.lock().failing;
         let committed = metrics.local_committed.map(|id| id.index);
+        // On a leader, `contact` is the time of its election.
         let is_new_term = self.progressed < status.contact;
         if is_new_term || committed != self.committed || committed == metrics.last_log_index {
             self.committed = committed;
@@ -51,6 +55,7 @@ impl CommitWatch {
         }
         let limit = timers.lease() * STUCK_TIMEOUTS;
         let no_quorum = since_quorum.is_none_or(|since| since > limit);
+        // A joint membership has two sets of voters, and needs a majority of each.
         let mut configs = metrics.membership_config.membership().get_joint_config().iter();
         let cannot_replicate = self.progressed.elapsed() > limit
             && configs.any(|voters| voters.difference(failing).count() * 2 <= voters.len());
@@ -59,7 +64,8 @@ impl CommitWatch {
 }
 
 impl Timers {
-    /// Pacing is off during a membership change, and for the catalog, which every node reads locally.
+    /// Without voters, pacing delays no append. That is so during a membership change, and for the catalog,
+    /// which every node reads from its own replica.
     pub(super) fn update_pacing(&self, raft: &Raft) {
         let metrics = raft.metrics();
         let voters = match metrics
@@ -76,7 +82,8 @@ impl Timers {
     }
 
     /// openraft has no call for this, so the leader votes for no node in the next term. Every real candidate
-    /// of that term has a higher vote, so a successor is not disturbed.
+    /// of that term has a higher vote, so a successor is not disturbed. The request poses as this leader's
+    /// own transfer, because openraft's lease would reject it otherwise.
     pub(super) async fn step_down(&self, raft: &Raft, status: &Status) -> Result<(), Fatal<Types>> {
         let term = status.vote.leader_id.term;
         let request = VoteRequest {

@@ -1,6 +1,10 @@
-//! An idle group goes quiet: its timers stop, and one keepalive per pair of nodes replaces its heartbeats.
+//! Lets an idle group go *quiet*, so that a node with many groups spends little on heartbeats.
 //!
-//! Keepalives never reach the Raft core. They only hold off elections, and count for no commit or read.
+//! A group is idle if every replica has all entries and no new one comes. Its timers then pause, and one
+//! *keepalive* call per pair of nodes (`peer/keepalive.rs`) replaces the heartbeats of all such groups. The
+//! timers resume with a new entry, or when keepalives stay away for one lease.
+//!
+//! Keepalives never reach openraft. They only hold off elections, and count for no commit or read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,11 +31,13 @@ pub(super) struct Keepalives {
 }
 
 impl Timers {
-    /// Call once per heartbeat. On an idle leader, returns its last entry and the followers to keep alive.
+    /// Pauses or resumes the timers. Call it once per heartbeat interval, with whether groups that this node
+    /// leads are `allowed` to go quiet. On an idle leader, returns its last entry and the followers to keep
+    /// alive.
     pub(crate) fn poll_quiet(&self, raft: &Raft, allowed: bool, now: Instant) -> Option<(LogId, Vec<u64>)> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let state = &mut self.state().keepalives;
+        let state = &mut self.state.lock().keepalives;
         let replicas = || metrics.replication.iter().flatten();
         let last = metrics.local_committed.filter(|last| {
             allowed
@@ -47,6 +53,7 @@ impl Timers {
             .idle
             .filter(|(_, since)| now >= *since + self.heartbeat() * IDLE_HEARTBEATS);
         let followers = || replicas().map(|(id, _)| *id).filter(|id| *id != metrics.id);
+        // `None` sorts first, so this matches only once every follower has accepted a keepalive.
         if let Some(Some(at)) = followers().map(|id| state.accepted.get(&id)).min() {
             state.contact = Some((metrics.vote, *at));
         }
@@ -69,17 +76,18 @@ impl Timers {
             && (leader.term, crate::node_number(leader.node_id)) == (term, node)
             && metrics.local_committed.is_some_and(|id| id.index == index);
         if accepted {
-            self.state().keepalives.contact = Some((metrics.vote, Instant::now()));
+            self.state.lock().keepalives.contact = Some((metrics.vote, Instant::now()));
         }
         accepted
     }
 
     pub(crate) fn keepalive_accepted(&self, follower: u64, sent: Instant) {
-        self.state().keepalives.accepted.insert(follower, sent);
+        self.state.lock().keepalives.accepted.insert(follower, sent);
     }
 
     pub(super) fn last_keepalive(&self, vote: Vote) -> Option<Instant> {
-        self.state()
+        self.state
+            .lock()
             .keepalives
             .contact
             .filter(|(known, _)| *known == vote)
@@ -95,13 +103,14 @@ impl Timers {
     /// Call before a write. openraft rejects writes unless a quorum has responded lately, so a quiet leader
     /// contacts one first.
     pub(crate) async fn renew_lease(&self, raft: &Raft) {
-        let contact = self.state().keepalives.contact;
+        let contact = self.state.lock().keepalives.contact;
+        // openraft's lease is four of ours (`group/options.rs`). An older keepalive cannot be why it ran out.
         if contact.is_none_or(|(_, at)| at.elapsed() > self.lease() * 4) {
             return;
         }
         let acked = raft.metrics().borrow_watched().last_quorum_acked;
         if acked.is_some_and(|at| at.elapsed() > self.lease() * 2) {
-            // If this fails, so does the write.
+            // Half of it is gone. A read makes openraft contact a quorum. If that fails, so does the write.
             let _ = Box::pin(raft.get_read_linearizer(openraft::ReadPolicy::ReadIndex)).await;
         }
     }

@@ -288,8 +288,24 @@ async fn calls_of_the_node_above_are_answered_refused_or_not_sent() {
         "{stranger}"
     );
 
-    two.shutdown();
+    // The control connection carries 64 KiB. A larger request or response fails alone.
     let mut view = one.view(2).unwrap();
+    let large = |bytes| vec![Bytes::from(vec![0; bytes])];
+    let request = one.call_small(2, within, large(64 << 10)).await.unwrap_err();
+    assert!(
+        request
+            .to_string()
+            .ends_with("65537 bytes, and the limit is 65536"),
+        "{request}"
+    );
+    let response = one
+        .call_small(2, Duration::from_millis(300), large((64 << 10) - 1))
+        .await;
+    assert!(response.unwrap_err().to_string().contains("timed out"));
+    one.call_small(2, within, large(1)).await.unwrap();
+    assert!(!view.has_changed().unwrap(), "the connection ended");
+
+    two.shutdown();
     let gone = view.wait_for(|view| view.gone && view.peer.is_none());
     tokio::time::timeout(within, gone)
         .await

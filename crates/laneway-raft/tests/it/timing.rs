@@ -3,16 +3,17 @@
 
 mod traffic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use laneway_core::ids::PartitionId;
 use laneway_raft::{AppliedState, ChangeError, Peers};
 use laneway_storage::vfs::SimVfs;
-use laneway_storage::wal::{Wal, WalOptions};
+use laneway_storage::wal::{Wal, WalOptions, WalRecovery};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Echo, options, raft_id};
 use crate::harness::Replica;
@@ -196,6 +197,35 @@ async fn killed_leader_is_replaced_without_a_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restarted_followers_elect_after_one_timeout_without_a_lease() {
+    let mut cluster = Cluster::start(ms(0)).await;
+    for (replica, ..) in cluster.nodes.values() {
+        replica.group.shutdown().await;
+    }
+    let restarted = Instant::now();
+    for node in [2, 3] {
+        let (replica, peers, wal) = cluster.nodes.get_mut(&node).unwrap();
+        let mut recovery = WalRecovery::default();
+        recovery
+            .partitions
+            .insert(PartitionId(0), wal.recovered(PartitionId(0)));
+        let applied = AppliedState::default();
+        let reopened = Replica::open_among(0, raft_id(node), wal, &mut recovery, applied, peers.clone());
+        *replica = reopened.await.unwrap();
+    }
+    cluster.successor().await;
+    assert!(restarted.elapsed() < ms(330), "{:?}", restarted.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfer_waits_for_no_lease() {
+    let cluster = Cluster::start(ms(0)).await;
+    let begun = Instant::now();
+    cluster.node(1).group.transfer_leader(raft_id(3)).await.unwrap();
+    assert!(begun.elapsed() < ms(50), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_leader_changes_no_members_before_it_has_committed() {
     let cluster = Cluster::start(ms(0)).await;
     // Node 3 answers heartbeats, but a large entry holds up its log.
@@ -219,4 +249,21 @@ async fn new_leader_changes_no_members_before_it_has_committed() {
     assert_eq!(new.group.members(), before);
     new.term().await;
     assert_eq!(new.group.set_voters(voters.into()).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_change_of_voters_is_finished() {
+    let cluster = Cluster::start(ms(20)).await;
+    let (group, alone) = (&cluster.node(1).group, BTreeSet::from([raft_id(1)]));
+    assert_eq!(group.finish_change().await, Ok(false));
+    // The call is dropped while the first of its two entries is on the way.
+    timeout(ms(10), group.set_voters(alone.clone()))
+        .await
+        .unwrap_err();
+    sleep(ms(1_000)).await;
+    assert!(group.members().joint);
+    assert_eq!(group.finish_change().await, Ok(true));
+    assert_eq!((group.members().joint, group.members().voters), (false, alone));
+    assert_eq!(group.finish_change().await, Ok(false));
+    cluster.check_serves(1).await;
 }

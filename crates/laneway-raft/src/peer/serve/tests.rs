@@ -1,4 +1,4 @@
-//! Tests the limits on peers that pass the handshake and then misbehave.
+//! Tests a node on in-memory connections: its limits on peers that misbehave, and what a panicking task does.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::BoxFuture;
 use laneway_storage::vfs::RealVfs;
 use laneway_storage::wal::{RecoveredPartition, Wal, WalOptions};
+use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::watch;
@@ -20,6 +21,7 @@ use crate::peer::limiter::Limits;
 use crate::peer::{
     GENERATION_TAKEOVER, HANDSHAKES_MAX, PeerListener, PeerOptions, PeerService, PeerTransport, Peers,
 };
+use crate::supervise::tests::PANICKING;
 use crate::types::Vote;
 
 const KIB: usize = 1024;
@@ -67,21 +69,11 @@ impl PeerService for Service {
 }
 
 /// A transport that accepts the test's in-memory streams and never connects.
+#[derive(Debug)]
 struct Pipes(Mutex<Option<mpsc::UnboundedReceiver<PeerStream>>>);
 
+#[derive(Debug)]
 struct Pipe(tokio::sync::Mutex<mpsc::UnboundedReceiver<PeerStream>>);
-
-impl std::fmt::Debug for Pipes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Pipes")
-    }
-}
-
-impl std::fmt::Debug for Pipe {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Pipe")
-    }
-}
 
 impl PeerTransport for Pipes {
     fn connect<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<PeerStream>> {
@@ -363,22 +355,21 @@ async fn votes_do_not_wait_behind_bulk() {
 }
 
 /// Opens a registered group without a leader.
-async fn group(node: &TestNode, dir: &std::path::Path) -> Group {
+async fn group(node: &TestNode, dir: &std::path::Path) -> (Group, mpsc::UnboundedReceiver<FsmMsg>) {
     let options = WalOptions {
         segment_bytes: 1 << 20,
         segments_max: 2,
         ..WalOptions::default()
     };
     let (wal, _) = Wal::open(Arc::new(RealVfs), dir.to_path_buf(), options).unwrap();
-    let (fsm, mut told) = mpsc::unbounded_channel::<FsmMsg>();
-    tokio::spawn(async move { while told.recv().await.is_some() {} });
+    let (fsm, told) = mpsc::unbounded_channel();
     let (options, found) = (
         GroupOptions::new(P, introduction(1).raft_id),
         RecoveredPartition::default(),
     );
     let peers = Some(node.peers.clone());
     let opening = Group::open(options, wal, found, AppliedState::default(), fsm, peers, None);
-    opening.await.unwrap()
+    (opening.await.unwrap(), told)
 }
 
 #[tokio::test]
@@ -426,7 +417,7 @@ async fn peer_that_never_reads_has_few_appends_taken() {
 async fn stream_of_a_group_that_closes_is_told_so() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::start(Service::new(1, true)).await;
-    let group = group(&node, dir.path()).await;
+    let (group, _told) = group(&node, dir.path()).await;
     let (mut theirs, _serving) = node.serve_requests(limits());
     let mut buffers = item(1).encode(BODY_BYTES_MAX).unwrap();
     write_buffers(&mut theirs.output, &mut buffers).await.unwrap();
@@ -469,4 +460,55 @@ async fn silent_handshakes_are_bounded() {
     drop(silent);
     settle().await;
     node.connect(Class::Bulk).await;
+}
+
+#[tokio::test]
+async fn panic_in_a_peer_loop_fails_the_node() {
+    for name in ["peer listener", "peer keepalive", "peer dialer", "none"] {
+        PANICKING.set(name);
+        let TestNode { peers, .. } = TestNode::start(Service::new(1, true)).await;
+        settle().await;
+        peers.shutdown();
+        settle().await;
+        let expected = (name != "none").then(|| format!("the {name} panicked"));
+        assert_eq!(peers.failure(), expected.as_deref());
+    }
+}
+
+#[tokio::test]
+async fn panic_in_a_group_loop_tells_the_state_machine_to_restart() {
+    for name in ["election timer", "proposer", "reader", "leadership watcher"] {
+        PANICKING.set(name);
+        let dir = tempfile::tempdir().unwrap();
+        let node = TestNode::start(Service::new(1, true)).await;
+        let (group, mut told) = group(&node, dir.path()).await;
+        let reason = loop {
+            if let FsmMsg::Stopped { reason } = in_time(told.recv()).await.unwrap() {
+                break reason;
+            }
+        };
+        assert_eq!(reason, format!("the {name} panicked"));
+        in_time(group.shutdown()).await;
+    }
+}
+
+#[tokio::test]
+async fn only_a_transfer_from_the_current_term_overrides_the_lease() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TestNode::start(Service::new(1, true)).await;
+    let _group = group(&node, dir.path()).await;
+    let call = |verb, body| handle_call(&node.peers.inner, 2, P, verb, body);
+    let heartbeat = || call(Verb::Append, item(1).body.concat().into());
+    let is_granted = async |term| {
+        heartbeat().await.unwrap();
+        let mut request = VoteRequest::new(Vote::new(term, crate::node_id(3, 42)), None);
+        request.leadership_transfer_from = Some(Vote::new_committed(term - 1, 7));
+        let response = call(Verb::Vote, message::encode_vote(&request)).await.unwrap();
+        message::decode_vote_response(&response[0]).unwrap().vote_granted
+    };
+    heartbeat().await.unwrap(); // syncs the leader's vote, of term 1
+    tokio::time::pause(); // so that the lease cannot run out
+    assert!(!is_granted(1).await);
+    tokio::time::resume();
+    assert!(is_granted(2).await);
 }
