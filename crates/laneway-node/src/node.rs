@@ -298,6 +298,9 @@ impl Node {
         if self.inner.replicas.has_maintenance_panicked() {
             return Some("disk maintenance panicked: report the logged panic, and restart".to_owned());
         }
+        if let Some(reason) = self.inner.router.peers.as_ref().and_then(|peers| peers.failure()) {
+            return Some(format!("{reason}: restart the node"));
+        }
         let error = self.inner.replicas.wal.failure()?;
         Some(format!(
             "{error}: everything acknowledged is on disk; fix the disk and restart"
