@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use laneway_sim::oracle::history::{DigestSeen, Note, Operation, Outcome, QueueFacts, Record};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Breaches of the wire contract kept word for word; more are only counted.
 const FAULTS_KEPT_MAX: usize = 20;
@@ -119,7 +119,7 @@ impl Recorder {
     /// Counts an answer that breaks the wire contract; a run with one has failed.
     pub fn fault(&self, text: String) {
         self.note(format!("contract: {text}"));
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.counts.faults += 1;
         if inner.faults.len() < FAULTS_KEPT_MAX {
             inner.faults.push(text);
@@ -128,12 +128,12 @@ impl Recorder {
 
     /// Operations so far.
     pub fn counts(&self) -> Counts {
-        self.lock().counts
+        self.inner.lock().counts
     }
 
     /// Ends the history; gives the first breaches of the contract. Errors: the file is incomplete.
     pub fn finish(&self) -> io::Result<Vec<String>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(error) = inner.failed.take() {
             return Err(error);
         }
@@ -146,7 +146,7 @@ impl Recorder {
     fn write(&self, record: &Record, count: impl FnOnce(&mut Counts)) {
         let mut line = Vec::with_capacity(512);
         let encoded = record.write(&mut line);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         count(&mut inner.counts);
         match encoded.and_then(|()| inner.output.write_all(&line)) {
             Ok(()) => inner.lines += 1,
@@ -154,10 +154,6 @@ impl Recorder {
                 inner.failed.get_or_insert(error);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
     }
 }
 

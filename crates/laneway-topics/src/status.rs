@@ -8,7 +8,7 @@ use std::time::Duration;
 use laneway_node::RequestError;
 use laneway_node::messages::{QueueCounts, ResourceId, WallTime};
 use laneway_node::registry::{Table, Write, tables};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::error::Result;
@@ -57,26 +57,29 @@ pub(crate) struct Failures {
 
 impl Failures {
     pub(crate) fn is_slow(&self, id: ResourceId) -> bool {
-        lock(&self.slow)
+        self.slow
+            .lock()
             .get(&id)
             .is_some_and(|at| at.elapsed() < SLOW_FOR)
     }
 
     pub(crate) fn set_slow(&self, id: ResourceId, is_slow: bool) {
         if is_slow {
-            lock(&self.slow).insert(id, Instant::now());
+            self.slow.lock().insert(id, Instant::now());
         } else {
-            lock(&self.slow).remove(&id);
+            self.slow.lock().remove(&id);
         }
     }
 
     pub(crate) fn forget_old(&self) {
-        lock(&self.slow).retain(|_, at| at.elapsed() < SLOW_FOR);
-        lock(&self.reported).retain(|_, at| at.elapsed() < REPORT_INTERVAL);
+        self.slow.lock().retain(|_, at| at.elapsed() < SLOW_FOR);
+        self.reported
+            .lock()
+            .retain(|_, at| at.elapsed() < REPORT_INTERVAL);
     }
 
     fn should_report(&self, id: ResourceId) -> bool {
-        let mut reported = lock(&self.reported);
+        let mut reported = self.reported.lock();
         let is_due = reported.get(&id).is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
         if is_due {
             reported.insert(id, Instant::now());
@@ -147,7 +150,7 @@ impl Topics {
                 .await
                 .is_err()
             {
-                lock(&topics.0.failures.reported).remove(&subscription);
+                topics.0.failures.reported.lock().remove(&subscription);
             }
         });
     }
@@ -171,8 +174,4 @@ impl Topics {
 
 pub(crate) fn total(counts: QueueCounts) -> u64 {
     counts.visible + counts.in_flight + counts.delayed
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{Created, Store};
 use crate::error::Error;
@@ -63,7 +63,7 @@ impl MemoryStore {
 
     /// Asks `faults` about each further request, with the object's name or the list's prefix.
     pub fn set_faults(&self, faults: impl FnMut(Operation, &str) -> Option<Fault> + Send + 'static) {
-        *lock(&self.faults) = Some(Box::new(faults));
+        *self.faults.lock() = Some(Box::new(faults));
     }
 
     async fn request<T>(
@@ -72,9 +72,9 @@ impl MemoryStore {
         name: &str,
         effect: impl FnOnce(&mut Objects, String) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let fault = (lock(&self.faults).as_mut()).and_then(|faults| faults(operation, name));
+        let fault = (self.faults.lock().as_mut()).and_then(|faults| faults(operation, name));
         let (objects, owned) = (Arc::clone(&self.objects), name.to_owned());
-        let apply = move || effect(&mut lock(&objects), owned);
+        let apply = move || effect(&mut objects.lock(), owned);
         match fault {
             None => return Ok(apply()),
             Some(Fault::Slow(delay)) => {
@@ -134,8 +134,4 @@ impl Store for MemoryStore {
     fn allows_threads(&self) -> bool {
         false
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_wire::queues::WorkerHints;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::Gateway;
@@ -31,13 +31,9 @@ pub(crate) struct LaneHints {
 }
 
 impl LaneHints {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
-        self.entries.lock()
-    }
-
     /// Returns a recent entry's hints, and whether the caller must refresh them.
     fn recent(&self, key: u64) -> Option<(Option<WorkerHints>, bool)> {
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let (at, hints) = entries.get_mut(&key).filter(|(at, _)| at.elapsed() < AGE_MAX)?;
         let is_due = at.elapsed() >= REFRESH_AFTER;
         if is_due {
@@ -48,7 +44,7 @@ impl LaneHints {
 
     /// After a failed read, the earlier hints stay.
     fn store(&self, key: u64, read: Option<WorkerHints>) -> Option<WorkerHints> {
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let hints = read.or_else(|| entries.get(&key)?.1);
         entries.insert(key, (Instant::now(), hints));
         if entries.len() > ENTRIES_MAX {

@@ -15,7 +15,7 @@ use laneway_raft::{FeatureLevel, Peers};
 use laneway_replica::clock::Clock;
 use laneway_replica::internal::Shipped;
 use laneway_storage::wal::WalEntry;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -116,12 +116,12 @@ impl Archiving {
 
     /// The newest report that this node has.
     pub fn report(&self) -> ArchiveReport {
-        self.lock().clone()
+        self.report.lock().clone()
     }
 
     /// Changes the report, and with it the part of the log that this node holds.
     pub fn update(&self, change: impl FnOnce(&mut ArchiveReport)) {
-        let mut report = self.lock();
+        let mut report = self.report.lock();
         change(&mut report);
         self.router.replicas.hold().set(report.shipped.clone());
     }
@@ -220,10 +220,6 @@ impl Archiving {
             let start = Backup::start_with(router, Arc::clone(&running), is_authenticated, cut::SHORT_PAUSES);
             running.run(start).await
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ArchiveReport> {
-        self.report.lock()
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ pub(crate) struct ListBackups {
 
 impl RunningBackup {
     pub(crate) fn waits_for(&self, what: impl Into<String>) {
-        *lock(&self.waiting_for) = what.into();
+        *self.waiting_for.lock() = what.into();
     }
 
     /// Runs one step of the backup, unless it is cancelled first.
@@ -70,11 +70,11 @@ impl RunningBackup {
 impl Requests {
     /// Fails if the operation was cancelled a moment ago.
     pub(super) fn check(&self, id: OperationId) -> Result<(), RequestError> {
-        lock(&self.0).check(id)
+        self.0.lock().check(id)
     }
 
     pub(crate) fn start_backup(&self, number: u32) -> Result<Arc<RunningBackup>, RequestError> {
-        let (id, mut state) = (OperationId::Backup(number), lock(&self.0));
+        let (id, mut state) = (OperationId::Backup(number), self.0.lock());
         state.check(id)?;
         let backup = Arc::new(RunningBackup {
             id,
@@ -127,7 +127,7 @@ impl Cluster {
 
     fn own_backups(&self, ListBackups { cancel }: ListBackups) -> Vec<Operation> {
         let node = self.router.local.identity().node;
-        let mut state = lock(&self.requests.0);
+        let mut state = self.requests.0.lock();
         if let Some(id) = cancel.filter(|id| state.check(*id).is_ok()) {
             state.cancelled.push((id, Instant::now()));
         }
@@ -138,7 +138,7 @@ impl Cluster {
             Operation {
                 id: backup.id,
                 node: Some(node),
-                waiting_for: lock(&backup.waiting_for).clone(),
+                waiting_for: backup.waiting_for.lock().clone(),
                 on_cancel: Some("the download fails".to_owned()),
             }
         };
@@ -157,8 +157,4 @@ fn cancelled(id: OperationId) -> RequestError {
         REJECT_FOR.as_secs()
     );
     RequestError::of(ErrorClass::Conflict, ErrorCode::Conflict, message)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

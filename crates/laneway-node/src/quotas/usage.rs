@@ -6,7 +6,6 @@ use std::time::Duration;
 use laneway_core::ids::PartitionId;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
-use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -107,7 +106,7 @@ impl Quotas {
     }
 
     async fn totals(&self, request: &MeasureProjects) -> Result<Vec<Share>, RequestError> {
-        if let Some(last) = &*self.last_usage()
+        if let Some(last) = &*self.last_usage.lock()
             && last.request == *request
             && last.at.elapsed() < FRESH_FOR
         {
@@ -121,17 +120,13 @@ impl Quotas {
             }
         }
         if !counts_are_partial() {
-            *self.last_usage() = Some(Measured {
+            *self.last_usage.lock() = Some(Measured {
                 at: Instant::now(),
                 request: request.clone(),
                 totals: totals.clone(),
             });
         }
         Ok(totals)
-    }
-
-    fn last_usage(&self) -> MutexGuard<'_, Option<Measured>> {
-        self.last_usage.lock()
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Turn {
 impl Turns {
     /// The first of these keys that somebody waits for.
     pub(super) fn awaited<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> Option<Key> {
-        let lines = self.lines();
+        let lines = self.0.lock();
         keys.find(|key| lines.get(key).is_some_and(|line| line.strong_count() > 0))
             .cloned()
     }
@@ -31,7 +31,7 @@ impl Turns {
     /// Waits in the key's line. Cancel safe.
     pub(super) async fn take(&self, key: Key) -> Turn {
         let line = {
-            let mut lines = self.lines();
+            let mut lines = self.0.lock();
             lines.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
                 let line = Arc::default();
                 lines.retain(|_, line| line.strong_count() > 0);
@@ -43,9 +43,5 @@ impl Turns {
             key,
             _front: line.lock_owned().await,
         }
-    }
-
-    fn lines(&self) -> MutexGuard<'_, BTreeMap<Key, Weak<Line>>> {
-        self.0.lock()
     }
 }

@@ -12,7 +12,7 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_raft::Peers;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use laneway_storage::codec;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -53,7 +53,7 @@ impl ReadySink for Feed {
             subscribers,
             outboxes,
             ..
-        } = &mut *self.lock();
+        } = &mut *self.state.lock();
         if subscribers.is_empty() {
             return;
         }
@@ -80,12 +80,8 @@ impl ReadySink for Feed {
 }
 
 impl Feed {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn subscribe(&self, node: u16, partition: PartitionId, queries: &[Query]) {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         if state.next_sweep.is_none_or(|at| at <= now) {
             state.next_sweep = Some(now + SUBSCRIPTION_TTL);
             state
@@ -103,10 +99,10 @@ impl Feed {
 
     /// Runs until aborted.
     pub(super) async fn send_to(self: Arc<Self>, peers: Peers, node: u16) {
-        let filled = Arc::clone(&self.lock().outboxes.entry(node).or_default().1);
+        let filled = Arc::clone(&self.state.lock().outboxes.entry(node).or_default().1);
         loop {
             filled.notified().await;
-            let updates = std::mem::take(&mut self.lock().outboxes.entry(node).or_default().0);
+            let updates = std::mem::take(&mut self.state.lock().outboxes.entry(node).or_default().0);
             if !updates.0.is_empty() {
                 let body = vec![
                     Bytes::from_static(&[ReadyUpdates::NUMBER]),

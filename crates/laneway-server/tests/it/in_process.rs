@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle, ThreadId};
 
 use laneway_rig::{WAIT_MAX, wait_for};
 use laneway_server::logging::FILTER_DEFAULT;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
@@ -43,7 +43,7 @@ impl InProcess {
         INSTALL.call_once(install_logging);
         let (file, (stop, stopped)) = (file.to_owned(), oneshot::channel());
         // The node's first event waits for this lock, and so for its log.
-        let mut logs = logs();
+        let mut logs = LOGS.lock();
         let thread = thread::Builder::new()
             .stack_size(STACK_BYTES)
             .spawn(move || laneway_server::run::run_in_process(&file, stopped));
@@ -91,7 +91,7 @@ impl InProcess {
 
     /// The log so far, in the form of `--log-format json`.
     pub(crate) fn events(&self) -> Vec<Value> {
-        let logs = logs();
+        let logs = LOGS.lock();
         let log = logs.iter().find(|log| log.thread == self.id);
         log.unwrap().events.clone()
     }
@@ -100,12 +100,8 @@ impl InProcess {
 impl Drop for InProcess {
     fn drop(&mut self) {
         let _not_under_test = self.stop();
-        logs().retain(|log| log.thread != self.id);
+        LOGS.lock().retain(|log| log.thread != self.id);
     }
-}
-
-fn logs() -> MutexGuard<'static, Vec<Log>> {
-    LOGS.lock()
 }
 
 /// Like the binary, it logs a panic of a task as an error.
@@ -135,7 +131,7 @@ impl Write for LogRouter {
         let event: Value = serde_json::from_slice(line)?;
         let thread = thread::current().id();
         let runtime = Handle::try_current().ok().map(|handle| handle.id());
-        let mut logs = logs();
+        let mut logs = LOGS.lock();
         if let Some(log) = logs.iter_mut().find(|log| log.thread == thread) {
             log.runtime = log.runtime.or(runtime);
             log.events.push(event);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_node::internal::PipelineFaults;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -42,36 +42,32 @@ impl Pipelines {
         }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
     pub(super) fn depth(&self) -> u16 {
-        self.state().depth
+        self.0.lock().depth
     }
 
     pub(super) fn set_rejected_percent(&self, percent: u32) {
-        self.state().rejected_percent = percent;
+        self.0.lock().rejected_percent = percent;
     }
 
     /// Without this an export takes no simulated time, so a snapshot never overlaps the log that follows it.
     pub(super) fn delay_exports(&self) {
-        self.state().delays_exports = true;
+        self.0.lock().delays_exports = true;
     }
 
     /// Rejected entries that had one before them, and were followed by one before their leader knew.
     pub(super) fn rejected_in_the_middle(&self) -> u64 {
-        self.state().rejected_in_the_middle
+        self.0.lock().rejected_in_the_middle
     }
 }
 
 impl PipelineFaults for Pipelines {
     fn is_eager(&self) -> bool {
-        self.state().is_eager
+        self.0.lock().is_eager
     }
 
     fn export_delay(&self) -> Option<Duration> {
-        let state = &mut *self.state();
+        let state = &mut *self.0.lock();
         let delay = || Duration::from_millis(state.rng.random_range(50..=500));
         state.delays_exports.then(delay)
     }
@@ -80,7 +76,7 @@ impl PipelineFaults for Pipelines {
         if group == PartitionId::CATALOG {
             return None;
         }
-        let state = &mut *self.state();
+        let state = &mut *self.0.lock();
         let rejects = in_flight > 0 && state.rng.random_ratio(state.rejected_percent, 100);
         // A leader that knows of a rejection empties its pipeline first.
         if state.is_newest_rejected.insert(group, rejects) == Some(true) && in_flight > 0 && !rejects {

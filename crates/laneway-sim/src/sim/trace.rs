@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -75,31 +75,27 @@ impl Trace {
 
     /// Adds a line that is no log event.
     pub(super) fn add(&self, line: &str) {
-        self.state().add(line, true, false);
+        self.state.lock().add(line, true, false);
     }
 
     /// Adds a figure that is not written.
     pub(super) fn add_figure(&self, figure: u64) {
-        self.state().hash.update(&figure.to_le_bytes());
+        self.state.lock().hash.update(&figure.to_le_bytes());
     }
 
     /// The first event with the field `invariant`. A node logs one when it repairs what only a bug can cause.
     pub(super) fn broken_invariant(&self) -> Option<String> {
-        self.state().broken_invariant.clone()
+        self.state.lock().broken_invariant.clone()
     }
 
     /// Hash and number of the lines so far.
     pub(super) fn digest(&self) -> (u64, u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(file) = &mut state.file {
             // What cannot be written is missing in the file, not in the hash.
             drop(file.flush());
         }
         (state.hash.digest(), state.events)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 
@@ -164,7 +160,7 @@ impl Subscriber for Trace {
         let number = self.spans.fetch_add(1, Ordering::Relaxed);
         let mut name = Name(None);
         attributes.record(&mut name);
-        self.state().names.insert(number, name.0.unwrap_or_default());
+        self.state.lock().names.insert(number, name.0.unwrap_or_default());
         Id::from_u64(number)
     }
 
@@ -174,7 +170,7 @@ impl Subscriber for Trace {
 
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let openraft = metadata.target().starts_with("openraft");
         if openraft {
             // Its texts tell the machine's own time: only that it spoke is compared.
@@ -211,18 +207,18 @@ impl Subscriber for Trace {
     }
 
     fn enter(&self, span: &Id) {
-        self.state().entered.push(span.into_u64());
+        self.state.lock().entered.push(span.into_u64());
     }
 
     fn exit(&self, span: &Id) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.entered.last() == Some(&span.into_u64()) {
             state.entered.pop();
         }
     }
 
     fn try_close(&self, span: Id) -> bool {
-        self.state().names.remove(&span.into_u64());
+        self.state.lock().names.remove(&span.into_u64());
         true
     }
 }

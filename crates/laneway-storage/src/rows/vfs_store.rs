@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{ROW_BATCH_MAX, RowChange, RowStore, RowStoreError, StoredRow};
 use crate::vfs::{Vfs, VfsFile};
@@ -41,10 +41,6 @@ impl VfsRowStore {
         store.clear()?;
         Ok(store)
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
 }
 
 impl State {
@@ -77,14 +73,14 @@ impl State {
 
 impl RowStore for VfsRowStore {
     fn put_batch(&self, changes: &[RowChange]) -> Result<(), RowStoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         changes
             .chunks(ROW_BATCH_MAX)
             .try_for_each(|part| state.write(part))
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowStoreError> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.file()?;
         Ok(state.rows.get(key).cloned())
     }
@@ -93,7 +89,7 @@ impl RowStore for VfsRowStore {
         if from >= to {
             return Ok(Vec::new());
         }
-        let state = self.lock();
+        let state = self.state.lock();
         state.file()?;
         let rows = state.rows.range(from.to_vec()..to.to_vec()).take(rows_max);
         Ok(rows.map(|(key, value)| (key.clone(), value.clone())).collect())
@@ -103,14 +99,14 @@ impl RowStore for VfsRowStore {
         if lowest > key {
             return Ok(None);
         }
-        let state = self.lock();
+        let state = self.state.lock();
         state.file()?;
         let row = state.rows.range(lowest.to_vec()..=key.to_vec()).next_back();
         Ok(row.map(|(key, value)| (key.clone(), value.clone())))
     }
 
     fn remove_prefix(&self, prefix: &[u8]) -> Result<(), RowStoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let keys = state.rows.range(prefix.to_vec()..).map(|(key, _)| key);
         let changes: Vec<RowChange> = keys
             .take_while(|key| key.starts_with(prefix))
@@ -122,7 +118,7 @@ impl RowStore for VfsRowStore {
     }
 
     fn clear(&self) -> Result<(), RowStoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         *state = State {
             generation: state.generation + 1,
             ..State::default()
@@ -135,10 +131,10 @@ impl RowStore for VfsRowStore {
     }
 
     fn generation(&self) -> u64 {
-        self.lock().generation
+        self.state.lock().generation
     }
 
     fn bytes(&self) -> u64 {
-        self.lock().written
+        self.state.lock().written
     }
 }

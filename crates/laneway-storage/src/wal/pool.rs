@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
 use crate::failpoint;
 use crate::vfs::{Vfs, VfsFile, is_full};
@@ -82,7 +82,7 @@ impl Pool {
 
     /// Takes a spare of at least `bytes_min` bytes, if any. Wakes the pool's thread if none is left.
     pub(crate) fn take(&self, bytes_min: u64) -> Option<Spare> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.trims_since_take = 0;
         let found = state.free.iter().rposition(|free| free.bytes >= bytes_min);
         let file = found.map(|at| state.free.remove(at));
@@ -95,20 +95,20 @@ impl Pool {
 
     /// Adds a file. Its name in the pool must already be durable.
     pub(crate) fn put(&self, file: Spare) {
-        self.lock().free.push(file);
+        self.state.lock().free.push(file);
     }
 
     pub(crate) fn free_files(&self) -> usize {
-        self.lock().free.len()
+        self.state.lock().free.len()
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.lock().free.iter().map(|free| free.bytes).sum()
+        self.state.lock().free.iter().map(|free| free.bytes).sum()
     }
 
     /// Called once a second. Deletes one surplus spare if none was taken lately.
     pub(crate) fn trim(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.trims_since_take = state.trims_since_take.saturating_add(1);
         if state.trims_since_take < IDLE_TRIMS || state.free.len() <= 1 {
             return;
@@ -122,14 +122,14 @@ impl Pool {
 
     /// An unused path for a spare.
     pub(crate) fn new_path(&self) -> PathBuf {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.next_name += 1;
         self.dir.join(format!("{:010}{FREE_SUFFIX}", state.next_name))
     }
 
     /// Creates a spare durably. `bytes_min` must not exceed the segment size.
     pub(crate) fn create(&self, bytes_min: u64) -> io::Result<Spare> {
-        let is_initial = self.lock().next_name < INITIAL_FILES && bytes_min <= INITIAL_FILE_BYTES;
+        let is_initial = self.state.lock().next_name < INITIAL_FILES && bytes_min <= INITIAL_FILE_BYTES;
         let bytes = if is_initial {
             self.segment_bytes.min(INITIAL_FILE_BYTES)
         } else {
@@ -172,7 +172,7 @@ impl Pool {
             return true;
         }
         let made = self.create(0);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.needs_spare = false;
         match made {
             Ok(file) => {
@@ -193,7 +193,7 @@ impl Pool {
 
     /// Creates a spare if the last one was taken.
     pub(crate) fn replenish(&self) {
-        if std::mem::take(&mut self.lock().needs_spare) {
+        if std::mem::take(&mut self.state.lock().needs_spare) {
             self.reserve();
         }
     }
@@ -201,7 +201,7 @@ impl Pool {
     /// The loop of the pool's thread, which creates a spare whenever the last one was taken.
     pub(crate) fn run(&self) {
         loop {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             while !state.needs_spare && !state.closing {
                 self.wake.wait(&mut state);
             }
@@ -215,11 +215,7 @@ impl Pool {
     }
 
     pub(crate) fn close(&self) {
-        self.lock().closing = true;
+        self.state.lock().closing = true;
         self.wake.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PoolState> {
-        self.state.lock()
     }
 }

@@ -10,7 +10,6 @@ use laneway_core::ids::PartitionId;
 use laneway_raft::node_number;
 use laneway_replica::Replicas;
 use laneway_storage::codec;
-use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -87,7 +86,7 @@ impl Cluster {
             .layout
             .is_some_and(|layout| !layout.excludes(partition, us));
         {
-            let mut incoming = self.incoming();
+            let mut incoming = self.placement.incoming.lock();
             incoming.retain(|id, asked| {
                 *id != partition && asked.elapsed() < INCOMING_TTL && !self.router.is_local(*id)
             });
@@ -106,15 +105,11 @@ impl Cluster {
         };
         if let Err(error) = opened {
             // It may be waiting for its parent, whose copy needs the room.
-            self.incoming().remove(&partition);
+            self.placement.incoming.lock().remove(&partition);
             tracing::debug!(%partition, %error, "cannot open a replica yet");
             return Err(error.to_string());
         }
         Ok(Vec::new())
-    }
-
-    fn incoming(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Instant>> {
-        self.placement.incoming.lock()
     }
 
     /// Whether `child` comes from a replica here that has moved away, and has no leader to update or delete

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_archive::{ArchiveSettings, Chain, Fault, MemoryStore};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -47,7 +47,7 @@ impl Bucket {
     pub(in crate::sim) fn for_node(&self) -> Archive {
         let (store, faults) = (self.store.handle(), Arc::clone(&self.faults));
         store.set_faults(move |_, _| {
-            let (health, rng) = &mut *lock(&faults);
+            let (health, rng) = &mut *faults.lock();
             let delay = Duration::from_millis(rng.random_range(100..1_500));
             Some(match (health, rng.random_range(0..12)) {
                 (Health::Down, _) | (Health::Flaky, 0) => Fault::Refused,
@@ -82,19 +82,15 @@ impl Bucket {
                 1 | 2 => (Health::Flaky, "store flaky"),
                 _ => (Health::Working, "store working"),
             };
-            lock(&self.faults).0 = health;
+            self.faults.lock().0 = health;
             client.broker.shared.count(name);
             client.pause(500..=4_000).await;
         }
-        lock(&self.faults).0 = Health::Working;
+        self.faults.lock().0 = Health::Working;
     }
 
     /// No node reaches the store from now on.
     pub(super) fn cut_off(&self) {
-        lock(&self.faults).0 = Health::Down;
+        self.faults.lock().0 = Health::Down;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
