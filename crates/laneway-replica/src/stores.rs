@@ -10,13 +10,14 @@ use laneway_storage::vfs::Vfs;
 
 use crate::span_cache::SpanCache;
 
-/// The stores beside the machine, shared with request tasks.
+/// A partition's stores outside its state machine, shared with request tasks.
 #[derive(Debug)]
 pub struct Stores {
     /// The file system that they are on.
     pub vfs: Arc<dyn Vfs>,
     pub payloads: PayloadStore,
     pub dedup: DedupStore,
+    /// The transaction ids of leased batches, so that an ack finds its offsets without a disk read.
     pub spans: SpanCache,
 }
 

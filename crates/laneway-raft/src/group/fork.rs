@@ -1,4 +1,4 @@
-//! Starts the Raft group of a partition that a split created.
+//! Helps to start the Raft group of a partition that a split created.
 //!
 //! Each replica of the parent partition *forks* the same first checkpoint for the new one, so the group needs
 //! no [`Group::initialize`]. One replica then campaigns, to get a leader sooner.

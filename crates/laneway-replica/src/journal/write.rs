@@ -1,4 +1,5 @@
-//! Writes the debug journal from the partition's actor, with one write for each batch of applied entries.
+//! Writes the *debug journal*: an optional record of the entries that a replica applied and their replies,
+//! which `laneway ctl debug journal` prints. The partition's actor writes once for each batch of entries.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -157,11 +158,11 @@ impl JournalWriter {
         self.file = None;
         self.buffer = Vec::new();
         self.applied = Vec::new();
-        tracing::warn!(partition = %self.partition, why, "the journal for finding faults is stopped; the partition goes on");
+        tracing::warn!(partition = %self.partition, why, "the debug journal has stopped; the partition keeps running");
         let stopped = self.vfs.create(&self.folder.join(STOPPED_FILE));
         let marked = stopped.and_then(|file| file.write_at(bound.to_string().as_bytes(), 0));
         if let Err(error) = marked {
-            tracing::warn!(partition = %self.partition, %error, "the journal cannot say that it is stopped");
+            tracing::warn!(partition = %self.partition, %error, "cannot mark the debug journal as stopped");
         }
     }
 }

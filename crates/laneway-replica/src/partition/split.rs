@@ -34,7 +34,8 @@ impl Ask {
 }
 
 impl Running {
-    /// The rejection of a request that would hold up the split that is being prepared.
+    /// Before a split, rejects new transactions across partitions and new redrive batches, which would block
+    /// it.
     pub(super) fn reject_while_draining(&self, ask: &Ask) -> Option<Plan> {
         match ask {
             _ if !self.handle.gate.is_draining() => None,
@@ -80,8 +81,9 @@ impl Running {
         self.apply(entries, done);
     }
 
-    /// Call before applying `command`. After a recovery, a partition may *adopt* a split whose child already
-    /// exists. That raises its split epoch (see `gate.rs`) without a fork.
+    /// Call before applying `command`. After recovery from a lost quorum, a partition may *adopt* a split
+    /// whose child already exists. That raises its *split epoch*, the partition count after its last split,
+    /// without a fork.
     pub(super) fn prepare_adopted_split(&mut self, command: &Command) {
         if let Command::Recovery(RecoveryCommand::AdoptSplit(split)) = command
             && self.machine.check_split(*split).is_ok()

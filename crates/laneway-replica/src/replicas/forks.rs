@@ -18,7 +18,7 @@ use crate::replica::Stage;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Replicas {
-    /// Runs until aborted.
+    /// Opens each child once its fork is written or skipped, and retries failures. Runs until aborted.
     pub(super) async fn open_forks(self: Arc<Self>) {
         let forks = &self.context.forks;
         let mut state = forks.state.subscribe();

@@ -1,6 +1,7 @@
 //! The payload store's in-memory index, which maps a lane and offset to stored bytes. A *run* locates
 //! consecutive messages of one lane. A lane's runs start at its retention *head*, the lowest retained offset,
-//! and a *pin* keeps one message below that. A *row* is a run that was spilled to the row store.
+//! and a *pin* keeps one message below that. A *row* is a run that was spilled to the row store. A file's
+//! *slot* is its reusable index in `Index::files`, unrelated to the slots of routing.
 //!
 //! A data file is a WAL segment or a backlog file. Every run, row and pin is *charged* to its file, so the
 //! index knows how much of each file is live and when it can be removed.
@@ -118,7 +119,7 @@ pub(crate) struct Index {
     pub(crate) live_bytes: u64,
     /// Lanes in `spilled` whose head has moved since maintenance last removed their dead rows.
     pub(crate) lanes_to_trim: BTreeSet<LaneId>,
-    /// A position after the start of every block that was ever stored.
+    /// Every block that was stored so far starts before this position in the WAL.
     pub(crate) log_end: WalPosition,
     /// Increases when a location moves or a file is forgotten, so that readers can detect that.
     pub(crate) change_count: u64,

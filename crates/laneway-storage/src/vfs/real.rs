@@ -18,7 +18,7 @@ const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 const GROUP_AND_OTHERS: u32 = 0o077;
 
-/// The file system of the machine.
+/// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealVfs;
 
