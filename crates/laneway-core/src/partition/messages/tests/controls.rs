@@ -24,7 +24,7 @@ fn later(seconds: u32) -> ControlItem {
 }
 
 impl Driver {
-    fn job(&mut self, operation: ControlOp) -> MessageReply {
+    fn control(&mut self, operation: ControlOp) -> MessageReply {
         self.run(SOURCE, Operation::Control(operation))
     }
 
@@ -40,7 +40,7 @@ impl Driver {
             idempotency: None,
             lanes: vec![lane],
         };
-        match self.controls_at(ControlOp::Send(send, vec![job])) {
+        match self.control(ControlOp::Send(send, vec![job])) {
             MessageReply::Sent(sent) => sent[0],
             other => panic!("{other:?}"),
         }
@@ -48,7 +48,7 @@ impl Driver {
 
     fn requeue(&mut self, from: Position, to: RequeueTo) -> MessageReply {
         let (tag, sent, block) = (from.offset.0, WallTime(0), Block::default());
-        self.controls_at(ControlOp::Requeue(vec![Requeue {
+        self.control(ControlOp::Requeue(vec![Requeue {
             from,
             tag,
             sent,
@@ -92,7 +92,7 @@ impl Driver {
             debt_us: 0,
         };
         let receive = self.receive_request(100);
-        match self.controls_at(ControlOp::Receive(receive, grant)) {
+        match self.control(ControlOp::Receive(receive, grant)) {
             MessageReply::Received(received) => Ok(offsets(&received.messages)),
             MessageReply::Rejected(rejection) => Err(rejection),
             other => panic!("{other:?}"),
@@ -138,11 +138,11 @@ fn released_message_is_found_by_its_tag_until_it_is_gone() {
     let at = driver.tables().find_tag(SOURCE, 0).unwrap();
     let leased = driver.receive(SOURCE, 1);
     assert_eq!(
-        driver.controls_at(ControlOp::Cancel(at)),
+        driver.control(ControlOp::Cancel(at)),
         MessageReply::Changed(vec![Err(Unchanged::InFlight)])
     );
     driver.settle(&leased, NACK).unwrap();
-    driver.controls_at(ControlOp::Cancel(at));
+    driver.control(ControlOp::Cancel(at));
     assert_eq!(
         (driver.tables().find_tag(SOURCE, 0), driver.counts(SOURCE)),
         (None, [0; 3])
@@ -184,7 +184,7 @@ fn expired_message_is_never_delivered_but_one_in_flight_may_finish() {
         }
         let leased = driver.receive(SOURCE, 2);
         driver.pass(5);
-        driver.controls_at(ControlOp::Expire);
+        driver.control(ControlOp::Expire);
         driver.settle(&leased[..1], ACK).unwrap();
         driver.settle(&leased[1..], NACK).unwrap();
         assert_eq!(driver.receive(SOURCE, 9), []);
@@ -216,7 +216,7 @@ fn receive_needs_the_latest_dispatchers_grant_and_keeps_to_its_priority() {
         MessageReply::Rejected(Rejection::Outdated)
     );
     for epoch in [2, 1] {
-        driver.controls_at(ControlOp::Fence(FencingToken {
+        driver.control(ControlOp::Fence(FencingToken {
             epoch,
             ..FencingToken::default()
         }));
@@ -293,7 +293,7 @@ fn source_sends_each_sequence_number_once_and_deleting_the_queue_leaves_no_rows(
         ttl_ms: Some(1),
         ..later(9)
     });
-    driver.controls_at(ControlOp::Fence(FencingToken::default()));
+    driver.control(ControlOp::Fence(FencingToken::default()));
     let duplicates = [5, 5, 4, 6].map(|sequence| {
         let once = Some(Once { source: 1, sequence });
         driver
@@ -321,7 +321,7 @@ fn replacement_runs_at_its_own_time_while_its_predecessor_backs_off() {
         let is_due = driver
             .tables()
             .has_superseded(SOURCE, driver.machine.stamps().wall);
-        driver.controls_at(ControlOp::Supersede);
+        driver.control(ControlOp::Supersede);
         (is_due, driver.release_due().len(), driver.counts(SOURCE))
     };
     driver.send_job(unique(OnDuplicate::Replace));

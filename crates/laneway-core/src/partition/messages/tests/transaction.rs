@@ -43,7 +43,7 @@ fn part(queue: QueueId, sends: usize) -> MessagePart {
             idempotency: None,
             lanes: vec![lane; sends],
         },
-        jobs: vec![ControlItem::default(); sends],
+        controls: vec![ControlItem::default(); sends],
         keeps: vec![None; sends],
     }
 }
@@ -228,7 +228,7 @@ fn purge_and_deletion_do_not_change_the_decision() {
 fn send_takes_the_unique_key_of_the_message_that_it_acknowledges() {
     let mut driver = Driver::new(QueueType::Standard);
     let mut again = part(SOURCE, 1);
-    again.jobs[0].unique = Some(OnDuplicate::Ignore);
+    again.controls[0].unique = Some(OnDuplicate::Ignore);
     driver.transact(None, vec![again.clone()]).unwrap();
     again.acks = vec![driver.receive(SOURCE, 1)[0].receipt];
     driver.transact(None, vec![again]).unwrap();
