@@ -10,6 +10,7 @@ mod laneway;
 mod library;
 mod messages;
 mod nodes;
+mod records;
 mod resources;
 mod single;
 mod sizing;
@@ -86,6 +87,11 @@ enum Benchmark {
         #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
         messages: u32,
     },
+    /// The memory of finished jobs, and the time of a page of their listing at a hundredth of them and at all.
+    Records {
+        #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=20_000_000))]
+        jobs: u32,
+    },
     /// Fan-out to 10 queues against direct sends, and the CPU that 1,000 subscriptions cost when they do not
     /// match.
     Topics {
@@ -136,6 +142,7 @@ async fn main() -> Result<()> {
             Benchmark::Sizing => sizing::run(&args).await,
             Benchmark::State { timers } => state::run(&args, *timers).await,
             Benchmark::Jobs { messages } => jobs::run(&args, *messages).await,
+            Benchmark::Records { jobs } => records::run(&args, *jobs).await,
             Benchmark::Topics { publishes } => topics::run(&args, *publishes).await,
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
             Benchmark::Archive(options) => archive::run(&args, options).await,

@@ -2,6 +2,7 @@
 
 pub(crate) mod handle;
 pub(crate) mod named;
+pub(crate) mod records;
 pub(crate) mod waits;
 pub(crate) mod workflow;
 

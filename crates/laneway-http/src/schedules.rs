@@ -13,6 +13,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, check_names, quoted};
 use crate::queues::call::{Call, NoFields};
+use crate::sending::{job_retry, shown_retry_policy};
 use crate::{json, stamp};
 
 const QUEUE_NAME_BYTES_MAX: usize = 80;
@@ -86,6 +87,7 @@ pub(crate) async fn run(gateway: Gateway, request: Request) -> Result<Response, 
     let (delivered, definition) = run.await?;
     let mut response = wire::ScheduleRun::default();
     (response.message_id, response.duplicate) = (delivered.id.to_string(), delivered.duplicate);
+    response.job_id = delivered.job.map(|id| id.to_string());
     Ok(note(&definition).on(json::response(StatusCode::OK, &response)))
 }
 
@@ -144,6 +146,9 @@ fn from_wire(spec: wire::ScheduleSpec) -> Result<(Definition, Content), ApiError
         (None, Some(seconds)) => Times::EverySeconds(seconds),
         _ => return Err(ApiError::bad_request("give either cron or every")),
     };
+    let keep = spec.message.keep;
+    let retry = job_retry(spec.message.max_attempts, spec.message.backoff, keep.is_some());
+    let retry = retry.map_err(|why| ApiError::bad_request(format!("message.{why}")))?;
     let definition = Definition {
         times,
         time_zone: spec.time_zone.unwrap_or_default(),
@@ -159,6 +164,7 @@ fn from_wire(spec: wire::ScheduleSpec) -> Result<(Definition, Content), ApiError
             _ => Missed::Latest,
         },
         paused: spec.paused == Some(true),
+        job: keep.map(|seconds| (seconds, retry)),
     };
     let content = Content {
         body: spec.message.body,
@@ -179,6 +185,10 @@ fn to_wire(caller: &Principal, schedule: Schedule) -> wire::Schedule {
     spec.message.priority = definition.priority;
     spec.message.ttl = definition.ttl_seconds;
     spec.message.unique_key = definition.unique_key;
+    if let Some((keep, retry)) = definition.job {
+        (spec.message.keep, spec.message.max_attempts) = (Some(keep), retry.attempts_max);
+        spec.message.backoff = retry.backoff.map(shown_retry_policy);
+    }
     spec.missed = Some(match definition.missed {
         Missed::Latest => wire::Missed::Latest,
         Missed::All => wire::Missed::All,

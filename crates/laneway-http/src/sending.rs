@@ -1,7 +1,8 @@
 //! A message for a message queue, as `/v1` and transactions take it.
 
+use laneway_node::internal::jobs::{JobId, JobRequest, JobRetry};
 use laneway_node::internal::{Controls, Due, Outgoing, Unique};
-use laneway_node::messages::{Attribute, NewMessage};
+use laneway_node::messages::{Attribute, Backoff, MessageId, NewMessage, RetryPolicy};
 use laneway_wire::queues as wire;
 
 use crate::names::quoted;
@@ -20,6 +21,58 @@ pub(crate) fn due(delay: Option<u32>, deliver_at: Option<&str>) -> Result<Option
     }
 }
 
+pub(crate) fn retry_policy(given: wire::RetryPolicy) -> RetryPolicy {
+    let default = RetryPolicy::default();
+    let delay_seconds = given.delay.unwrap_or(default.delay_seconds);
+    RetryPolicy {
+        delay_seconds,
+        backoff: match given.backoff {
+            Some(wire::Backoff::Exponential) => Backoff::Exponential,
+            Some(wire::Backoff::Fixed) | None => Backoff::Fixed,
+        },
+        delay_seconds_max: given
+            .max_delay
+            .unwrap_or_else(|| default.delay_seconds_max.max(delay_seconds)),
+    }
+}
+
+pub(crate) fn shown_retry_policy(policy: RetryPolicy) -> wire::RetryPolicy {
+    wire::RetryPolicy {
+        delay: Some(policy.delay_seconds),
+        backoff: Some(match policy.backoff {
+            Backoff::Fixed => wire::Backoff::Fixed,
+            Backoff::Exponential => wire::Backoff::Exponential,
+        }),
+        max_delay: Some(policy.delay_seconds_max),
+    }
+}
+
+/// `is_job`: the message has `keep`, or is in a workflow.
+pub(crate) fn job_retry(
+    attempts_max: Option<u32>,
+    backoff: Option<wire::RetryPolicy>,
+    is_job: bool,
+) -> Result<JobRetry, String> {
+    let backoff = backoff.map(retry_policy);
+    match (attempts_max, backoff) {
+        (Some(_), _) if !is_job => Err("maxAttempts needs keep".to_owned()),
+        (_, Some(_)) if !is_job => Err("backoff needs keep".to_owned()),
+        _ => Ok(JobRetry {
+            attempts_max,
+            backoff,
+        }),
+    }
+}
+
+fn chosen_id(text: &str, is_job: bool) -> Result<u128, String> {
+    if !is_job {
+        return Err("jobId needs keep".to_owned());
+    }
+    let hyphenated = |_| text.parse().map(|MessageId(uuid)| uuid);
+    let uuid = text.parse().map(|JobId(uuid)| uuid).or_else(hyphenated);
+    uuid.map_err(|_| format!("jobId must be a UUID, not {}", quoted(text)))
+}
+
 pub(crate) fn new_message(message: wire::JobMessage) -> Result<Outgoing, String> {
     if message.on_duplicate.is_some() && message.unique_key.is_none() {
         return Err("onDuplicate needs a uniqueKey".to_owned());
@@ -33,7 +86,11 @@ pub(crate) fn new_message(message: wire::JobMessage) -> Result<Outgoing, String>
         ..Controls::default()
     };
     let attributes = message.attributes.into_iter();
-    let keep_seconds = message.keep;
+    let (keep_seconds, is_job) = (message.keep, message.keep.is_some());
+    let job = JobRequest {
+        chosen_id: message.job_id.map(|text| chosen_id(&text, is_job)).transpose()?,
+        retry: job_retry(message.max_attempts, message.backoff, is_job)?,
+    };
     let message = NewMessage {
         body: message.body.into(),
         attributes: attributes
@@ -47,5 +104,6 @@ pub(crate) fn new_message(message: wire::JobMessage) -> Result<Outgoing, String>
         message,
         controls,
         keep_seconds,
+        job,
     })
 }

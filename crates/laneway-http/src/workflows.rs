@@ -2,8 +2,10 @@
 //! An id does not say which queues it involves, so the caller's queue patterns are checked against the
 //! record.
 
+pub(crate) mod any_id;
 pub(crate) mod delete;
 pub(crate) mod job;
+pub(crate) mod list;
 mod params;
-mod view;
+pub(crate) mod view;
 pub(crate) mod workflow;

@@ -84,11 +84,15 @@ pub mod state {
 
 /// Jobs, which are messages with a record.
 pub mod jobs {
+    pub use laneway_core::internal::controls::NOT_DUE;
     pub use laneway_core::internal::jobs::*;
 
     pub use crate::messages::jobs::context::JobContext;
     pub use crate::messages::jobs::delete::DeletedBatch;
+    pub use crate::messages::jobs::find::JobLabel;
+    pub use crate::messages::jobs::names::{JobTotals, OUTCOMES, Tally, Times, WINDOW_SECONDS};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
+    pub use crate::messages::jobs::request::{JobRequest, NAME_ATTRIBUTE};
 }
 
 /// Workflows and their steps.

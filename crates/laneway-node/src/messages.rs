@@ -87,6 +87,7 @@ pub struct Messages {
     redrive_waits: Arc<redrive::coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
     parked: Arc<workflows::list::Parked>,
+    names: Arc<jobs::names::Names>,
     pub(crate) traffic: Arc<traffic::Traffic>,
     pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
 }
@@ -110,6 +111,7 @@ impl Messages {
             redrive_waits: Arc::default(),
             deliveries: Arc::default(),
             parked: Arc::default(),
+            names: Arc::default(),
             traffic: Arc::default(),
             realm_format: Arc::default(),
         }

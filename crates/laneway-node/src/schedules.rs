@@ -26,7 +26,6 @@ use laneway_core::registry::{Entry, Write, WriteError, tables::SCHEDULES};
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
-use laneway_storage::codec;
 use parking_lot::Mutex;
 
 pub use self::definition::{Content, Definition, Missed, Times};
@@ -147,6 +146,9 @@ impl Schedules {
         Timing::new(&definition, 0)?.check()?;
         let router = &self.lanes.router;
         Box::pin(router.require_level(FeatureLevel::RELEASE_0_3, "a schedule")).await?;
+        if definition.job.is_some() {
+            Box::pin(router.require_level(FeatureLevel::RELEASE_0_5, "keep in a schedule")).await?;
+        }
         Box::pin(router.catalog_up_to_date()).await?;
         let (key, now) = (key_of(project, name), self.now());
         let mut new = Stored {
@@ -192,7 +194,7 @@ impl Schedules {
                     stored.since += HOLD_SECONDS;
                 }
             }
-            let value = codec::encode(&stored);
+            let value = stored.encode();
             self.check_room(key, value.len())?;
             self.lanes
                 .quotas
@@ -225,7 +227,7 @@ impl Schedules {
         }
         stored.updated = self.now();
         stored.since = stored.updated.0 / 1_000_000;
-        let value = codec::encode(&stored);
+        let value = stored.encode();
         let is_written = self.write(key, Some(value.into()), entry.revision).await?;
         Ok(is_written.then_some(stored))
     }

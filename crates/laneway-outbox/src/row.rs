@@ -114,8 +114,8 @@ impl Row {
         }
         let mut message: JobMessage = parse(options)?;
         message.group_id = self.key;
-        // The broker does not take both.
-        if message.unique_key.is_none() {
+        // The broker takes only one of them.
+        if message.unique_key.is_none() && message.job_id.is_none() {
             message.dedup_id.get_or_insert(self.uid);
         }
         if let (Some(delay @ 1..), None) = (message.delay, &message.deliver_at) {

@@ -4,7 +4,8 @@ mod apply;
 mod ask;
 mod bundle;
 mod checkpoint;
-mod ends;
+#[doc(hidden)]
+pub mod ends;
 mod fence;
 mod freed;
 mod gate;

@@ -84,6 +84,9 @@ pub struct Span {
     pub id: Option<u64>,
     pub duration: Duration,
     pub error: Option<String>,
+    /// The name of the job that the message is.
+    #[doc(hidden)]
+    pub job: Option<String>,
 }
 
 impl Span {
@@ -96,6 +99,7 @@ impl Span {
             id: None,
             duration: Duration::ZERO,
             error: None,
+            job: None,
         }
     }
 

@@ -115,12 +115,15 @@ impl SpanSink for Exporter {
             name: format!("{operation} {}", span.queue).into(),
             start_time: end_time - span.duration,
             end_time,
-            attributes: vec![
+            attributes: [
                 KeyValue::new("messaging.system", "laneway"),
                 KeyValue::new("messaging.operation.name", operation),
                 KeyValue::new("messaging.destination.name", span.queue),
                 KeyValue::new("messaging.message.id", span.message.to_string()),
-            ],
+            ]
+            .into_iter()
+            .chain(span.job.map(|name| KeyValue::new("laneway.job.name", name)))
+            .collect(),
             dropped_attributes_count: 0,
             events: Default::default(),
             links: Default::default(),

@@ -39,12 +39,23 @@ pub struct LetterDetails {
     /// Its last five failures, oldest first. Absent if none were kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<Failure>,
+    /// The name of the job that it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_name: Option<String>,
+    /// The id of that job, while its record lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_id: Option<String>,
 }
 
 impl LetterDetails {
     /// A dead letter with its failures.
     pub fn new(letter: Letter, failures: Vec<Failure>) -> Self {
-        Self { letter, failures }
+        Self {
+            letter,
+            failures,
+            job_name: None,
+            job_id: None,
+        }
     }
 }
 

@@ -105,8 +105,8 @@ pub use resources::{
 pub use routes::{Operation, operations};
 pub use seek::{SeekRequest, SeekResponse};
 pub use status::{
-    DigestResponse, GroupDigest, GroupStatus, HealthResponse, HttpStatus, ReadyResponse, StatusResponse,
-    StorageStatus,
+    DigestResponse, GroupDigest, GroupStatus, Health, HealthResponse, HttpStatus, ReadyResponse,
+    StatusResponse, StorageStatus,
 };
 pub use traces::{TraceList, TraceNameList, TraceNameRow, TraceRequest, TraceResponse, TraceRow};
 pub use transaction::{

@@ -41,6 +41,15 @@ pub struct FoundMessage {
     /// One entry in a message queue. In a lane queue one for each consumer group, at most 100, those in
     /// trouble first.
     pub progress: Vec<MessageProgress>,
+    /// The name of the job that it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_name: Option<String>,
+    /// The id of that job, while its record lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_id: Option<String>,
+    /// Whether it waits for its step of a workflow. It then has no due time. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits_for_step: bool,
 }
 
 /// How far a message has come, in a lane queue for one consumer group.

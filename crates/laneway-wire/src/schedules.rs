@@ -114,6 +114,11 @@ impl ScheduleSpec {
         self.time_zone.get_or_insert_with(|| "UTC".to_owned());
         self.missed.get_or_insert(Missed::Latest);
         self.paused.get_or_insert(false);
+        if let Some(policy) = &mut self.message.backoff {
+            let delay = *policy.delay.get_or_insert(1);
+            policy.backoff.get_or_insert(crate::queues::Backoff::Fixed);
+            policy.max_delay.get_or_insert_with(|| delay.max(900));
+        }
         self
     }
 }
@@ -143,6 +148,16 @@ pub struct ScheduleMessage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub unique_key: Option<String>,
+    /// Makes each run a job, whose record lasts this many seconds after its end. Needs feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "seconds")]
+    pub keep: Option<u32>,
+    /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs `keep` and feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// In place of the queue's `retry`. Needs `keep` and feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<crate::queues::RetryPolicy>,
 }
 
 impl ScheduleMessage {
@@ -206,6 +221,9 @@ pub struct ScheduleRun {
     /// Whether nothing was stored, because a message with its `uniqueKey` is waiting or in flight.
     #[serde(default)]
     pub duplicate: bool,
+    /// The id of its job, if the schedule's message has `keep`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_id: Option<String>,
 }
 
 /// Other durations are rounded up, but a rounded interval would be wrong at every run.

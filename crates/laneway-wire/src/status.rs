@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Response of `/health` and `/livez`.
+/// Response of `/livez`, and the start of that of `/health`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HealthResponse {
     /// `healthy`, or `settling` while the node cannot serve.
@@ -12,6 +12,28 @@ pub struct HealthResponse {
     pub engine: String,
     /// Of the program.
     pub version: String,
+}
+
+/// Response of `/health`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "HealthResponse")]
+#[non_exhaustive]
+pub struct Health {
+    #[serde(flatten)]
+    pub response: HealthResponse,
+    /// The cluster's feature level, as far as this node knows. Absent in `/livez` and before release 0.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_level: Option<u32>,
+}
+
+impl From<HealthResponse> for Health {
+    fn from(response: HealthResponse) -> Self {
+        Self {
+            response,
+            feature_level: None,
+        }
+    }
 }
 
 /// Response of `/readyz`.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::input;
-use crate::queues::{Attributes, attributes, seconds, words};
+use crate::queues::{Attributes, RetryPolicy, attributes, seconds, words};
 
 /// Maximum number of steps of a workflow.
 pub const STEPS_MAX: usize = 100;
@@ -32,9 +32,28 @@ impl JobState {
 }
 
 words! {
-    /// Why a job failed.
+    /// Why a job failed. An `exhausted` one used its `maxAttempts` in a queue without a dead-letter queue.
     #[non_exhaustive]
-    JobFailure { DeadLettered = "deadLettered", Expired = "expired", Purged = "purged", QueueDeleted = "queueDeleted" }
+    JobFailure {
+        DeadLettered = "deadLettered", Expired = "expired", Purged = "purged", QueueDeleted = "queueDeleted",
+        Exhausted = "exhausted"
+    }
+}
+
+words! {
+    /// What a `waiting` job waits for.
+    #[non_exhaustive]
+    JobWait { Time = "time", Retry = "retry", Step = "step", UniqueKey = "uniqueKey" }
+}
+
+words! {
+    /// An attempt is `interrupted` if its job was cancelled, expired or purged meanwhile.
+    #[derive(Default)]
+    #[non_exhaustive]
+    AttemptOutcome {
+        #[default] Running = "running", Succeeded = "succeeded", Failed = "failed",
+        LeaseExpired = "leaseExpired", Interrupted = "interrupted"
+    }
 }
 
 words! {
@@ -84,7 +103,7 @@ words! {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Job {
-    /// 32 hexadecimal digits.
+    /// 32 hexadecimal digits, or the UUID that its sender chose.
     pub id: String,
     /// The id of its message, also as a dead letter.
     pub message_id: String,
@@ -97,7 +116,7 @@ pub struct Job {
     pub progress: Option<Box<RawValue>>,
     /// What came with the ack.
     pub result: Option<Box<RawValue>>,
-    /// The error of the last failed attempt.
+    /// The error of the last failed attempt, also after a later success.
     pub error: Option<String>,
     /// Null unless it has failed.
     pub reason: Option<JobFailure>,
@@ -109,14 +128,95 @@ pub struct Job {
     pub sent_at: String,
     /// RFC 3339.
     pub ended_at: Option<String>,
+    /// Its attribute `job`. This and the following fields need feature level 5.
+    pub name: Option<String>,
+    /// The first 4 KiB of its body. Null in a listing, and without the permission `peek`.
+    pub arguments: Option<String>,
+    /// Whether the body is longer than that.
+    #[serde(default)]
+    pub arguments_truncated: bool,
+    /// The worker of the latest attempt.
+    pub worker: Option<String>,
+    /// When the latest attempt began, RFC 3339.
+    pub started_at: Option<String>,
+    /// The seconds that the latest attempt took; null while it runs.
+    pub duration: Option<f64>,
+    /// Its own limit, if it was sent with one.
+    pub max_attempts: Option<u32>,
+    /// Null unless it is `waiting`.
+    pub waiting_for: Option<JobWait>,
+    /// When a wait for a `time` or a `retry` ends, RFC 3339.
+    pub due_at: Option<String>,
+    /// Whether it has a dead letter, which can be replayed.
+    #[serde(default)]
+    pub has_dead_letter: bool,
+    /// Its last five attempts, oldest first.
+    #[serde(default)]
+    pub timeline: Vec<JobAttempt>,
 }
 
-/// A page of a step's jobs.
+/// One attempt of a job. It begins when the job is received.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct JobAttempt {
+    /// Counted from 1.
+    pub attempt: u32,
+    /// `host:pid` or the id of the worker, if it named itself.
+    pub worker: Option<String>,
+    /// RFC 3339.
+    pub started_at: String,
+    /// RFC 3339.
+    pub ended_at: Option<String>,
+    pub outcome: AttemptOutcome,
+    /// At most 256 bytes.
+    pub error: Option<String>,
+}
+
+/// The jobs of a queue that ended recently, by name. A node forgets its share when it restarts.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct JobNames {
+    /// How far back the figures reach.
+    pub window_seconds: u64,
+    /// Sorted by name.
+    pub names: Vec<JobNameStats>,
+    /// The nodes whose share is left out.
+    pub missing_nodes: Vec<u16>,
+}
+
+/// The jobs of one name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct JobNameStats {
+    /// Empty for jobs without a name. Names beyond 200 on a node count as `other`.
+    pub name: String,
+    pub succeeded: u64,
+    pub failed: u64,
+    pub cancelled: u64,
+    pub skipped: u64,
+    /// From being ready until the first attempt; null if none ran.
+    pub waiting: Option<Percentiles>,
+    /// The last attempt; null if none ran.
+    pub running: Option<Percentiles>,
+}
+
+/// Seconds, to within about 10 %.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Percentiles {
+    pub median: f64,
+    pub p95: f64,
+}
+
+/// A page of jobs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct JobPage {
-    /// In the order added. A page that is not the last may be short or empty.
+    /// Those of a step in the order added, and others newest first. A page that is not the last may be short
+    /// or empty.
     pub jobs: Vec<Job>,
     /// The `cursor` of the next page; null on the last page.
     pub next_cursor: Option<String>,
@@ -191,6 +291,12 @@ pub struct WorkflowJob {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub key: Option<String>,
+    /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// In place of the queue's `retry`. Needs feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<RetryPolicy>,
 }
 
 /// The record of a workflow.
@@ -233,6 +339,9 @@ pub struct WorkflowStep {
     /// Absent in a list of workflows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counts: Option<StepCounts>,
+    /// With `workers=true`: the queues of its ready jobs that nobody has polled lately. Absent if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues_without_worker: Vec<String>,
 }
 
 /// The jobs of a step, by state.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controls::ControlOp;
-use super::jobs::DeleteRecords;
+use super::jobs::{DeleteRecords, Keep, NewPack};
 use super::workflows::WorkflowCommand;
 use super::{
     Age, DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, Idempotency, Position, Queue, Receipt, ResourceId,
@@ -36,6 +36,9 @@ pub enum MessageCommand {
     /// Needs feature level 5.
     #[doc(hidden)]
     DeleteRecords(DeleteRecords),
+    /// Needs feature level 5.
+    #[doc(hidden)]
+    PackJobs(Vec<NewPack>),
 }
 
 impl MessageCommand {
@@ -52,15 +55,19 @@ impl MessageCommand {
     pub fn blocks_mut(&mut self) -> Vec<&mut Block> {
         let operation = match self {
             Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) => return Vec::new(),
-            Self::Workflow(command) => {
-                return command.jobs_mut().iter_mut().map(|job| &mut job.block).collect();
-            }
+            Self::Workflow(command) => return command.blocks_mut(),
+            Self::PackJobs(packs) => return packs.iter_mut().map(|pack| &mut pack.block).collect(),
             Self::Queue { operation, .. } => operation,
         };
         match operation {
-            Operation::Send(send)
-            | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)) => {
+            Operation::Send(send) | Operation::Control(ControlOp::Send(send, _)) => {
                 send.lanes.iter_mut().map(|lane| &mut lane.block).collect()
+            }
+            Operation::Control(ControlOp::SendKept(send, _, keeps)) => {
+                let lanes = send.lanes.iter_mut().map(|lane| &mut lane.block);
+                lanes
+                    .chain(keeps.iter_mut().filter_map(Keep::block_mut))
+                    .collect()
             }
             Operation::Control(ControlOp::Report(_, values)) => values.iter_mut().flatten().collect(),
             Operation::DeadLetter { messages, .. } => {
@@ -99,6 +106,7 @@ impl MessageCommand {
             | Operation::FinishBatch(_)
             | Operation::Control(
                 ControlOp::Receive(..)
+                | ControlOp::ReceiveBy(..)
                 | ControlOp::Fence(_)
                 | ControlOp::Cancel(_)
                 | ControlOp::Expire

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::jobs::Keep;
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receive, SendBatch,
     SendLane, Settle, Transfer,
@@ -33,8 +34,8 @@ const DEAD_LETTER_PREFIX: &str = "\0from";
 /// The state of a scheduled message. No lease deadline ends it, because its due time is a wall time.
 pub(crate) const SCHEDULED: DeliveryState = DeliveryState::Delayed(LeaseTime(u64::MAX));
 
-/// The due time of a message that waits for the earlier one with its unique key.
-pub(crate) const NOT_DUE: WallTime = WallTime(u64::MAX);
+/// The due time of a message that waits for its step, or for the earlier one with its unique key.
+pub const NOT_DUE: WallTime = WallTime(u64::MAX);
 
 /// The lane group of a message with this FIFO group or tenant. Moves keep the group, and thereby the
 /// priority.
@@ -122,14 +123,15 @@ pub enum ControlOp {
     ForgetSource(u128),
     /// Deletes delayed messages whose replacement is due, a bounded number at a time. Needs feature level 4.
     Supersede,
-    /// Like `Send`, with the seconds for which each item's job record is kept, if it is a job. Needs feature
-    /// level 4.
-    SendKept(SendBatch, Vec<ControlItem>, Vec<Option<u32>>),
+    /// Like `Send`, and says for each item whether it is a job. Needs feature level 4.
+    SendKept(SendBatch, Vec<ControlItem>, Vec<Keep>),
     /// Settles with at most one frame for each receipt: an ack's is the job's result, and any other's is its
     /// progress. Needs feature level 4.
     Report(Settle, Vec<Option<Block>>),
     /// Settles messages that a reader found to be too old, so an ack fails their jobs. Needs feature level 4.
     SettleExpired(Settle),
+    /// A receive by the worker with this name, which the records of jobs keep. Needs feature level 5.
+    ReceiveBy(Receive, Option<Grant>, Box<str>),
 }
 
 impl Operation {
@@ -141,6 +143,15 @@ impl Operation {
             return None;
         };
         Some(send)
+    }
+
+    /// Whether it is a receive that no dispatcher has granted.
+    #[doc(hidden)]
+    pub fn is_free_receive(&self) -> bool {
+        matches!(
+            self,
+            Self::Receive(_) | Self::Control(ControlOp::ReceiveBy(_, None, _))
+        )
     }
 
     #[doc(hidden)]

@@ -1,17 +1,26 @@
 //! The records of jobs. A job is a message with a record. They need feature level 4 unless noted.
 
+mod details;
+mod listing;
+mod packs;
+
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+pub use self::details::*;
+pub use self::listing::*;
+pub use self::packs::*;
+use super::controls::REASON_EXPIRED;
 use super::workflows::{Member, Phase};
-use super::{Delivery, Position};
+use super::{Delivery, Position, standard_slot};
 use crate::ids::{MessageId, Offset, ParseIdError, QueueId, SLOTS, Slot};
 use crate::time::WallTime;
 
-/// Records of jobs and workflows per partition at which new ones are rejected.
+/// Records of jobs and workflows per partition at which new ones are rejected. Packed ones do not count.
 pub const RECORDS_MAX: usize = 2_000_000;
 
 /// What a job's record counts towards its project's stored bytes, beside its error and values. It is about
@@ -61,7 +70,61 @@ impl JobId {
     /// The id of the job of a message that was sent to this slot. Golden-tested: it never changes.
     pub fn of(slot: Slot, queue: QueueId, message: MessageId) -> Self {
         let hash = xxh3_128(&[&queue.0.to_le_bytes()[..], &message.0.to_le_bytes()].concat());
-        Self(hash - hash % u128::from(SLOTS) + u128::from(slot.0))
+        Self(hash).in_slot(slot)
+    }
+
+    /// Where the record of a job is kept whose id the sender chose, unless its group or queue decides the
+    /// slot. It never changes.
+    pub fn of_chosen(project: &str, chosen: u128) -> Self {
+        let hash = xxh3_128(&[&chosen.to_le_bytes(), project.as_bytes()].concat());
+        Self(hash).in_slot(standard_slot(
+            QueueId(0),
+            (hash % u128::from(SLOTS)).try_into().unwrap_or(0),
+        ))
+    }
+
+    #[must_use]
+    pub fn in_slot(self, slot: Slot) -> Self {
+        Self(self.0 - self.0 % u128::from(SLOTS) + u128::from(slot.0))
+    }
+}
+
+/// A job's id as clients have it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobRef {
+    Assigned(JobId),
+    /// A UUID that the sender chose. Needs feature level 5.
+    Chosen(u128),
+}
+
+impl JobRef {
+    pub fn new(id: JobId, chosen: Option<u128>) -> Self {
+        chosen.map_or(Self::Assigned(id), Self::Chosen)
+    }
+}
+
+impl From<JobId> for JobRef {
+    fn from(id: JobId) -> Self {
+        Self::Assigned(id)
+    }
+}
+
+impl fmt::Display for JobRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Assigned(id) => id.fmt(f),
+            Self::Chosen(uuid) => MessageId(*uuid).fmt(f),
+        }
+    }
+}
+
+impl FromStr for JobRef {
+    type Err = ParseIdError;
+
+    /// A chosen id without its hyphens reads as an assigned one.
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        let chosen = |_| text.parse().map(|MessageId(uuid)| Self::Chosen(uuid));
+        text.parse().map(Self::Assigned).or_else(chosen)
     }
 }
 
@@ -109,7 +172,7 @@ impl DeleteRecords {
 }
 
 /// The record of a job. While its message is in its own queue, the message's state is the job's.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRecord {
     pub queue: QueueId,
     /// With the name, it decides permissions, also after the queue is deleted.
@@ -133,12 +196,53 @@ pub struct JobRecord {
     /// The sizes of those two frames, which count towards the project's quota.
     pub value_bytes: [u32; 2],
     pub member: Option<Member>,
+    /// From feature level 5. The record's stored form is older, so rows and replies carry them beside it.
+    #[serde(skip)]
+    pub details: Option<Box<JobDetails>>,
+}
+
+/// Without the details, so that a row has the same digest in every release.
+impl Hash for JobRecord {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (
+            self.queue,
+            &self.project,
+            &self.queue_name,
+            self.message,
+            self.sent,
+        )
+            .hash(state);
+        (
+            self.keep_seconds,
+            self.position,
+            self.end,
+            self.attempts,
+            &self.error,
+        )
+            .hash(state);
+        (self.progress, self.result, self.value_bytes, self.member).hash(state);
+    }
 }
 
 impl JobRecord {
-    /// The size of its result and progress.
+    pub fn spec(&self) -> Option<&JobSpec> {
+        self.details.as_ref().map(|details| &details.spec)
+    }
+
+    /// Empty if it has none.
+    pub fn name(&self) -> &str {
+        self.spec().map_or("", |spec| &spec.name)
+    }
+
+    /// The frames of its progress, result and arguments.
+    pub fn values(&self) -> [Option<Offset>; 3] {
+        let arguments = self.details.as_ref().map(|details| details.arguments);
+        [self.progress, self.result, arguments]
+    }
+
     pub(crate) fn values_size(&self) -> u64 {
-        self.value_bytes.into_iter().map(u64::from).sum()
+        let arguments = self.details.as_ref().map(|details| details.argument_bytes);
+        self.value_bytes.into_iter().chain(arguments).map(u64::from).sum()
     }
 
     /// What it counts towards its project's stored bytes.
@@ -151,7 +255,9 @@ impl JobRecord {
     pub(crate) fn add_attempts(&mut self, last: Option<&Delivery>) {
         let Some(last) = last else { return };
         self.attempts = self.attempts.saturating_add(last.receive_count);
-        if last.last_error.is_some() {
+        // With details, each failure has recorded its error already.
+        let is_news = |error: &str| self.details.is_none() || error == REASON_EXPIRED;
+        if last.last_error.as_deref().is_some_and(is_news) {
             self.error.clone_from(&last.last_error);
         }
     }
@@ -172,7 +278,7 @@ impl JobRecord {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum JobEnd {
     Succeeded,
     DeadLettered,
@@ -181,6 +287,8 @@ pub enum JobEnd {
     QueueDeleted,
     Cancelled,
     Skipped,
+    /// It used its own attempts in a queue without a dead-letter queue. Needs feature level 5.
+    Exhausted,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -198,7 +306,9 @@ impl JobEnd {
     pub fn state(self) -> JobState {
         match self {
             Self::Succeeded => JobState::Succeeded,
-            Self::DeadLettered | Self::Expired | Self::Purged | Self::QueueDeleted => JobState::Failed,
+            Self::DeadLettered | Self::Expired | Self::Purged | Self::QueueDeleted | Self::Exhausted => {
+                JobState::Failed
+            }
             Self::Cancelled => JobState::Cancelled,
             Self::Skipped => JobState::Skipped,
         }
@@ -214,4 +324,22 @@ pub struct JobView {
     pub record: JobRecord,
     /// The name of its step.
     pub step: Option<String>,
+    /// Travels beside the view, like the record's details.
+    #[serde(skip)]
+    pub wait: Option<JobWait>,
+}
+
+impl JobView {
+    pub fn reference(&self) -> JobRef {
+        JobRef::new(self.id, self.record.spec().and_then(|spec| spec.chosen_id))
+    }
+}
+
+/// Why a job is waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobWait {
+    Time(WallTime),
+    Retry(WallTime),
+    Step,
+    UniqueKey,
 }

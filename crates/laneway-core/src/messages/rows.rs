@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controls::{ControlState, Controls, KeyRate, SlotKey};
-use super::jobs::{JobId, JobRecord};
+use super::jobs::{JobDetails, JobId, JobPack, JobRecord};
 use super::workflows::{Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
@@ -92,6 +92,8 @@ pub enum MessageKey {
     JobRecord(JobId),
     #[doc(hidden)]
     Workflow(WorkflowId),
+    #[doc(hidden)]
+    JobPack(u32),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -118,6 +120,11 @@ pub enum MessageRow {
     JobRecord(Box<JobRecord>),
     #[doc(hidden)]
     Workflow(Box<Workflow>),
+    /// Under the key `JobRecord`, for a record that has details.
+    #[doc(hidden)]
+    DetailedJob(Box<JobRecord>, Box<JobDetails>),
+    #[doc(hidden)]
+    JobPack(Box<JobPack>),
 }
 
 /// A queue in one partition.

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::jobs::JobId;
 pub use super::jobs::WorkflowId;
+use super::jobs::{JobId, JobOptions};
 use super::{Receipt, ReceiptError};
 use crate::command::Block;
 use crate::ids::{CatalogVersion, QueueId, Slot};
@@ -24,23 +24,35 @@ pub enum WorkflowCommand {
     Add(WorkflowId, Receipt, NewJobs),
     Cancel(WorkflowId),
     CancelJob(JobId),
+    /// Like `Create`, with the options of each job. Needs feature level 5.
+    CreateDetailed(Box<NewWorkflow>, Vec<JobOptions>),
+    /// Like `Add`, with the options of each job. Needs feature level 5.
+    AddDetailed(WorkflowId, Receipt, NewJobs, Vec<JobOptions>),
 }
 
 impl WorkflowCommand {
     pub fn slot(&self) -> Slot {
         match self {
-            Self::Create(new) => new.id.slot(),
-            Self::Add(id, ..) | Self::Cancel(id) => id.slot(),
+            Self::Create(new) | Self::CreateDetailed(new, _) => new.id.slot(),
+            Self::Add(id, ..) | Self::AddDetailed(id, ..) | Self::Cancel(id) => id.slot(),
             Self::CancelJob(id) => id.slot(),
         }
     }
 
-    pub fn jobs_mut(&mut self) -> &mut [NewJob] {
-        match self {
-            Self::Create(new) => &mut new.jobs.jobs,
-            Self::Add(_, _, new) => &mut new.jobs,
-            Self::Cancel(_) | Self::CancelJob(_) => &mut [],
-        }
+    pub fn blocks_mut(&mut self) -> Vec<&mut Block> {
+        let (new, options): (_, &mut [JobOptions]) = match self {
+            Self::Create(new) => (&mut new.jobs, &mut []),
+            Self::Add(_, _, new) => (new, &mut []),
+            Self::CreateDetailed(new, options) => (&mut new.jobs, options),
+            Self::AddDetailed(_, _, new, options) => (new, options),
+            Self::Cancel(_) | Self::CancelJob(_) => return Vec::new(),
+        };
+        let arguments = options.iter_mut().map(|job| &mut job.arguments);
+        new.jobs
+            .iter_mut()
+            .map(|job| &mut job.block)
+            .chain(arguments)
+            .collect()
     }
 }
 

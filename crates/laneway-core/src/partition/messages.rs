@@ -44,7 +44,7 @@ use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
-use crate::messages::jobs::{JobEnd, JobId, JobRecord};
+use crate::messages::jobs::{JobEnd, JobId, JobPack, JobRecord};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
@@ -78,6 +78,7 @@ pub struct MessageTables {
     sources: BTreeMap<SlotKey, u64>,
     records: BTreeMap<JobId, Box<JobRecord>>,
     workflows: BTreeMap<WorkflowId, Workflow>,
+    packs: BTreeMap<u32, Box<JobPack>>,
     /// Derived: the weight of all corrected payloads.
     correction_bytes: u64,
     index: Index,
@@ -142,9 +143,11 @@ impl PartitionMachine {
         let mut engine = self.message_engine();
         engine.pass_deadlines();
         engine.pass_key_deadlines();
+        engine.release_successors();
         engine.update_parking();
         engine.forget_old_replies();
-        debug_assert!(engine.changes.is_empty(), "a deadline deletes no message");
+        // A deadline deletes a job that has no attempt left. The entry's first command reports that.
+        engine.state.changes.append(&mut engine.changes);
         effects.append(&mut engine.effects);
     }
 
@@ -175,6 +178,7 @@ impl Engine<'_> {
             MessageCommand::PutQueue(queue) => self.put_queue(queue),
             MessageCommand::Trim => self.trim(),
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
+            MessageCommand::PackJobs(packs) => packs.iter().for_each(|pack| self.pack_jobs(pack)),
             MessageCommand::Workflow(command) => return Ok(self.run_workflow(command)),
             MessageCommand::Queue {
                 queue,
@@ -196,7 +200,9 @@ impl Engine<'_> {
         match operation {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
             Operation::Receive(receive) => {
-                return self.receive(queue, receive, None).map(MessageReply::Received);
+                return self
+                    .receive(queue, receive, None, None)
+                    .map(MessageReply::Received);
             }
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.purge(queue))),

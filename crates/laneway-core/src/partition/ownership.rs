@@ -43,7 +43,9 @@ impl PartitionMachine {
                 owns_transaction(transaction) && parts.iter().flat_map(MessagePart::slots).all(owns)
             }
             // These act only on the rows that are here.
-            Command::Messages(MessageCommand::PutQueue(_) | MessageCommand::Trim)
+            Command::Messages(
+                MessageCommand::PutQueue(_) | MessageCommand::Trim | MessageCommand::PackJobs(_),
+            )
             | Command::State(StateCommand::Claim(_) | StateCommand::DropStreamState { .. })
             | Command::Claim(_)
             | Command::Extend(_)
@@ -113,6 +115,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::FinishBatch(_)
         | Operation::Control(
             ControlOp::Receive(..)
+            | ControlOp::ReceiveBy(..)
             | ControlOp::Fence(_)
             | ControlOp::Expire
             | ControlOp::Supersede

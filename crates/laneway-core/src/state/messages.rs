@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{QueueId, Slot};
 use crate::messages::controls::ControlItem;
+use crate::messages::jobs::Keep;
 use crate::messages::{Position, Receipt, ReceiptError, Rejection, SendBatch, SendItem};
 use crate::time::LeaseTime;
 
@@ -16,8 +17,8 @@ pub struct MessagePart {
     pub send: SendBatch,
     /// One for each item of the send.
     pub controls: Vec<ControlItem>,
-    /// One for each item of the send: the seconds for which its job record is kept, if it is a job.
-    pub keeps: Vec<Option<u32>>,
+    /// One for each item of the send.
+    pub keeps: Vec<Keep>,
 }
 
 impl MessagePart {
@@ -39,15 +40,19 @@ impl MessagePart {
         for lane in &mut self.send.lanes {
             lane.block.at += bytes;
         }
+        for block in self.keeps.iter_mut().filter_map(Keep::block_mut) {
+            block.at += bytes;
+        }
     }
 
     /// Whether a part from a disk or a peer can be applied, with frames of this size.
     pub fn is_sound(&self, frames_bytes: u32) -> bool {
-        let mut ends = self
-            .send
-            .lanes
+        let arguments = self
+            .keeps
             .iter()
-            .map(|lane| lane.block.at.checked_add(lane.block.bytes));
+            .filter_map(|keep| Some(keep.options()?.arguments));
+        let blocks = self.send.lanes.iter().map(|lane| lane.block).chain(arguments);
+        let mut ends = blocks.map(|block| block.at.checked_add(block.bytes));
         self.items().count() == self.controls.len()
             && self.keeps.len() == self.controls.len()
             && ends.all(|end| end.is_some_and(|end| end <= frames_bytes))

@@ -5,7 +5,7 @@
 
 use futures_util::future::join_all;
 use laneway_node::access::AuditAction;
-use laneway_node::internal::jobs::JobId;
+use laneway_node::internal::jobs::JobRef;
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -22,9 +22,12 @@ where
 }
 
 /// Records that a job's result or progress was read. Applications do that as often as they receive.
-pub(crate) fn record_job_read(gateway: &Gateway, queue: &str, job: JobId) {
+pub(crate) fn record_job_read(gateway: &Gateway, queue: &str, job: JobRef) {
     record_in_background(gateway, AuditAction::Peek, queue, || {
-        std::future::ready((queue.to_owned(), format!("result or progress of job {job}")))
+        std::future::ready((
+            queue.to_owned(),
+            format!("arguments, result or progress of job {job}"),
+        ))
     });
 }
 

@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::Readiness;
-use laneway_wire::{HealthResponse, ReadyResponse};
+use laneway_wire::{Health, HealthResponse, ReadyResponse};
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -12,14 +12,14 @@ use crate::json;
 
 /// For clients: whether the node can serve.
 pub(crate) async fn health(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    if gateway.node.readiness().ready {
-        Ok(json::response(StatusCode::OK, &answer("healthy")))
+    let (status, word) = if gateway.node.readiness().ready {
+        (StatusCode::OK, "healthy")
     } else {
-        Ok(json::response(
-            StatusCode::SERVICE_UNAVAILABLE,
-            &answer("settling"),
-        ))
-    }
+        (StatusCode::SERVICE_UNAVAILABLE, "settling")
+    };
+    let mut body = Health::from(answer(word));
+    body.feature_level = Some(gateway.node.feature_level().0.into());
+    Ok(json::response(status, &body))
 }
 
 /// For a supervisor of processes: that this one answers at all.

@@ -1,11 +1,40 @@
-//! The Prometheus series of job controls.
+//! The Prometheus series of jobs and of job controls.
 
 use std::sync::Arc;
 
 use laneway_node::internal::Flag;
+use laneway_node::internal::jobs::OUTCOMES;
 use laneway_node::messages::{Error, Messages, Queue};
 
 use crate::exposition::{Page, Value};
+use crate::workflows::view::job_state;
+
+pub(super) fn ended(page: &mut Page, messages: &Messages) {
+    for totals in messages.job_totals() {
+        let labels = [
+            ("project", &*totals.queue.project),
+            ("queue", &totals.queue.name),
+            ("name", &totals.name),
+        ];
+        for (state, count) in OUTCOMES.into_iter().zip(totals.counts) {
+            let labels = [
+                labels[0],
+                labels[1],
+                labels[2],
+                ("outcome", job_state(state).as_str()),
+            ];
+            let help = "Jobs that ended in the partitions that this node led.";
+            page.add("jobs_total", help, &labels, Value::Int(count));
+        }
+        let help = "How long the last attempt of those jobs ran.";
+        page.add(
+            "job_duration_seconds",
+            help,
+            &labels,
+            Value::NodeHistogram(totals.durations),
+        );
+    }
+}
 
 pub(super) fn throttled(page: &mut Page, messages: &Messages) {
     for (queue, limit, time) in messages.throttled_times() {

@@ -88,6 +88,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     series::timer_totals(&mut page, &gateway.node);
     series::schedule_totals(&mut page, &gateway.node);
     super::jobs::throttled(&mut page, gateway.node.message_queues());
+    super::jobs::ended(&mut page, gateway.node.message_queues());
     super::jobs::workflows(&mut page, gateway.node.message_queues());
     if scrape.totals_known {
         series::message_totals(&mut page, &scrape.metrics);

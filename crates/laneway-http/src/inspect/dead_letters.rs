@@ -9,6 +9,7 @@ use laneway_core::time::WallTime;
 use laneway_node::access::{LaneObject, Permission};
 use laneway_node::budget::{reserve_for_listing, reserve_for_payloads};
 use laneway_node::inspect::{Kind, Scope};
+use laneway_node::internal::jobs::JobLabel;
 use laneway_node::internal::{Audience, FailureSubject, Source};
 use laneway_node::triage::{Action, Filter, LetterId, SortKey};
 use laneway_node::{DeadLetterRef, Destination};
@@ -24,6 +25,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, quoted};
 use crate::queues::call::Call;
+use crate::workflows::any_id::AnyId;
 use crate::{failures, json, stamp};
 
 const RETRY_ADVICE: &str = "retry it: a dead letter that was already replayed is not found";
@@ -75,11 +77,12 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
         .letters(one_queue(&call)?, filter, cursor, page.limit as usize)
         .await?;
     let kind = one_queue(&call)?.kind;
-    let subjects = page
+    let subjects: Vec<_> = page
         .letters
         .iter()
         .map(|letter| FailureSubject::of_letter(kind?, letter.id))
         .collect();
+    let labels = Box::pin(job_labels(&call, &subjects)).await;
     let failures = failures::read(&call.gateway, subjects).await?;
     let messages = page.letters.into_iter().map(|letter| wire::Letter {
         id: letter.id.to_string(),
@@ -95,9 +98,44 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
     let mut body = LetterDetailsPage::default();
     let messages = messages
         .zip(failures)
-        .map(|(letter, failures)| LetterDetails::new(letter, failures));
+        .zip(labels)
+        .map(|((letter, failures), label)| {
+            let mut shown = LetterDetails::new(letter, failures);
+            (shown.job_name, shown.job_id) = (label.name, label.id.map(|id| id.to_string()));
+            shown
+        });
     (body.messages, body.next_cursor) = (messages.collect(), page.next.map(format_cursor));
     Ok(json::response(StatusCode::OK, &body))
+}
+
+/// One after another, since each may read a payload. A letter that cannot be read is listed without its job.
+async fn job_labels(call: &Call, subjects: &[Option<FailureSubject>]) -> Vec<JobLabel> {
+    let mut labels = Vec::with_capacity(subjects.len());
+    for subject in subjects {
+        labels.push(match subject {
+            Some(FailureSubject::Message(at)) => call.messages().job_label(*at).await.unwrap_or_default(),
+            _ => JobLabel::default(),
+        });
+    }
+    labels
+}
+
+/// Each text is the id of a dead letter, of its message or of its job.
+pub(super) async fn letter_ids<T: Default + Extend<LetterId>>(
+    call: &Call,
+    texts: &[String],
+) -> Result<T, ApiError> {
+    let mut ids = T::default();
+    for text in texts {
+        ids.extend([match text.trim().parse() {
+            Ok(id) => id,
+            Err(_) if AnyId::parse(text).is_some() && scope(call)?.kind != Some(Kind::Realm) => {
+                Box::pin(dead_letter_of(call, text)).await?
+            }
+            Err(_) => return Err(invalid("id", text)),
+        }]);
+    }
+    Ok(ids)
 }
 
 pub(crate) async fn replay(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -114,13 +152,12 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
     if body.ids.is_none() && body.until.is_none() {
         return Err(ApiError::bad_request("ids or until is required"));
     }
-    let ids = body.ids.map(|ids| {
-        ids.iter()
-            .map(|id| id.parse().map_err(|_| invalid("id", id)))
-            .collect()
-    });
+    let ids = match &body.ids {
+        Some(texts) => Some(letter_ids(&call, texts).await?),
+        None => None,
+    };
     let filter = Filter {
-        ids: ids.transpose()?,
+        ids,
         until: parse("time", body.until.as_deref(), stamp::parse)?,
         ..filter(body.group.as_deref(), body.search.as_deref())?
     };
@@ -139,7 +176,7 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
     Ok(json::response(StatusCode::OK, &body))
 }
 
-/// Replays one dead letter of any kind, by its own id or its message's, perhaps with a new payload.
+/// Replays one dead letter of any kind, by its own id, its message's or its job's, perhaps with a new payload.
 pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let id = Segments::of(request.uri().path()).get(3);
     let call = Call::read(gateway, request, &["kind", "queue"]).await?;
@@ -154,8 +191,8 @@ pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Res
         .payload
         .map(|text| checked_payload(source.kind, text))
         .transpose()?;
-    let letter = match id.trim().parse() {
-        Ok(message) if source.kind != Kind::Realm => dead_letter_of(&call, message).await?.to_string(),
+    let letter = match AnyId::parse(&id) {
+        Some(_) if source.kind != Kind::Realm => dead_letter_of(&call, &id).await?.to_string(),
         _ => id.trim().to_owned(),
     };
     let existed = if source.kind == Kind::Lane {

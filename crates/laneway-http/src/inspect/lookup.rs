@@ -1,10 +1,11 @@
-//! Finding a message by the id that its send returned.
+//! Finding a message by the id that its send returned, or by its job's.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::budget::reserve_for_payloads;
 use laneway_node::inspect::{Kind, Scope};
+use laneway_node::internal::jobs::{NAME_ATTRIBUTE, NOT_DUE};
 use laneway_node::internal::lookup::{Content, FoundMessage, Progress, Stage};
 use laneway_node::internal::{Annotations, FailureSubject};
 use laneway_node::messages::MessageId;
@@ -18,6 +19,7 @@ use crate::gateway::Gateway;
 use crate::names::{Segments, quoted};
 use crate::queues::call::Call;
 use crate::queues::message::attributes;
+use crate::workflows::any_id::AnyId;
 use crate::{failures, json, stamp};
 
 /// `GET /v1/messages/{message}`
@@ -28,26 +30,27 @@ pub(crate) async fn anywhere(gateway: Gateway, request: Request) -> Result<Respo
     if scope.kind == Some(Kind::Realm) {
         return Err(ApiError::bad_request("kind must be lane or message"));
     }
-    respond(&call, scope, parse_id(&id?)?).await
+    respond(&call, scope, &id?).await
 }
 
 /// `GET /v1/queues/{id}/messages/{message}`
 pub(crate) async fn in_queue(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let (queue, id) = (call.queue().await?, parse_id(&call.item()?)?);
+    let (queue, id) = (call.queue().await?, call.item()?);
+    parse_id(&id)?;
     let queue = Box::pin(call.messages().resolve(&queue)).await?;
     let scope = Scope {
         caller: call.caller(),
         kind: Some(Kind::Message),
         name: Some(&queue.name),
     };
-    respond(&call, scope, id).await
+    respond(&call, scope, &id).await
 }
 
 /// The message's newest dead letter, in the queue that the query names or in its dead-letter queue.
-pub(super) async fn dead_letter_of(call: &Call, id: MessageId) -> Result<LetterId, ApiError> {
+pub(super) async fn dead_letter_of(call: &Call, id: &str) -> Result<LetterId, ApiError> {
     let _memory = reserve_for_payloads().await?;
-    let found = find(call, super::scope(call)?, id).await?;
+    let (_, found) = find(call, super::scope(call)?, id).await?;
     let first = found.progress.into_iter().next().unwrap_or_default();
     first.letter.ok_or_else(|| {
         let state = state_name(first.stage);
@@ -55,8 +58,8 @@ pub(super) async fn dead_letter_of(call: &Call, id: MessageId) -> Result<LetterI
     })
 }
 
-fn parse_id(text: &str) -> Result<MessageId, ApiError> {
-    text.trim().parse().map_err(|_| {
+fn parse_id(text: &str) -> Result<AnyId, ApiError> {
+    AnyId::parse(text).ok_or_else(|| {
         ApiError::bad_request(format!(
             "{} is not a message id: use the id that the send returned, a UUID such as 019b5a3c-7d10-7c55-9e0a-3f1b6c2d8e47",
             quoted(text)
@@ -64,8 +67,12 @@ fn parse_id(text: &str) -> Result<MessageId, ApiError> {
     })
 }
 
-async fn find(call: &Call, scope: Scope<'_>, id: MessageId) -> Result<FoundMessage, ApiError> {
-    let found = call.gateway.node.inspector().look_up(scope, id).await?;
+async fn find(call: &Call, scope: Scope<'_>, text: &str) -> Result<(MessageId, FoundMessage), ApiError> {
+    let found = parse_id(text)?.find(call, |id| async move {
+        let found = call.gateway.node.inspector().look_up(scope, id).await?;
+        Ok(found.map(|found| (id, found)))
+    });
+    let (found, id) = (Box::pin(found).await?, text.trim());
     found.ok_or_else(|| {
         let place = scope.name.map_or_else(
             || "any queue that you may read".to_owned(),
@@ -85,9 +92,9 @@ async fn find(call: &Call, scope: Scope<'_>, id: MessageId) -> Result<FoundMessa
     })
 }
 
-async fn respond(call: &Call, scope: Scope<'_>, id: MessageId) -> Result<Response, ApiError> {
+async fn respond(call: &Call, scope: Scope<'_>, id: &str) -> Result<Response, ApiError> {
     let _memory = reserve_for_payloads().await?;
-    let found = find(call, scope, id).await?;
+    let (id, found) = find(call, scope, id).await?;
     let subjects = found
         .progress
         .iter()
@@ -98,7 +105,11 @@ async fn respond(call: &Call, scope: Scope<'_>, id: MessageId) -> Result<Respons
     (body.message_id, body.queue) = (id.to_string(), found.queue);
     (body.sent_at, body.offset) = (stamp::millis(found.sent), found.position.offset.0);
     for (progress, failures) in found.progress.into_iter().zip(failures) {
+        body.waits_for_step = progress.available == Some(NOT_DUE);
         let mut shown = to_wire(progress);
+        if body.waits_for_step {
+            (shown.available_at, shown.waiting_for) = (None, None);
+        }
         shown.failures = failures;
         body.progress.push(shown);
     }
@@ -106,7 +117,13 @@ async fn respond(call: &Call, scope: Scope<'_>, id: MessageId) -> Result<Respons
         (body.state, body.waiting_for) = (first.state.clone(), first.waiting_for);
         (body.attempts, body.error) = (first.attempts, first.error.clone());
     }
+    let is_message = matches!(found.content, Content::Message(..));
     add_content(&mut body, found.content, call.messages().attribute_prefix());
+    if is_message {
+        let label = call.messages().job_label(found.position).await?;
+        body.job_id = label.id.map(|id| id.to_string());
+        body.job_name = body.attributes.get(NAME_ATTRIBUTE).cloned();
+    }
     Ok(json::response(StatusCode::OK, &body))
 }
 

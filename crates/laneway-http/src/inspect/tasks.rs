@@ -9,7 +9,7 @@ use laneway_node::internal::{Audience, TaskOptions};
 use laneway_wire::controls::TaskRequest;
 use laneway_wire::dead_letters::{BulkRequest, BulkTask, BulkTasks};
 
-use super::dead_letters::{audience, invalid, row_id, source};
+use super::dead_letters::{audience, letter_ids, row_id, source};
 use super::{kind_name, scope};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
@@ -101,8 +101,7 @@ async fn start(call: Call, action: Action) -> Result<Response, ApiError> {
         if source.kind == Kind::Lane {
             new.filter.ids = Some(ids.iter().map(|id| row_id(id)).collect::<Result<_, _>>()?);
         } else {
-            let parse = |id: &String| id.trim().parse().map_err(|_| invalid("id", id));
-            options.letters = Some(ids.iter().map(parse).collect::<Result<_, _>>()?);
+            options.letters = Some(letter_ids(&call, ids).await?);
         }
     }
     let dry_run = new.dry_run;

@@ -6,8 +6,8 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::JobContext;
-use laneway_node::internal::{ControlView, Due, ReceiveMode, Unchanged};
+use laneway_node::internal::jobs::{JobContext, NOT_DUE};
+use laneway_node::internal::{Accepted, ControlView, Due, ReceiveMode, Unchanged};
 use laneway_node::messages::{
     Message, MessageId, MessageState, PeekedMessage, Queue, QueueRef, ReceiveRequest, ReceivedMessage,
     WallTime,
@@ -22,6 +22,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
 use crate::sending::{due, new_message};
+use crate::workflows::any_id::AnyId;
 use crate::{json, stamp};
 
 /// Approximate size of a received message in JSON, without its body.
@@ -36,6 +37,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     for (index, message) in body.messages.into_iter().enumerate() {
         let mut outgoing =
             new_message(message).map_err(|why| ApiError::bad_request(format!("messages[{index}]: {why}")))?;
+        call.messages().require_job_fields(outgoing.job).await?;
         outgoing.message.trace_parent = trace_parent;
         messages.push(outgoing);
     }
@@ -44,7 +46,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
         .send_outgoing(&queue, messages, call.idempotency_key()?);
     let results = results.await?.into_iter().map(|result| {
         let sent = result.as_ref().ok().map(|accepted| accepted.sent);
-        let job_id = result.as_ref().ok().and_then(|accepted| accepted.job);
+        let job_id = result.as_ref().ok().and_then(Accepted::job_ref);
         let result = wire::SendResult {
             message_id: sent.map(|sent| sent.id.to_string()),
             seq: sent.map(|sent| sent.seq),
@@ -99,6 +101,11 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     if wants_hints && !received.is_empty() {
         let row = Box::pin(call.messages().resolve(&queue)).await;
         response.hints = row.ok().map(|row| hints(&row, call.gateway.node.feature_level()));
+        // A prefetched delivery that is lost with its worker would use up an attempt.
+        let mut jobs = received.iter().filter_map(|it| it.job.as_ref());
+        if let Some(hints) = &mut response.hints {
+            hints.may_prefetch &= jobs.all(|job| job.retry.attempts_max.is_none());
+        }
     }
     let prefix = call.messages().attribute_prefix();
     response.messages = received
@@ -178,18 +185,21 @@ pub(crate) async fn reschedule(gateway: Gateway, request: Request) -> Result<Res
 /// Moves the message in the path to another time, or with `None` deletes it.
 async fn change(call: &Call, due: Option<Due>) -> Result<(MessageId, WallTime), ApiError> {
     let (queue, text) = (call.queue().await?, call.item()?);
-    let id = text.trim().parse();
-    let id =
-        id.map_err(|_| ApiError::bad_request(format!("messageId {} is not a message's id", quoted(&text))))?;
+    let id = AnyId::parse(&text)
+        .ok_or_else(|| ApiError::bad_request(format!("messageId {} is not a message's id", quoted(&text))))?;
     call.messages().require_controls("changing a message").await?;
     let may_purge = call.caller().check(Permission::Purge);
-    let change = call.messages().change_message(&queue, id, due, may_purge.is_ok());
-    let changed = Box::pin(change).await?;
+    let (queue, is_purger) = (&queue, may_purge.is_ok());
+    let change = id.find(call, |id| async move {
+        let changed = Box::pin(call.messages().change_message(queue, id, due, is_purger)).await?;
+        Ok((changed != Err(Unchanged::Gone)).then(|| changed.map(|due| (id, due))))
+    });
+    let changed = Box::pin(change).await?.unwrap_or(Err(Unchanged::Gone));
     if due.is_none() && changed == Err(Unchanged::DeadLetter) {
         may_purge?;
     }
     let (class, code, message) = match changed {
-        Ok(due) => return Ok((id, due)),
+        Ok(changed) => return Ok(changed),
         Err(Unchanged::Gone) => (
             ErrorClass::NotFound,
             "message_not_found",
@@ -215,6 +225,9 @@ fn peeked_job(peeked: PeekedMessage, job: ControlView, prefix: &str) -> wire::Pe
     (shown.priority, shown.unique_key) = (job.priority, job.unique_key);
     (shown.deliver_at, shown.expires_at) = (job.due.map(stamp::millis), job.expires.map(stamp::millis));
     shown.waiting_for = job.waits_for.and_then(|wait| wait.as_str().parse().ok());
+    if job.due == Some(NOT_DUE) {
+        (shown.deliver_at, shown.waiting_for, shown.waits_for_step) = (None, None, true);
+    }
     shown
 }
 
@@ -236,7 +249,8 @@ fn received_message(received: ReceivedMessage, prefix: &str) -> wire::ReceivedMe
 
 fn received_job(context: JobContext) -> wire::ReceivedJob {
     let mut job = wire::ReceivedJob::default();
-    (job.id, job.step) = (context.id.to_string(), context.step);
+    (job.id, job.step) = (context.reference().to_string(), context.step);
+    (job.max_attempts, job.has_backoff) = (context.retry.attempts_max, context.retry.backoff.is_some());
     job.workflow = context.workflow.map(|id| id.to_string());
     job.progress = context.progress.as_deref().and_then(json::raw);
     job

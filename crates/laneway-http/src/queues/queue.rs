@@ -6,9 +6,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_node::internal::{ControlCounts, counts_are_partial};
-use laneway_node::messages::{
-    Backoff, DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType, RetryPolicy,
-};
+use laneway_node::messages::{DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType};
 use laneway_wire::Given;
 use laneway_wire::queues as wire;
 
@@ -16,6 +14,7 @@ use super::call::{Call, NoFields, PAGING};
 use super::controls;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::sending::{retry_policy, shown_retry_policy};
 use crate::{json, sqs, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -146,21 +145,6 @@ fn queue_type(kind: wire::QueueType) -> QueueType {
     }
 }
 
-fn retry_policy(given: wire::RetryPolicy) -> RetryPolicy {
-    let default = RetryPolicy::default();
-    let delay_seconds = given.delay.unwrap_or(default.delay_seconds);
-    RetryPolicy {
-        delay_seconds,
-        backoff: match given.backoff {
-            Some(wire::Backoff::Exponential) => Backoff::Exponential,
-            Some(wire::Backoff::Fixed) | None => Backoff::Fixed,
-        },
-        delay_seconds_max: given
-            .max_delay
-            .unwrap_or_else(|| default.delay_seconds_max.max(delay_seconds)),
-    }
-}
-
 async fn respond(call: &Call, status: StatusCode, stored: Arc<Queue>) -> Response {
     let mut queue = with_counts(call, std::slice::from_ref(&stored)).await.remove(0);
     sqs::settings::describe(&stored, &mut queue);
@@ -212,14 +196,7 @@ fn to_wire(
         dead_letter_queue: policy.queue.to_string(),
         max_receive_count: policy.receives_max,
     });
-    info.retry = settings.retry.as_ref().map(|policy| wire::RetryPolicy {
-        delay: Some(policy.delay_seconds),
-        backoff: Some(match policy.backoff {
-            Backoff::Fixed => wire::Backoff::Fixed,
-            Backoff::Exponential => wire::Backoff::Exponential,
-        }),
-        max_delay: Some(policy.delay_seconds_max),
-    });
+    info.retry = settings.retry.map(shown_retry_policy);
     info.created_at = stamp::millis(queue.created);
     info.updated_at = stamp::millis(queue.updated);
     info.approximate = counts.map(|counts| wire::QueueCounts {

@@ -5,7 +5,6 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Denied;
 use laneway_node::internal::jobs::{RecordFilter, RecordKind};
-use laneway_node::messages::{ErrorCode, QueueKey};
 use laneway_wire::input::boolean;
 use laneway_wire::workflows::DeletedRecords;
 
@@ -36,7 +35,7 @@ async fn delete(call: Call, kind: RecordKind) -> Result<Response, ApiError> {
     let NoFields {} = call.body()?;
     let dry_run = call.query.text("dryRun").map_or(Some(false), boolean);
     let dry_run = dry_run.ok_or_else(|| ApiError::bad_request("dryRun must be true or false"))?;
-    let queue = queue_name(&call).await?;
+    let queue = params::queue_name(&call).await?;
     // A workflow that used one queue may have used others too.
     if call.caller().has_patterns() && (queue.is_none() || kind == RecordKind::Workflow) {
         return Err(Denied::Unscoped.into());
@@ -64,16 +63,4 @@ async fn delete(call: Call, kind: RecordKind) -> Result<Response, ApiError> {
         (body.deleted, body.dry_run, body.next_cursor) = (batch.count, dry_run, batch.next_cursor);
         json::response(StatusCode::OK, &body)
     })))
-}
-
-/// Records outlive their queue, so a name need not exist.
-async fn queue_name(call: &Call) -> Result<Option<String>, ApiError> {
-    let Some(text) = call.query.text("queue") else {
-        return Ok(None);
-    };
-    let queue = call.authorize(text, ErrorCode::QueueNotFound).await?;
-    Ok(Some(match &queue.key {
-        QueueKey::Name(name) => name.clone(),
-        QueueKey::Id(_) => call.messages().resolve(&queue).await?.name.clone(),
-    }))
 }

@@ -1,10 +1,10 @@
-//! Reading and cancelling one job.
+//! Reading, cancelling and deleting one job.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{JobId, JobStatus};
+use laneway_node::internal::jobs::{JobRef, JobStatus, JobView};
 use laneway_wire::workflows as wire;
 
 use super::{params, view};
@@ -15,7 +15,7 @@ use crate::gateway::Gateway;
 use crate::json;
 use crate::queues::call::{Call, NoFields};
 
-const NOT_FOUND: &str = "job_not_found";
+pub(super) const NOT_FOUND: &str = "job_not_found";
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &["waitTime"]).await?;
@@ -31,7 +31,7 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
     let call = Call::read(gateway, request, &[]).await?;
     let NoFields {} = call.body()?;
     let id = params::id(&call, NOT_FOUND)?;
-    let record = read(&call, id, 0).await?.job.record;
+    let JobView { id, record, .. } = read(&call, id, 0).await?.job;
     // The message of a job that has ended is a dead letter.
     if record.end.is_some() && record.position.is_some() {
         call.caller().check(Permission::Purge)?;
@@ -44,22 +44,42 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
     Ok(note.on_v1_result(status.map(|status| json::response(StatusCode::OK, &disclose(&call, status)))))
 }
 
-/// The job for a response. A result or progress is the user's data, so reading one is audited.
-pub(super) fn disclose(call: &Call, status: JobStatus) -> wire::Job {
-    if status.result.is_some() || status.progress.is_some() {
-        record_job_read(&call.gateway, &status.job.record.queue_name, status.job.id);
+pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let NoFields {} = call.body()?;
+    let job = read(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
+    let deleted = call.messages().delete_job(&job).await;
+    let note = AuditNote::Changed {
+        detail: format!(" job {}", job.reference()),
+        queue: job.record.queue_name.into(),
+    };
+    Ok(note.on_v1_result(deleted.map(|()| StatusCode::NO_CONTENT.into_response())))
+}
+
+/// The job for a response. Its values are the user's data, so reading one is audited.
+pub(super) fn disclose(call: &Call, mut status: JobStatus) -> wire::Job {
+    // The arguments are the message's body, which a sender or worker may not read otherwise.
+    status
+        .arguments
+        .take_if(|_| call.caller().check(Permission::Peek).is_err());
+    if status.result.is_some() || status.progress.is_some() || status.arguments.is_some() {
+        record_job_read(
+            &call.gateway,
+            &status.job.record.queue_name,
+            status.job.reference(),
+        );
     }
     view::job(status)
 }
 
-async fn authorize(call: &Call, id: JobId) -> Result<(), ApiError> {
+async fn authorize(call: &Call, id: JobRef) -> Result<(), ApiError> {
     if call.caller().has_patterns() {
         read(call, id, 0).await?;
     }
     Ok(())
 }
 
-async fn read(call: &Call, id: JobId, wait_seconds: u32) -> Result<JobStatus, ApiError> {
+async fn read(call: &Call, id: JobRef, wait_seconds: u32) -> Result<JobStatus, ApiError> {
     let (caller, stop) = (call.caller(), Box::pin(call.gateway.closing()));
     let status = call
         .messages()

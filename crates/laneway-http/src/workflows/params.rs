@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use laneway_node::messages::{ErrorCode, QueueKey};
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::input::duration;
 
@@ -17,7 +18,15 @@ pub(super) fn id<T: FromStr>(call: &Call, missing: &'static str) -> Result<T, Ap
         ApiError::from(RequestError {
             class: ErrorClass::NotFound,
             code: missing,
-            message: format!("{} is not an id of 32 hexadecimal digits", quoted(&text)),
+            message: format!(
+                "{} is not an id of 32 hexadecimal digits{}",
+                quoted(&text),
+                if missing == super::job::NOT_FOUND {
+                    ", nor a UUID"
+                } else {
+                    ""
+                }
+            ),
         })
     })
 }
@@ -41,4 +50,16 @@ pub(super) fn state<T: Copy, W: FromStr<Err = String> + PartialEq>(
     let wanted = call.query.text("state").map(str::parse::<W>).transpose();
     let wanted = wanted.map_err(|error| ApiError::bad_request(format!("state {error}")))?;
     Ok(wanted.and_then(|wanted| all.iter().copied().find(|state| word(*state) == wanted)))
+}
+
+/// The queue that `?queue=` names. Records outlive their queue, so it need not exist.
+pub(super) async fn queue_name(call: &Call) -> Result<Option<String>, ApiError> {
+    let Some(text) = call.query.text("queue") else {
+        return Ok(None);
+    };
+    let queue = call.authorize(text, ErrorCode::QueueNotFound).await?;
+    Ok(Some(match &queue.key {
+        QueueKey::Name(name) => name.clone(),
+        QueueKey::Id(_) => call.messages().resolve(&queue).await?.name.clone(),
+    }))
 }

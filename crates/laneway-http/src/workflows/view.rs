@@ -1,6 +1,10 @@
 //! Records of jobs and workflows in their form on the wire.
 
-use laneway_node::internal::jobs::{JobEnd, JobState, JobStatus};
+use std::time::Duration;
+
+use laneway_node::internal::jobs::{
+    Attempt, AttemptEnd, JobDetails, JobEnd, JobState, JobStatus, JobWait, LEASE_EXPIRED,
+};
 use laneway_node::internal::workflows::{StepCounts, StepState, When, WorkflowState, WorkflowStatus};
 use laneway_wire::workflows as wire;
 
@@ -18,8 +22,9 @@ pub(super) const WORKFLOW_STATES: [WorkflowState; 5] = {
 
 pub(super) fn job(status: JobStatus) -> wire::Job {
     let (view, mut job) = (status.job, wire::Job::default());
+    job.id = view.reference().to_string();
     let record = view.record;
-    (job.id, job.message_id) = (view.id.to_string(), record.message.to_string());
+    job.message_id = record.message.to_string();
     (job.queue, job.state) = (record.queue_name.into(), job_state(view.state));
     (job.attempts, job.error) = (record.attempts, record.error.map(Into::into));
     job.progress = status.progress.as_deref().and_then(json::raw);
@@ -29,7 +34,68 @@ pub(super) fn job(status: JobStatus) -> wire::Job {
     job.step = view.step;
     job.sent_at = stamp::millis(record.sent);
     job.ended_at = record.end.map(|(at, _)| stamp::millis(at));
+    job.has_dead_letter = matches!(
+        (record.end, record.position),
+        (Some((_, JobEnd::DeadLettered)), Some(_))
+    );
+    (job.waiting_for, job.due_at) = match view.wait {
+        None => (None, None),
+        Some(JobWait::Time(due)) => (Some(wire::JobWait::Time), Some(stamp::millis(due))),
+        Some(JobWait::Retry(due)) => (Some(wire::JobWait::Retry), Some(stamp::millis(due))),
+        Some(JobWait::Step) => (Some(wire::JobWait::Step), None),
+        Some(JobWait::UniqueKey) => (Some(wire::JobWait::UniqueKey), None),
+    };
+    if let Some(details) = record.details {
+        add_details(&mut job, *details, status.arguments.as_deref());
+    }
     job
+}
+
+fn add_details(job: &mut wire::Job, JobDetails { spec, attempts, .. }: JobDetails, arguments: Option<&[u8]>) {
+    job.name = Some(String::from(spec.name)).filter(|name| !name.is_empty());
+    (job.max_attempts, job.arguments_truncated) = (spec.retry.attempts_max, spec.is_truncated);
+    job.arguments = arguments.map(|bytes| {
+        // The cut may have divided a character.
+        let partial = bytes.utf8_chunks().last().filter(|_| spec.is_truncated);
+        let end = bytes.len() - partial.map_or(0, |chunk| chunk.invalid().len());
+        String::from_utf8_lossy(&bytes[..end]).into_owned()
+    });
+    if let Some(last) = attempts.last() {
+        (job.worker, job.started_at) = (
+            last.worker.as_deref().map(Into::into),
+            Some(stamp::millis(last.started)),
+        );
+        job.duration = last
+            .duration_us()
+            .map(|us| Duration::from_micros(us).as_secs_f64());
+    }
+    job.timeline = attempts.into_iter().map(attempt).collect();
+}
+
+fn attempt(
+    Attempt {
+        number,
+        worker,
+        started,
+        end,
+    }: Attempt,
+) -> wire::JobAttempt {
+    let mut shown = wire::JobAttempt::default();
+    (shown.attempt, shown.worker) = (number, worker.map(Into::into));
+    (shown.started_at, shown.ended_at) = (
+        stamp::millis(started),
+        end.as_ref().map(|(at, _)| stamp::millis(*at)),
+    );
+    (shown.outcome, shown.error) = match end.map(|(_, end)| end) {
+        None => (wire::AttemptOutcome::Running, None),
+        Some(AttemptEnd::Succeeded) => (wire::AttemptOutcome::Succeeded, None),
+        Some(AttemptEnd::Failed(error)) => (wire::AttemptOutcome::Failed, error.map(Into::into)),
+        Some(AttemptEnd::LeaseExpired) => {
+            (wire::AttemptOutcome::LeaseExpired, Some(LEASE_EXPIRED.to_owned()))
+        }
+        Some(AttemptEnd::Interrupted) => (wire::AttemptOutcome::Interrupted, None),
+    };
+    shown
 }
 
 pub(super) fn workflow(status: WorkflowStatus) -> wire::Workflow {
@@ -80,11 +146,12 @@ fn failure(end: JobEnd) -> Option<wire::JobFailure> {
         JobEnd::Expired => Some(wire::JobFailure::Expired),
         JobEnd::Purged => Some(wire::JobFailure::Purged),
         JobEnd::QueueDeleted => Some(wire::JobFailure::QueueDeleted),
+        JobEnd::Exhausted => Some(wire::JobFailure::Exhausted),
         JobEnd::Succeeded | JobEnd::Cancelled | JobEnd::Skipped => None,
     }
 }
 
-pub(super) fn job_state(state: JobState) -> wire::JobState {
+pub(crate) fn job_state(state: JobState) -> wire::JobState {
     match state {
         JobState::Waiting => wire::JobState::Waiting,
         JobState::Ready => wire::JobState::Ready,

@@ -1,13 +1,18 @@
 //! Creating, reading and cancelling workflows, and the jobs of their steps.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Denied;
+use laneway_node::inspect::{Kind, Scope};
+use laneway_node::internal::jobs::JobState;
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, When, Workflow, WorkflowId, WorkflowRequest, WorkflowStatus,
 };
-use laneway_node::messages::ErrorCode;
+use laneway_node::messages::{ErrorCode, PageRequest};
+use laneway_wire::input::boolean;
 use laneway_wire::queues::JobMessage;
 use laneway_wire::workflows::{self as wire, JOBS_PER_REQUEST_MAX, STEPS_MAX};
 
@@ -17,7 +22,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
 use crate::queues::call::{Call, NoFields};
-use crate::sending::new_message;
+use crate::sending::{job_retry, new_message};
 
 const NOT_FOUND: &str = "workflow_not_found";
 const LISTING: &[&str] = &["limit", "cursor", "state"];
@@ -78,13 +83,75 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 }
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let call = Call::read(gateway, request, &["waitTime"]).await?;
+    let call = Call::read(gateway, request, &["waitTime", "workers"]).await?;
     let (id, wait_seconds) = (params::id(&call, NOT_FOUND)?, params::seconds(&call, "waitTime")?);
     if wait_seconds > 0 {
         authorize(&call, id).await?;
     }
-    let status = read(&call, id, wait_seconds).await?;
-    Ok(json::response(StatusCode::OK, &view::workflow(status)))
+    let wants_workers = call.query.text("workers").map_or(Some(false), boolean);
+    let wants_workers =
+        wants_workers.ok_or_else(|| ApiError::bad_request("workers must be true or false"))?;
+    let mut body = view::workflow(read(&call, id, wait_seconds).await?);
+    if wants_workers {
+        Box::pin(add_queues_without_worker(&call, id, &mut body.steps)).await?;
+    }
+    Ok(json::response(StatusCode::OK, &body))
+}
+
+async fn add_queues_without_worker(
+    call: &Call,
+    id: WorkflowId,
+    steps: &mut [wire::WorkflowStep],
+) -> Result<(), ApiError> {
+    let mut known = BTreeMap::new();
+    for step in steps {
+        if step.counts.is_none_or(|counts| counts.ready == 0) {
+            continue;
+        }
+        for queue in ready_queues(call, id, &step.name).await? {
+            if !known.contains_key(&queue) {
+                known.insert(queue.clone(), lacks_worker(call, &queue).await);
+            }
+            step.queues_without_worker.extend(known[&queue].then_some(queue));
+        }
+    }
+    Ok(())
+}
+
+/// The queues of a step's first ready jobs.
+async fn ready_queues(call: &Call, id: WorkflowId, step: &str) -> Result<BTreeSet<String>, ApiError> {
+    let (project, mut page) = (
+        call.caller().project(),
+        PageRequest {
+            limit: 100,
+            cursor: None,
+        },
+    );
+    loop {
+        let (_, found) = call
+            .messages()
+            .step_jobs(project, id, step, Some(JobState::Ready), &page)
+            .await?;
+        if !found.items.is_empty() || found.next_cursor.is_none() {
+            return Ok(found
+                .items
+                .into_iter()
+                .map(|it| it.job.record.queue_name.into())
+                .collect());
+        }
+        page.cursor = found.next_cursor;
+    }
+}
+
+/// False if that cannot be told.
+async fn lacks_worker(call: &Call, queue: &str) -> bool {
+    let scope = Scope {
+        caller: call.caller(),
+        kind: Some(Kind::Message),
+        name: Some(queue),
+    };
+    let workers = call.gateway.node.inspector().queue_workers(scope).await;
+    workers.is_ok_and(|it| it.consumers.is_empty() && it.webhooks == 0 && !it.is_truncated)
 }
 
 pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -145,6 +212,8 @@ async fn step_jobs(call: &Call, given: Vec<wire::WorkflowJob>) -> Result<Vec<Ste
         (message.body, message.attributes) = (given.body, given.attributes);
         (message.priority, message.delay) = (given.priority, given.delay);
         let mut outgoing = new_message(message).map_err(ApiError::bad_request)?;
+        outgoing.job.retry =
+            job_retry(given.max_attempts, given.backoff, true).map_err(ApiError::bad_request)?;
         outgoing.message.trace_parent = trace_parent;
         let key = given.key;
         jobs.push(StepJob { key, queue, outgoing });

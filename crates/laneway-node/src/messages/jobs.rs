@@ -1,7 +1,13 @@
-//! Jobs, which are messages with a record: reading, awaiting, cancelling and deleting them.
+//! Jobs, which are messages with a record: describing, reading, awaiting, listing, counting, cancelling and
+//! deleting them.
 
 pub(crate) mod context;
 pub(crate) mod delete;
 pub(super) mod errors;
+pub(crate) mod find;
+pub(crate) mod list;
+pub(crate) mod names;
+mod packs;
 pub(crate) mod records;
+pub(crate) mod request;
 mod wait;

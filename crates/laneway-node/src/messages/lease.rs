@@ -68,6 +68,21 @@ impl AtLeader for GrantedLease {
     }
 }
 
+/// A lease, granted or not, for the worker with this name. Needs feature level 5.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseBy(pub(super) Lease, pub(super) Option<Grant>, pub(super) Box<str>);
+
+impl AtLeader for LeaseBy {
+    const WRITES: bool = true;
+    type Answer = Counted;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
+        let Self(lease, grant, worker) = self;
+        let operation = Operation::Control(ControlOp::ReceiveBy(lease.receive, grant, worker));
+        lease.lease(replicas, group, operation).await
+    }
+}
+
 impl Lease {
     async fn lease(
         self,

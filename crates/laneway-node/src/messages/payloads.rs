@@ -87,8 +87,7 @@ impl Stored {
 
     /// `None` unless the message is part of a trace.
     pub(super) fn span(&self, stage: Stage, queue: &str) -> Option<Span> {
-        let parent = super::spans::find(&self.envelope.attributes)?;
-        Some(Span::new(stage, parent, queue, self.id()))
+        super::spans::of(&self.envelope.attributes, stage, queue, self.id())
     }
 
     pub(crate) fn copy_to(&self, blob: &mut Vec<u8>) -> Block {

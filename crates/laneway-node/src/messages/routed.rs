@@ -7,7 +7,7 @@ use laneway_core::ids::{MessageId, QueueId, Slot};
 use laneway_core::internal::controls::{
     ControlItem, ControlOp, Flag, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
 };
-use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId};
+use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId, Keep};
 use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane, Sent, uuid_v7};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
@@ -15,6 +15,7 @@ use ring::digest::{SHA256, digest};
 use super::controls::request::{Controls, Unique, tenant_hash};
 use super::header::Header;
 use super::idempotency::{hash64, hash128};
+use super::jobs::request::Described;
 use super::leader::Apply;
 use super::payloads::write_block;
 use super::send::{Accepted, Outgoing};
@@ -30,7 +31,9 @@ pub(super) struct Routed<'a> {
     pub(super) lane: (Slot, Cow<'a, str>),
     pub(super) item: SendItem,
     pub(super) controls: ControlItem,
-    pub(super) keep_seconds: Option<u32>,
+    keep_seconds: Option<u32>,
+    described: Option<Box<Described>>,
+    chosen_id: Option<u128>,
     pub(super) envelope: Envelope,
     body: Cow<'a, [u8]>,
 }
@@ -45,7 +48,9 @@ impl<'a> Routed<'a> {
     ) -> Result<Self, Error> {
         let (message, controls) = (&outgoing.message, &outgoing.controls);
         let group = message.group_id.as_deref();
-        let dedup_id = dedup_id(queue, message, controls);
+        let chosen_id = outgoing.keep_seconds.and(outgoing.job.chosen_id);
+        let chosen = chosen_id.map(|chosen| JobId::of_chosen(&queue.project, chosen));
+        let dedup_id = dedup_id(queue, outgoing);
         let scope = group
             .filter(|_| queue.settings.dedup_scope == DedupScope::Group)
             .unwrap_or_default();
@@ -63,16 +68,15 @@ impl<'a> Routed<'a> {
         let by_key = unique_key
             .or(dedup_key)
             .or_else(|| controls.once.map(|once| once.source));
-        let slot = match (key, by_key) {
+        let slot = match (key, by_key, chosen) {
             _ if queue.is_fifo() => queue.group_slot(group.unwrap_or_default()),
-            (Some(tenant), _) if is_keyed || by_key.is_none() => queue.hashed_slot(tenant_hash(tenant)),
-            (_, by_key) => queue.hashed_slot(by_key.map_or(batch_hash, |key| hash64(&key))),
+            (Some(tenant), ..) if is_keyed || by_key.is_none() => queue.hashed_slot(tenant_hash(tenant)),
+            (.., Some(id)) if !queue.single_slot => id.slot(),
+            _ => queue.hashed_slot(by_key.map_or(batch_hash, |key| hash64(&key))),
         };
         // A dedup row has no room for an id, so a repeat must be able to derive it.
-        let id_seed = unique_key
-            .or(dedup_key)
-            .or(retry_key)
-            .unwrap_or_else(rand::random);
+        let known_seed = chosen.map(|id| id.0).or(unique_key).or(dedup_key).or(retry_key);
+        let id_seed = known_seed.unwrap_or_else(rand::random);
         let due = controls.due.filter(|due| {
             let now = owner.now();
             due.resolve(now) > now
@@ -101,6 +105,8 @@ impl<'a> Routed<'a> {
                 once: controls.once,
             },
             keep_seconds: outgoing.keep_seconds,
+            described: described(owner, queue, outgoing)?,
+            chosen_id,
             envelope: Envelope {
                 id_seed,
                 dedup_id,
@@ -114,12 +120,22 @@ impl<'a> Routed<'a> {
         Origin {
             id_seed: self.envelope.id_seed,
             job: self.keep_seconds.map(|_| (self.lane.0, queue.queue_id())),
+            chosen_id: self.chosen_id,
+        }
+    }
+
+    /// Appends a job's arguments to `blob`.
+    pub(super) fn keep(&self, blob: &mut Vec<u8>) -> Keep {
+        match (self.keep_seconds, &self.described) {
+            (None, _) => Keep::No,
+            (Some(seconds), None) => Keep::Seconds(seconds),
+            (Some(seconds), Some(job)) => Keep::Detailed(seconds, Box::new(job.write(blob))),
         }
     }
 
     /// Whether its partition decides if it is stored.
     pub(super) fn is_conditional(&self) -> bool {
-        self.controls.unique.is_some() || self.controls.once.is_some()
+        self.controls.unique.is_some() || self.controls.once.is_some() || self.chosen_id.is_some()
     }
 
     fn needs_control_item(&self) -> bool {
@@ -133,6 +149,8 @@ pub(super) struct Origin {
     id_seed: u128,
     /// Where it goes, if it is a job.
     job: Option<(Slot, QueueId)>,
+    /// With one, the seed is the job's id in any slot.
+    chosen_id: Option<u128>,
 }
 
 impl Origin {
@@ -142,7 +160,11 @@ impl Origin {
         let (seq, duplicate) = (sent.offset.0, sent.duplicate || is_repeat);
         Accepted {
             sent: SentMessage { id, seq, duplicate },
-            job: self.job.map(|(slot, queue)| JobId::of(slot, queue, id)),
+            job: self.job.map(|(slot, queue)| match self.chosen_id {
+                Some(_) => JobId(self.id_seed).in_slot(slot),
+                None => JobId::of(slot, queue, id),
+            }),
+            chosen_id: self.chosen_id,
         }
     }
 }
@@ -155,9 +177,24 @@ fn on_duplicate(unique: &Unique) -> OnDuplicate {
     }
 }
 
-fn dedup_id(queue: &Queue, message: &NewMessage, controls: &Controls) -> Option<String> {
-    // The runs of a schedule have equal bodies, and are no duplicates.
-    let by_content = queue.settings.content_based_dedup && controls.once.is_none();
+fn described(owner: &Messages, queue: &Queue, outgoing: &Outgoing) -> Result<Option<Box<Described>>, Error> {
+    if outgoing.keep_seconds.is_none() || !(owner.has_details() || outgoing.job.is_set()) {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(owner.describe(queue, outgoing)?)))
+}
+
+fn dedup_id(
+    queue: &Queue,
+    Outgoing {
+        message,
+        controls,
+        job,
+        ..
+    }: &Outgoing,
+) -> Option<String> {
+    // The runs of a schedule have equal bodies, and are no duplicates. Nor are jobs with different ids.
+    let by_content = queue.settings.content_based_dedup && controls.once.is_none() && job.chosen_id.is_none();
     message
         .dedup_id
         .clone()
@@ -201,7 +238,11 @@ pub(super) fn sizes<'a>(
     parts.values().flatten().map(|routed| {
         // The quota on lanes never rejects a dead letter.
         let is_dead_letter = routed.envelope.dead_letter.is_some();
-        let record_bytes = routed.keep_seconds.map_or(0, |_| JOB_RECORD_BYTES);
+        let arguments = routed
+            .described
+            .as_ref()
+            .map_or(0, |job| job.arguments.len() as u64);
+        let record_bytes = routed.keep_seconds.map_or(0, |_| JOB_RECORD_BYTES + arguments);
         (
             (routed.lane.0, if is_dead_letter { "" } else { &*routed.lane.1 }),
             validate::message_bytes(&routed.body, &routed.envelope.attributes) as u64 + record_bytes,
@@ -223,9 +264,9 @@ pub(super) fn command(
     );
     let send = batch(queue, part, idempotency, label_time, &mut blob);
     let controls = || part.iter().map(|routed| routed.controls).collect();
-    let keeps = part.iter().map(|routed| routed.keep_seconds);
     let operation = if part.iter().any(|routed| routed.keep_seconds.is_some()) {
-        Operation::Control(ControlOp::SendKept(send, controls(), keeps.collect()))
+        let keeps = part.iter().map(|routed| routed.keep(&mut blob)).collect();
+        Operation::Control(ControlOp::SendKept(send, controls(), keeps))
     } else if part.iter().any(Routed::needs_control_item) {
         Operation::Control(ControlOp::Send(send, controls()))
     } else {

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::internal::controls::{Due, Flag};
-use laneway_core::internal::jobs::JobId;
+use laneway_core::internal::jobs::{JobId, JobRef};
 use laneway_core::messages::{Idempotency, MessageReply, Rejection, Sent};
 use laneway_raft::FeatureLevel;
-use laneway_replica::spans::{Span, Stage};
+use laneway_replica::spans::Stage;
 use tokio::time::Instant;
 
 use super::controls::request::Controls;
 use super::idempotency::{hash64, idempotency, slot_of_key};
+use super::jobs::request::{self, JobRequest};
 use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{Error, ErrorCode, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime, spans};
@@ -28,6 +29,8 @@ pub struct Outgoing {
     pub controls: Controls,
     /// Makes it a job, whose record lasts this long after its end. Needs feature level 4.
     pub keep_seconds: Option<u32>,
+    /// Applies only to a job. Needs feature level 5.
+    pub job: JobRequest,
 }
 
 impl From<(NewMessage, Controls)> for Outgoing {
@@ -35,7 +38,7 @@ impl From<(NewMessage, Controls)> for Outgoing {
         Self {
             message,
             controls,
-            keep_seconds: None,
+            ..Self::default()
         }
     }
 }
@@ -46,11 +49,18 @@ pub struct Accepted {
     pub sent: SentMessage,
     /// The id of its job. A duplicate has that of the first message.
     pub job: Option<JobId>,
+    pub(super) chosen_id: Option<u128>,
 }
 
 impl Accepted {
+    /// The job's id for the sender.
+    pub fn job_ref(&self) -> Option<JobRef> {
+        self.job.map(|id| JobRef::new(id, self.chosen_id))
+    }
+
+    /// Whether its first message may have been no job.
     pub(crate) fn is_duplicate_job(&self) -> bool {
-        self.sent.duplicate && self.job.is_some()
+        self.sent.duplicate && self.job.is_some() && self.chosen_id.is_none()
     }
 }
 
@@ -112,10 +122,8 @@ impl Messages {
             {
                 let sent = messages().zip(&results).filter_map(|(message, result)| {
                     let sent = result.as_ref().ok().filter(|it| !it.sent.duplicate)?.sent;
-                    let parent = spans::find(&message.stored_attributes())?;
-                    Some(
-                        Span::new(Stage::Send, parent, &queue.name, sent.id).with_duration(started.elapsed()),
-                    )
+                    let span = spans::of(&message.stored_attributes(), Stage::Send, &queue.name, sent.id)?;
+                    Some(span.with_duration(started.elapsed()))
                 });
                 spans::record(&self.replicas, sent);
             }
@@ -135,7 +143,10 @@ impl Messages {
                 }
             }
         }
-        if has_keep(batch) {
+        if has_job_fields(batch) {
+            self.check_level_at(FeatureLevel::RELEASE_0_5, request::FIELDS)
+                .await?;
+        } else if has_keep(batch) {
             self.check_level_at(FeatureLevel::RELEASE_0_4, "keep").await?;
         } else if has_controls(batch) {
             self.check_level("deliverAt, priority, uniqueKey or ttl").await?;
@@ -280,6 +291,10 @@ impl Messages {
     }
 }
 
+fn has_job_fields(batch: &[Outgoing]) -> bool {
+    batch.iter().any(|it| it.job.is_set())
+}
+
 fn has_keep(batch: &[Outgoing]) -> bool {
     batch.iter().any(|it| it.keep_seconds.is_some())
 }
@@ -293,9 +308,12 @@ fn hash_request(key: Option<&str>, queue: &Queue, batch: &[Outgoing]) -> Result<
     let scope = ("send", queue.id);
     let messages: Vec<_> = batch.iter().map(|it| &it.message).collect();
     let controls = || Vec::from_iter(batch.iter().map(|it| &it.controls));
-    if has_keep(batch) {
-        let keeps: Vec<_> = batch.iter().map(|it| it.keep_seconds).collect();
-        idempotency(key, scope, &(messages, controls(), keeps))
+    let keeps = || Vec::from_iter(batch.iter().map(|it| it.keep_seconds));
+    if has_job_fields(batch) {
+        let jobs: Vec<_> = batch.iter().map(|it| it.job).collect();
+        idempotency(key, scope, &(messages, controls(), keeps(), jobs))
+    } else if has_keep(batch) {
+        idempotency(key, scope, &(messages, controls(), keeps()))
     } else if has_controls(batch) {
         idempotency(key, scope, &(messages, controls()))
     } else {

@@ -3,8 +3,9 @@
 use laneway_replica::Replicas;
 use laneway_replica::spans::{Span, Stage, TRACEPARENT, TraceParent};
 
+use super::jobs::request::name_in;
 use super::validate::ATTRIBUTES_MAX;
-use super::{Attribute, Message, NewMessage};
+use super::{Attribute, Message, MessageId, NewMessage};
 
 impl Message {
     pub fn trace_parent(&self) -> Option<TraceParent> {
@@ -13,7 +14,7 @@ impl Message {
 
     /// `None` unless the message is part of a trace.
     pub fn span(&self, stage: Stage, queue: &str) -> Option<Span> {
-        Some(Span::new(stage, self.trace_parent()?, queue, self.id))
+        of(&self.attributes, stage, queue, self.id)
     }
 }
 
@@ -31,7 +32,14 @@ impl NewMessage {
     }
 }
 
-pub(super) fn find(attributes: &[Attribute]) -> Option<TraceParent> {
+/// The span of a message with these attributes, if it is part of a trace.
+pub(super) fn of(attributes: &[Attribute], stage: Stage, queue: &str, id: MessageId) -> Option<Span> {
+    let mut span = Span::new(stage, find(attributes)?, queue, id);
+    span.job = name_in(attributes).map(str::to_owned);
+    Some(span)
+}
+
+fn find(attributes: &[Attribute]) -> Option<TraceParent> {
     TraceParent::parse(
         &attributes
             .iter()

@@ -10,7 +10,7 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::state::{MessageFailure, MessagePart};
 use laneway_core::messages::{Rejection, SendBatch, Sent};
 use laneway_core::reply::Pushed;
-use laneway_replica::spans::{Span, Stage};
+use laneway_replica::spans::Stage;
 
 use super::leader::Leader;
 use super::routed::{Origin, Routed, batch, sizes};
@@ -127,6 +127,9 @@ impl Messages {
                 match &ops[index].action {
                     MessageOpAction::Ack(receipt) => plan.add_ack(table, &queue, index, receipt)?,
                     MessageOpAction::Send(send) => {
+                        self.require_job_fields(send.job)
+                            .await
+                            .map_err(MessageError::Failed)?;
                         sends.push(index);
                         messages.push(Outgoing::clone(send));
                     }
@@ -200,8 +203,11 @@ impl Messages {
             else {
                 return None;
             };
-            let parent = spans::find(&send.message.stored_attributes())?;
-            Some(Span::new(Stage::Send, parent, &self.find(queue).ok()?.name, sent.id).with_duration(took))
+            let attributes = send.message.stored_attributes();
+            Some(
+                spans::of(&attributes, Stage::Send, &self.find(queue).ok()?.name, sent.id)?
+                    .with_duration(took),
+            )
         });
         spans::record(&self.replicas, traced);
     }
@@ -257,11 +263,11 @@ impl MessageShare {
 
     /// `indexes` has the operation of each of the queue's messages.
     fn add_send(&mut self, queue: &Queue, send: SendBatch, items: &[Routed<'_>], indexes: &[usize]) {
+        let keeps = items.iter().map(|item| item.keep(&mut self.frames)).collect();
         let (part, origins) = self.part_of(queue);
-        part.send = send;
+        (part.send, part.keeps) = (send, keeps);
         for item in items {
             part.controls.push(item.controls);
-            part.keeps.push(item.keep_seconds);
             origins.sends.push(SendOrigin {
                 index: indexes[item.index],
                 duplicates: item.duplicates.iter().map(|at| indexes[*at]).collect(),

@@ -1,5 +1,5 @@
-//! The background work of a partition's leader: dead-lettering, retention, trimming, and the rounds of
-//! workflows.
+//! The background work of a partition's leader: dead-lettering, retention, trimming, the rounds of
+//! workflows, and packing the records of jobs.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ struct Work {
 impl Work {
     fn find(tables: &MessageTables, now: Stamps) -> Self {
         let mut work = Self {
-            trim: tables.needs_trim(),
+            trim: tables.needs_trim() || tables.has_expired_pack(now.wall),
             round: tables.needs_workflow_round(now.wall).then_some(now.wall),
             has_records: tables.has_records(),
             parked: tables.parked_workflows() as u64,
@@ -85,6 +85,7 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     let leader = Leader::new(&owner.replicas, partition)?;
     let work = leader.query(Work::find).await?;
     owner.parked.lock().insert(partition.id, work.parked);
+    owner.count_ends(partition);
     if work.queues == 0 && !work.trim && !work.has_records {
         return Ok(Next::on_change(catalog_version));
     }
@@ -127,6 +128,9 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     }
     if let Some(now) = work.round {
         error = leader.run_rounds(now).await.err().or(error);
+    }
+    if work.has_records && owner.has_details() {
+        error = Box::pin(leader.pack_jobs()).await.err().or(error);
     }
     Ok(Next::after(PAUSE + PAUSE_PER_QUEUE * work.queues).despite(error))
 }

@@ -90,6 +90,15 @@ pub(super) fn page<T: std::str::FromStr>(page: &PageRequest) -> Result<Option<T>
         .map_err(|_| Error::invalid_cursor())
 }
 
+pub(super) fn retry([delay, delay_max]: [&str; 2], policy: super::RetryPolicy) -> Result<(), Error> {
+    range(delay, policy.delay_seconds, VISIBILITY_SECONDS)?;
+    range(
+        delay_max,
+        policy.delay_seconds_max,
+        policy.delay_seconds..=VISIBILITY_SECONDS_MAX,
+    )
+}
+
 pub(super) fn patch(patch: &QueuePatch) -> Result<(), Error> {
     range("visibilityTimeout", patch.visibility_seconds, VISIBILITY_SECONDS)?;
     range("retention", patch.retention_seconds, 60..=1_209_600)?;
@@ -101,12 +110,7 @@ pub(super) fn patch(patch: &QueuePatch) -> Result<(), Error> {
         range("redrive.maxReceiveCount", *receives_max, 1..=1_000)?;
     }
     if let Some(Some(retry)) = patch.retry {
-        range("retry.delay", retry.delay_seconds, VISIBILITY_SECONDS)?;
-        range(
-            "retry.maxDelay",
-            retry.delay_seconds_max,
-            retry.delay_seconds..=VISIBILITY_SECONDS_MAX,
-        )?;
+        self::retry(["retry.delay", "retry.maxDelay"], retry)?;
     }
     Ok(())
 }

@@ -86,11 +86,18 @@ verbs! {
         36: routing::memory::ReplicaFull => replicas,
         37: state::leader::MessageTransact => state,
         38: routing::memory::ReplicaOverfull => replicas,
+        39: messages::jobs::records::ReadFullJob => replicas,
+        40: messages::workflows::read::ReadFullStep => replicas,
+        41: messages::jobs::list::ListJobs => replicas,
         42: messages::lookup::LookUp => replicas,
         43: crate::inspect::lookup::lanes::LookUp => replicas,
+        44: messages::jobs::find::FindChosen => replicas,
+        45: messages::jobs::find::ReadLabel => replicas,
+        46: messages::lease::LeaseBy => replicas,
         47: access::keys::ListKeys => replicas,
         48: access::audit::ListEvents => replicas,
         49: access::owner::FindOwners => replicas,
+        53: messages::controls::dispatch::DispatchBy => messages,
         60: messages::leader::Apply => replicas,
         61: messages::lease::Lease => replicas,
         62: messages::lease::Probe => replicas,
@@ -188,6 +195,7 @@ verbs! {
         50: encryption::KeyIds => keyring.exchange,
         51: crate::inspect::workers::ListWorkers => inspector.send_workers,
         52: routing::memory::FullMemory => inspector.report_full_memory,
+        54: messages::jobs::names::ReadNames => messages.send_job_names,
         81: relay::Relay => relay.serve,
         106: crate::inspect::NodeUsage => inspector.report_usage,
         140: waiting::ReadyUpdates => waiters.receive_updates,
@@ -237,6 +245,7 @@ impl GroupVerb for routing::memory::ReplicaOverfull {}
 
 // These use only the memory of the leader's node.
 impl GroupVerb for messages::controls::dispatch::Dispatch {}
+impl GroupVerb for messages::controls::dispatch::DispatchBy {}
 impl GroupVerb for messages::peek::AdmitPeek {}
 impl GroupVerb for messages::redrive::coordinator::WaitingFor {}
 impl GroupVerb for messages::subscriptions::retry::EndPause {}
@@ -246,6 +255,7 @@ impl GroupVerb for messages::subscriptions::status::ReadStatuses {}
 impl GroupVerb for lanes::plain::PlainCommand {}
 impl GroupVerb for lanes::pop::Claim {}
 impl GroupVerb for messages::lease::Lease {}
+impl GroupVerb for messages::lease::LeaseBy {}
 impl GroupVerb for waiting::Probe {}
 impl GroupVerb for waiting::Subscribe {}
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
+use laneway_core::internal::jobs::JobRetry;
 use laneway_core::registry::Entry;
 use laneway_core::time::WallTime;
 use laneway_storage::codec;
@@ -31,6 +32,9 @@ pub struct Definition {
     pub unique_key: Option<String>,
     pub missed: Missed,
     pub paused: bool,
+    /// Makes each run a job, with its `keep` in seconds. Needs feature level 5, and is stored after the rest.
+    #[serde(skip)]
+    pub job: Option<(u32, JobRetry)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +98,21 @@ pub(super) struct Stored {
 
 impl Stored {
     pub(super) fn of(entry: &Entry) -> Result<Self, RequestError> {
-        codec::decode(&entry.value).map_err(|error| unreadable(&error))
+        let with_job = |_| {
+            let (mut stored, job): (Self, _) = codec::decode(&entry.value)?;
+            stored.definition.job = Some(job);
+            Ok::<_, codec::DecodeError>(stored)
+        };
+        codec::decode(&entry.value)
+            .or_else(with_job)
+            .map_err(|error| unreadable(&error))
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        match self.definition.job {
+            Some(job) => codec::encode(&(self, job)),
+            None => codec::encode(self),
+        }
     }
 
     /// Whether it waits for its start. Otherwise `since` is at most a second after `updated`.

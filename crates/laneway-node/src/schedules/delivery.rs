@@ -10,6 +10,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use laneway_core::ids::MessageId;
 use laneway_core::internal::controls::Once;
+use laneway_core::internal::jobs::JobId;
 use laneway_core::messages::uuid_v7;
 use laneway_core::time::WallTime;
 use laneway_storage::codec;
@@ -40,6 +41,7 @@ pub struct Delivered {
     pub id: MessageId,
     /// The unique key was taken, and `id` is that of its message.
     pub duplicate: bool,
+    pub job: Option<JobId>,
 }
 
 pub(super) enum Target {
@@ -117,7 +119,11 @@ impl Run<'_> {
                 .into(),
             ..Controls::default()
         };
-        (message, controls).into()
+        let mut outgoing = Outgoing::from((message, controls));
+        if let Some((keep_seconds, retry)) = definition.job {
+            (outgoing.keep_seconds, outgoing.job.retry) = (Some(keep_seconds), retry);
+        }
+        outgoing
     }
 
     fn push(self, prefix: &str) -> Push {
@@ -192,6 +198,7 @@ impl Schedules {
             return Ok(Delivered {
                 id: run.lane_message_id(),
                 duplicate: false,
+                job: None,
             });
         };
         if key.is_some() {
@@ -290,12 +297,13 @@ impl Schedules {
     async fn send(&self, queue: &Queue, run: Run<'_>, key: Option<&str>) -> Result<Delivered, RequestError> {
         let batch = vec![run.outgoing(queue, self.messages.attribute_prefix())];
         let results = self.messages.send_outgoing(&queue.into(), batch, key).await;
-        let Accepted { sent, .. } = results
+        let Accepted { sent, job, .. } = results
             .and_then(|mut results| results.remove(0))
             .map_err(request_error)?;
         Ok(Delivered {
             id: sent.id,
             duplicate: sent.duplicate,
+            job,
         })
     }
 
@@ -306,6 +314,7 @@ impl Schedules {
             ("priority", definition.priority.is_some()),
             ("ttl", definition.ttl_seconds.is_some()),
             ("uniqueKey", definition.unique_key.is_some()),
+            ("keep", definition.job.is_some()),
         ];
         if let Some((field, _)) = options.iter().find(|(_, is_given)| *is_given) {
             return Err(invalid(format_args!(

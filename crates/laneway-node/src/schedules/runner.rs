@@ -9,7 +9,6 @@ use laneway_core::ids::PartitionId;
 use laneway_core::registry::tables::SCHEDULES;
 use laneway_core::time::WallTime;
 use laneway_replica::clock::Clock;
-use laneway_storage::codec;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -248,7 +247,7 @@ impl Driver {
             return Ok(Duration::ZERO);
         }
         if let Some(content) = schedules.reseal(&stored).await {
-            let value = codec::encode(&Stored { content, ..stored });
+            let value = Stored { content, ..stored }.encode();
             schedules.write(self.key, Some(value.into()), revision).await?;
             return Ok(Duration::ZERO);
         }

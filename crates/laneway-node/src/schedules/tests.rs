@@ -20,6 +20,7 @@ fn definition(times: Times) -> Definition {
         unique_key: None,
         missed: Missed::All,
         paused: false,
+        job: None,
     }
 }
 

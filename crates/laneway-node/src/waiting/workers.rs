@@ -50,6 +50,15 @@ pub fn as_worker<F: Future>(worker: Worker, request: F) -> impl Future<Output = 
     CURRENT.scope(Arc::new(worker), request)
 }
 
+/// The current task's worker, as the record of a job names it.
+pub(crate) fn current_name() -> Option<Box<str>> {
+    let name = CURRENT.try_with(|worker| match worker.pid {
+        Some(pid) if !worker.host.is_empty() => format!("{}:{pid}", worker.host),
+        _ => worker.id.clone(),
+    });
+    name.ok().map(Into::into)
+}
+
 /// A worker, or without one all clients of the group that do not identify themselves.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Consumer {

@@ -61,9 +61,10 @@ impl Ask {
             Self::Command(Command::Messages(MessageCommand::Queue { operation, .. }), _) => {
                 operation.as_send().is_some()
             }
-            Self::Command(Command::Messages(MessageCommand::Workflow(command)), _) => {
-                matches!(command, WorkflowCommand::Create(_) | WorkflowCommand::Add(..))
-            }
+            Self::Command(Command::Messages(MessageCommand::Workflow(command)), _) => !matches!(
+                command,
+                WorkflowCommand::Cancel(_) | WorkflowCommand::CancelJob(_)
+            ),
             _ => false,
         }
     }

@@ -1,13 +1,34 @@
-//! Wakes the requests that wait for a job or workflow to end, on followers as well as on the leader.
+//! Wakes the requests that wait for a job or workflow to end, on followers as well as on the leader. The
+//! leader also notes the jobs that end, for the node's figures.
 
 use std::collections::BTreeMap;
 
+use laneway_core::ids::QueueId;
+use laneway_core::internal::jobs::{JobId, JobState};
+use laneway_core::partition::MessageTables;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-/// A signal for each id that a request waits for.
+/// Ends beyond so many are not counted until the node has taken the notes, which it does several times a
+/// second.
+const NOTES_MAX: usize = 65_536;
+
 #[derive(Debug, Default)]
-pub struct Ends(Mutex<BTreeMap<u128, watch::Sender<()>>>);
+pub struct Ends {
+    /// A signal for each id that a request waits for.
+    signals: Mutex<BTreeMap<u128, watch::Sender<()>>>,
+    notes: Mutex<Vec<EndedJob>>,
+}
+
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct EndedJob {
+    pub queue: QueueId,
+    pub name: Box<str>,
+    pub state: JobState,
+    /// How long it waited, and how long its last attempt ran, if it had one.
+    pub times_us: Option<(u64, u64)>,
+}
 
 /// One request's interest in an id.
 #[derive(Debug)]
@@ -33,8 +54,30 @@ impl Ends {
         self.lock().get(&id).is_some_and(|signal| signal.send(()).is_ok())
     }
 
+    /// `id` may be a workflow's, which is not noted.
+    pub(super) fn note(&self, tables: &MessageTables, id: u128) {
+        let mut notes = self.notes.lock();
+        if let Some(record) = tables.job_record(JobId(id))
+            && let Some((_, end)) = record.end
+            && notes.len() < NOTES_MAX
+        {
+            let details = record.details.as_ref();
+            notes.push(EndedJob {
+                queue: record.queue,
+                name: record.name().into(),
+                state: end.state(),
+                times_us: details.and_then(|it| Some((it.waited_us, it.attempts.last()?.duration_us()?))),
+            });
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn take_notes(&self) -> Vec<EndedJob> {
+        std::mem::take(&mut self.notes.lock())
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u128, watch::Sender<()>>> {
-        self.0.lock()
+        self.signals.lock()
     }
 }
 

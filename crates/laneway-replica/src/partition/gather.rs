@@ -37,17 +37,12 @@ impl Gathering {
 }
 
 fn is_claim(ask: &Ask) -> bool {
-    matches!(
-        ask,
-        Ask::Claim(_)
-            | Ask::Command(
-                Command::Messages(MessageCommand::Queue {
-                    operation: Operation::Receive(_),
-                    ..
-                }),
-                _
-            )
-    )
+    match ask {
+        Ask::Command(Command::Messages(MessageCommand::Queue { operation, .. }), _) => {
+            operation.is_free_receive()
+        }
+        _ => matches!(ask, Ask::Claim(_)),
+    }
 }
 
 impl Running {

@@ -5,6 +5,7 @@ use laneway_core::command::{Block, Command};
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::internal::MessageAction;
 use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::jobs::{JobKey, Keep};
 use laneway_core::internal::workflows::WorkflowCommand;
 use laneway_core::messages::{
     DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, Received,
@@ -32,6 +33,7 @@ impl Running {
         draft: &mut Draft,
     ) -> Plan {
         let respond = |reply| Plan::Answer(Ok(Reply::Messages(reply)));
+        self.drop_needless_worker(&mut command);
         match &mut command {
             MessageCommand::Queue {
                 operation:
@@ -50,8 +52,9 @@ impl Running {
             MessageCommand::Queue {
                 queue,
                 replay_key,
-                operation: Operation::Receive(_),
-            } if !self.receive_has_work(*queue, *replay_key)
+                operation,
+            } if operation.is_free_receive()
+                && !self.receive_has_work(*queue, *replay_key)
                 && !self.gathering.take_woken(&messages_key(*queue))
                 && !self.frees_fifo_group(draft, *queue) =>
             {
@@ -65,7 +68,32 @@ impl Running {
                 }
             }
         }
+        if let MessageCommand::Queue {
+            operation: Operation::Control(ControlOp::SendKept(_, _, keeps)),
+            ..
+        } = &mut command
+        {
+            for block in keeps.iter_mut().filter_map(Keep::block_mut) {
+                *block = draft.put_block(&slice(blob, *block));
+                draft.bytes += 2 * ITEM_BYTES;
+            }
+        }
         Plan::Propose(Command::Messages(command))
+    }
+
+    /// Only the record of a job keeps a worker's name, so a receive of plain messages does not log it.
+    fn drop_needless_worker(&self, command: &mut MessageCommand) {
+        let tables = self.machine.messages();
+        if let MessageCommand::Queue { queue, operation, .. } = command
+            && let Operation::Control(ControlOp::ReceiveBy(receive, grant, _)) = *operation
+            && !tables.has_job_messages()
+            && tables.is_receivable(*queue)
+        {
+            *operation = match grant {
+                Some(grant) => Operation::Control(ControlOp::Receive(receive, grant)),
+                None => Operation::Receive(receive),
+            };
+        }
     }
 
     /// Whether a receive proposed now could have any other reply than an empty one.
@@ -178,7 +206,11 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             .as_settle()
             .map_or(0, |settle| settle.receipts.iter().map(settle_bytes).sum()),
         MessageCommand::DeleteRecords(command) => size_of_val(command.ids.as_slice()),
-        MessageCommand::Workflow(WorkflowCommand::Create(new)) => {
+        MessageCommand::PackJobs(packs) => packs
+            .iter()
+            .map(|pack| pack.jobs.len() * size_of::<JobKey>())
+            .sum(),
+        MessageCommand::Workflow(WorkflowCommand::Create(new) | WorkflowCommand::CreateDetailed(new, _)) => {
             let steps = new.plan.steps.iter();
             steps
                 .map(|step| ITEM_BYTES + step.name.len() + step.after.len())

@@ -39,10 +39,10 @@ impl Running {
                 Command::Messages(MessageCommand::Queue {
                     queue,
                     replay_key: key @ Some(_),
-                    operation: Operation::Receive(_),
+                    operation,
                 }),
                 _,
-            ) => self.receive_has_work(*queue, *key),
+            ) if operation.is_free_receive() => self.receive_has_work(*queue, *key),
             Ask::Command(command, _) => allows_pipelining(command),
             Ask::Bundle(bundle) => {
                 let has_only_state = state.as_ref().is_some_and(|state| state.messages.is_empty());
@@ -65,7 +65,7 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
         | Command::Extend(_)
         | Command::ReleaseClaim(_)
         | Command::Controls(ControlCommand::History(_))
-        | Command::Messages(MessageCommand::Workflow(_))
+        | Command::Messages(MessageCommand::Workflow(_) | MessageCommand::PackJobs(_))
         | Command::Tick => true,
         Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(
             operation,

@@ -131,6 +131,9 @@ impl Running {
                 self.ready.raised.insert(messages_key(queue));
             } else if let Effect::Ended(id) = effect {
                 self.ready.has_unseen_end |= !self.handle.ends.signal(id);
+                if self.driver.is_serving() {
+                    self.handle.ends.note(self.machine.messages(), id);
+                }
             } else if let Effect::LaneReady { queue, group, lane } = effect
                 && let Some(view) = self.machine.lane(lane)
             {

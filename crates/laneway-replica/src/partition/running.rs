@@ -239,7 +239,8 @@ impl Running {
             command,
             Command::Claim(_)
                 | Command::Messages(MessageCommand::Queue {
-                    operation: Operation::Receive(_) | Operation::Control(ControlOp::Receive(..)),
+                    operation: Operation::Receive(_)
+                        | Operation::Control(ControlOp::Receive(..) | ControlOp::ReceiveBy(..)),
                     ..
                 })
         );

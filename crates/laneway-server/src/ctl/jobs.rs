@@ -1,6 +1,7 @@
 //! `laneway ctl job` and `laneway ctl workflow`
 
 mod delete;
+mod list;
 
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use laneway_client::{Client, ClientError};
 use serde_json::value::RawValue;
 
 use self::delete::{DeleteArgs, Kind};
+use self::list::{ListArgs, name_table, seconds};
 use super::facts::add_facts;
 use super::retry::{POLL_INTERVAL, retrying};
 use super::table::Table;
@@ -22,7 +24,11 @@ const LONG_POLL: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum JobCommand {
-    /// Show a job's state, progress, result and error.
+    /// List jobs, newest first.
+    List(ListArgs),
+    /// Show the counts and times of the jobs that ended in the last hour, by name.
+    Names { queue: String },
+    /// Show a job's state, arguments, attempts, result and error.
     #[command(alias = "show")]
     Get { id: String },
     /// Wait for a job's end, and show it. Exits 4 unless it succeeded, and 5 if --max-wait passes first.
@@ -30,7 +36,13 @@ pub(super) enum JobCommand {
     /// Cancel a job, also a running one. If it is a dead letter, that is deleted.
     Cancel { id: String },
     /// Delete finished jobs with their results, to free memory and quota. A workflow's jobs go only with it.
-    Delete(DeleteArgs),
+    Delete {
+        /// Only this job.
+        #[arg(conflicts_with_all = ["queue", "older_than", "dry_run"])]
+        id: Option<String>,
+        #[command(flatten)]
+        filter: DeleteArgs,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -87,7 +99,11 @@ impl JobCommand {
     pub(super) fn changes(&self) -> bool {
         matches!(
             self,
-            Self::Cancel { .. } | Self::Delete(DeleteArgs { dry_run: false, .. })
+            Self::Cancel { .. }
+                | Self::Delete {
+                    filter: DeleteArgs { dry_run: false, .. },
+                    ..
+                }
         )
     }
 
@@ -95,7 +111,10 @@ impl JobCommand {
         let job = match self {
             Self::Get { id } => client.job(id, Duration::ZERO).await?,
             Self::Cancel { id } => client.cancel_job(id).await?,
-            Self::Delete(args) => return args.run(Kind::Jobs, client, json, yes).await,
+            Self::List(args) => return args.run(client, json).await,
+            Self::Names { queue } => return shown(json, &client.job_names(queue).await?, name_table),
+            Self::Delete { id: Some(id), .. } => return delete::one_job(id, client, json, yes).await,
+            Self::Delete { filter, .. } => return filter.run(Kind::Jobs, client, json, yes).await,
             Self::Wait(args) => {
                 let read = |wait| client.job(&args.id, wait);
                 let job = args.poll(read, |job| job.state.has_ended()).await?;
@@ -191,11 +210,17 @@ fn one_line(value: Option<&RawValue>) -> Option<String> {
 }
 
 fn describe_job(job: &Job) -> String {
+    let cut = if job.arguments_truncated { "..." } else { "" };
+    let arguments = job
+        .arguments
+        .as_ref()
+        .map(|text| text.replace(['\n', '\r', '\t'], " ") + cut);
     let mut text = String::new();
     add_facts(
         &mut text,
         &[
             ("job", Some(&job.id)),
+            ("name", job.name.as_ref()),
             ("queue", Some(&job.queue)),
             ("message", Some(&job.message_id)),
             ("workflow", job.workflow.as_ref()),
@@ -205,15 +230,41 @@ fn describe_job(job: &Job) -> String {
                 "reason",
                 job.reason.map(|reason| reason.as_str().to_owned()).as_ref(),
             ),
+            (
+                "waiting for",
+                job.waiting_for.map(|wait| wait.as_str().to_owned()).as_ref(),
+            ),
+            ("due", job.due_at.as_ref()),
             ("attempts", Some(&job.attempts.to_string())),
+            (
+                "max attempts",
+                job.max_attempts.map(|max| max.to_string()).as_ref(),
+            ),
+            ("worker", job.worker.as_ref()),
             ("sent", Some(&job.sent_at)),
+            ("started", job.started_at.as_ref()),
             ("ended", job.ended_at.as_ref()),
+            ("took", job.duration.map(seconds).as_ref()),
+            ("arguments", arguments.as_ref()),
             ("progress", one_line(job.progress.as_deref()).as_ref()),
             ("result", one_line(job.result.as_deref()).as_ref()),
             ("error", job.error.as_ref()),
         ],
     );
-    text
+    if job.timeline.len() < 2 {
+        return text;
+    }
+    let mut table = Table::new(["ATTEMPT", "STARTED AT", "WORKER", "OUTCOME", "ERROR"]);
+    for attempt in &job.timeline {
+        table.row([
+            attempt.attempt.to_string(),
+            attempt.started_at.clone(),
+            attempt.worker.clone().unwrap_or_default(),
+            attempt.outcome.as_str().to_owned(),
+            attempt.error.clone().unwrap_or_default(),
+        ]);
+    }
+    format!("{text}\n{table}")
 }
 
 fn describe_workflow(workflow: &Workflow) -> String {

@@ -89,6 +89,12 @@ pub(super) struct SetArgs {
     /// Standard queue: a run stores nothing while a message with this key is waiting or in flight.
     #[arg(long, value_name = "KEY")]
     unique_key: Option<String>,
+    /// Make each run a job, whose record lasts this long after its end.
+    #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
+    keep: Option<u32>,
+    /// The job's own limit, in place of the queue's.
+    #[arg(long, value_name = "COUNT", requires = "keep")]
+    max_attempts: Option<u32>,
 }
 
 impl ScheduleCommand {
@@ -149,6 +155,7 @@ impl SetArgs {
         let message = &mut spec.message;
         (message.body, message.group_id) = (self.body.clone(), self.group.clone());
         (message.priority, message.ttl) = (self.priority, self.ttl);
+        (message.keep, message.max_attempts) = (self.keep, self.max_attempts);
         message.attributes = self.attributes.iter().cloned().collect();
         message.unique_key.clone_from(&self.unique_key);
         spec

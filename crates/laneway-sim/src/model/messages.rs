@@ -6,6 +6,7 @@
 //! not modelled.
 
 mod delivery;
+mod details;
 mod jobs;
 mod lockstep;
 mod moves;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 
 use laneway_core::ids::{BundleId, CatalogVersion, LaneId, QueueId, Slot};
 use laneway_core::internal::controls::{ControlItem, ControlState};
-use laneway_core::internal::jobs::{JobEnd, JobId};
+use laneway_core::internal::jobs::{JobEnd, JobId, JobRetry, Keep};
 use laneway_core::internal::workflows::{Workflow, WorkflowId};
 use laneway_core::messages::{
     Age, DeliveryState, ExpiredPrefix, LaneName, MessageCommand, MessageReply, Operation, Position, Queue,
@@ -72,6 +73,7 @@ struct Choices {
     received: Vec<Position>,
     /// Visible messages that a receive set aside for the dead-letter queue, or dropped.
     skipped: Vec<Position>,
+    packed: Vec<JobId>,
 }
 
 #[derive(Clone, Debug)]
@@ -103,6 +105,7 @@ impl MessageModel {
                 }
             }
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
+            MessageCommand::PackJobs(_) => self.pack_jobs(),
             MessageCommand::Workflow(command) => reply = self.run_workflow(command),
             MessageCommand::Queue { queue, operation, .. } if self.must_wait(queue, &operation) => {
                 return MessageReply::Rejected(Rejection::KeyPending);
@@ -188,11 +191,12 @@ impl MessageModel {
         if old.key_limit().rate != queue.key_limit().rate {
             self.buckets.retain(|key, _| key.0 != queue.queue_id());
         }
+        let has_lost_its_place = old.parks() && !queue.parks() && queue.settings.dead_letter.is_none();
         for message in &mut self.messages {
             if message.queue == queue.queue_id()
-                && old.settings.dead_letter != queue.settings.dead_letter
+                && (old.settings.dead_letter != queue.settings.dead_letter || has_lost_its_place)
                 && message.state == DeliveryState::Exhausted
-                && !message.is_spent(&queue)
+                && !message.is_spent(&queue, JobRetry::default())
             {
                 message.state = DeliveryState::Visible;
             }
@@ -216,7 +220,7 @@ impl MessageModel {
         queue: &Queue,
         send: SendBatch,
         jobs: &[ControlItem],
-        keeps: &[Option<u32>],
+        keeps: &[Keep],
     ) -> Result<Vec<Sent>, Rejection> {
         if send.version < queue.version && !send.lanes.is_empty() {
             return Err(Rejection::Outdated);
@@ -227,7 +231,7 @@ impl MessageModel {
             for item in lane.items {
                 let delay = item.delay_seconds.unwrap_or(queue.settings.delay_seconds);
                 let job = jobs.get(results.len()).copied().unwrap_or_default();
-                let keep = keeps.get(results.len()).copied().flatten();
+                let keep = keeps.get(results.len()).unwrap_or(&Keep::No);
                 results.push(
                     item.known
                         .unwrap_or_else(|| self.send_one(queue, group.clone(), delay, job, keep)),

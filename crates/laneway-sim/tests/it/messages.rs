@@ -123,6 +123,8 @@ fn workflows_match_the_model() {
                 "QueueDeleted",
                 "Cancelled",
                 "Skipped",
+                "Exhausted",
+                "packed",
                 "replayed",
                 "result",
                 "progress",

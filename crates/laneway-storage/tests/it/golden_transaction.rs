@@ -7,6 +7,7 @@ use bytes::Bytes;
 use laneway_core::command::{Block, Bundle, Command, Entry, PrepareBundle, WithNacks};
 use laneway_core::ids::{BundleId, CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_core::internal::controls::ControlItem;
+use laneway_core::internal::jobs::Keep;
 use laneway_core::internal::state::{LaneWork, MessagePart, StateCommand, StatePart, Transaction};
 use laneway_core::messages::*;
 use laneway_core::partition::{Limits, PartitionMachine};
@@ -99,7 +100,7 @@ fn entry(receipt: Receipt, block: Block) -> Entry {
             ttl_ms: Some(8),
             ..ControlItem::default()
         }],
-        keeps: vec![Some(9)],
+        keeps: vec![Keep::Seconds(9)],
     };
     Entry {
         stamps: STAMPS,

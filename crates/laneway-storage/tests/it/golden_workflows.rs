@@ -81,7 +81,7 @@ fn storing(block: Block) -> [MessageCommand; 4] {
         on_queue(ControlOp::SendKept(
             send,
             vec![ControlItem::default()],
-            vec![Some(16)],
+            vec![Keep::Seconds(16)],
         )),
         on_queue(ControlOp::Report(ack(), vec![Some(block)])),
     ]
@@ -129,7 +129,8 @@ fn deleting_records_is_golden() {
 
 #[test]
 fn workflow_command_with_a_frame_outside_its_entry_is_refused() {
-    for command in storing(Block { at: 1, ..FRAME }) {
+    let outside = Block { at: 1, ..FRAME };
+    for command in storing(outside).into_iter().chain(detailed(outside)) {
         let entry = entry([command]);
         assert!(
             decode_entry(&encode_entry(origin(), &entry)).is_err(),
@@ -170,6 +171,7 @@ fn records() -> Vec<JobRecord> {
             key: Some(26),
             phase,
         }),
+        details: None,
     };
     cases.map(record).into()
 }
@@ -241,6 +243,124 @@ fn workflow_rows_and_replies_are_golden() {
     let stored = (rows, id.to_string(), WORKFLOW.to_string());
     assert_eq!(
         decode(&golden("workflows-rows-1.bin", &encode(&stored))).ok(),
+        Some(stored)
+    );
+}
+
+fn spec() -> JobSpec {
+    JobSpec {
+        name: "resize".into(),
+        chosen_id: Some(42),
+        retry: JobRetry {
+            attempts_max: Some(43),
+            backoff: Some(RetryPolicy::default()),
+        },
+        is_truncated: true,
+    }
+}
+
+/// The commands of feature level 5 that store a frame of their own.
+fn detailed(arguments: Block) -> [MessageCommand; 4] {
+    let options = JobOptions {
+        spec: spec(),
+        arguments,
+    };
+    let [create, add, send, _] = storing(FRAME);
+    let (
+        MessageCommand::Workflow(WorkflowCommand::Create(new)),
+        MessageCommand::Workflow(WorkflowCommand::Add(id, receipt, jobs)),
+        MessageCommand::Queue {
+            operation: Operation::Control(ControlOp::SendKept(send, items, _)),
+            ..
+        },
+    ) = (create, add, send)
+    else {
+        panic!("the commands have changed")
+    };
+    let keeps = vec![Keep::Detailed(44, Box::new(options.clone()))];
+    let pack = NewPack {
+        jobs: vec![(WallTime(45), JOB)],
+        block: arguments,
+    };
+    [
+        MessageCommand::Workflow(WorkflowCommand::CreateDetailed(new, vec![options.clone()])),
+        MessageCommand::Workflow(WorkflowCommand::AddDetailed(id, receipt, jobs, vec![options])),
+        MessageCommand::on(QUEUE, Operation::Control(ControlOp::SendKept(send, items, keeps))),
+        MessageCommand::PackJobs(vec![pack]),
+    ]
+}
+
+#[test]
+fn commands_of_detailed_jobs_are_golden() {
+    let receive = Receive {
+        nonce: 46,
+        messages_max: 47,
+        visibility_seconds: None,
+        in_flight_max: 48,
+    };
+    let receive = MessageCommand::on(
+        QUEUE,
+        Operation::Control(ControlOp::ReceiveBy(receive, None, "web:1".into())),
+    );
+    let entry = entry(detailed(FRAME).into_iter().chain([receive]));
+    let stored = golden("job-details-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+    assert_eq!(
+        encode(&[Keep::No, Keep::Seconds(49)]),
+        encode(&[None, Some(49_u32)])
+    );
+}
+
+#[test]
+fn rows_of_detailed_jobs_are_golden() {
+    let ends = [
+        AttemptEnd::Succeeded,
+        AttemptEnd::Failed(Some("boom".into())),
+        AttemptEnd::LeaseExpired,
+        AttemptEnd::Interrupted,
+    ];
+    let attempt = |end| Attempt {
+        number: 50,
+        worker: Some("web:1".into()),
+        started: WallTime(51),
+        end: Some((WallTime(52), end)),
+    };
+    let details = JobDetails {
+        spec: spec(),
+        arguments: Offset(53),
+        argument_bytes: 54,
+        ready: WallTime(55),
+        waited_us: 56,
+        attempts: ends.map(attempt).into(),
+    };
+    let pack = JobPack {
+        slot: JOB.slot(),
+        queue: QUEUE,
+        project: "shop".into(),
+        queue_name: "media".into(),
+        keep_seconds: 57,
+        end: JobEnd::Exhausted,
+        frame: Offset(58),
+        bytes_each: 59,
+        first: (WallTime(60), JOB),
+        newest: WallTime(61),
+        jobs: vec![PackedJob {
+            id: JOB,
+            ended: WallTime(62),
+            sent_and_name: 63,
+        }],
+    };
+    let rows = [
+        (
+            MessageKey::JobRecord(JOB),
+            MessageRow::DetailedJob(Box::new(records().remove(0)), Box::new(details)),
+        ),
+        (MessageKey::JobPack(64), MessageRow::JobPack(Box::new(pack))),
+    ];
+    // A chosen id must lead to its record in every release.
+    let stored = (rows, JobId::of_chosen("shop", 65));
+    assert_eq!(
+        decode(&golden("job-details-rows-1.bin", &encode(&stored))).ok(),
         Some(stored)
     );
 }

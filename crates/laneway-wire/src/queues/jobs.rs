@@ -80,6 +80,16 @@ pub struct JobMessage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub keep: Option<u32>,
+    /// A UUID to be the job's id. While its record lasts, a repeat is a duplicate. Needs `keep` and feature
+    /// level 5, and excludes `uniqueKey` and `dedupId`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_id: Option<String>,
+    /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs `keep` and feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// In place of the queue's `retry`. Needs `keep` and feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<super::RetryPolicy>,
 }
 
 impl From<SendMessage> for JobMessage {
@@ -155,6 +165,9 @@ pub struct PeekedJob {
     /// Absent if it is in flight, or waits only for a consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
+    /// Whether it waits for its step of a workflow. It then has no due time. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits_for_step: bool,
 }
 
 impl From<PeekedMessage> for PeekedJob {
@@ -166,6 +179,7 @@ impl From<PeekedMessage> for PeekedJob {
             deliver_at: None,
             expires_at: None,
             waiting_for: None,
+            waits_for_step: false,
         }
     }
 }

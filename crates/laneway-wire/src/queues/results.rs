@@ -69,9 +69,10 @@ impl Delivery {
 
 /// The job that a received message is.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ReceivedJob {
-    /// 32 hexadecimal digits.
+    /// 32 hexadecimal digits, or the UUID that its sender chose.
     pub id: String,
     /// The id of its workflow.
     pub workflow: Option<String>,
@@ -79,6 +80,12 @@ pub struct ReceivedJob {
     pub step: Option<String>,
     /// What an earlier attempt last reported.
     pub progress: Option<Box<RawValue>>,
+    /// The job's own limit, which the broker enforces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// Whether the job has its own `backoff`, which applies to a nack without `delay`. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_backoff: bool,
 }
 
 /// Body of an ack.

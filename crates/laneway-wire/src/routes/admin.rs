@@ -12,7 +12,7 @@ use crate::placement::{PlacementRequest, PlacementResponse};
 use crate::recovery::{RecoverRequest, RecoverResponse};
 use crate::{
     ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, FeaturesResponse,
-    FinalizeDetails, HealthResponse, MetricsReport, ReadyResponse, SecurityResponse, StatusResponse,
+    FinalizeDetails, Health, MetricsReport, ReadyResponse, SecurityResponse, StatusResponse,
 };
 
 #[doc(hidden)]
@@ -25,9 +25,9 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     get "/api/v1/security" => admin::deployment::security, Monitor, "status",
         doc("List this node's ports that are open without authentication").json::<SecurityResponse>();
     get "/health" => admin::health::health, Public, "health",
-        doc("Health check for clients").json::<HealthResponse>();
+        doc("Health check for clients").json::<Health>();
     get "/livez" => admin::health::live, Public, "health",
-        doc("Liveness probe").json::<HealthResponse>();
+        doc("Liveness probe").json::<Health>();
     get "/readyz" => admin::health::ready, Public, "health",
         doc("Readiness probe, with the reasons for not being ready").json::<ReadyResponse>();
     get "/readyz/node" => admin::health::node_ready, Public, "health",

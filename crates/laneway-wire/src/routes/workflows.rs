@@ -4,7 +4,8 @@ use super::Kind::{Boolean, Number, Text};
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobPage, Workflow, WorkflowPage, WorkflowRequest,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobNames, JobPage, Workflow, WorkflowPage,
+    WorkflowRequest,
 };
 
 const WAIT: Parameter = (
@@ -13,6 +14,27 @@ const WAIT: Parameter = (
     "Seconds to wait for its end, 0 to 60. Default 0.",
 );
 const STATE: Parameter = ("state", Text, "Only those in this state.");
+const WORKERS: Parameter = (
+    "workers",
+    Boolean,
+    "Also names the queues of ready jobs that have no worker. It asks every node.",
+);
+const JOB_FILTERS: &[Parameter] = &[
+    (
+        "queue",
+        Text,
+        "Only those of this queue, which may have been deleted.",
+    ),
+    ("name", Text, "Only those with this name."),
+    STATE,
+    (
+        "since",
+        Text,
+        "Only those that ended, or else were sent, since this RFC 3339 time or within an age such as 1h.",
+    ),
+    LIMIT,
+    CURSOR,
+];
 const DELETION: &[Parameter] = &[
     (
         "queue",
@@ -31,6 +53,12 @@ const DELETION: &[Parameter] = &[
 #[doc(hidden)]
 #[macro_export]
 macro_rules! workflows_routes { ($expand:ident) => { $expand! {
+    get "/v1/jobs" => workflows::list::jobs, Peek, "jobs",
+        doc("List jobs, newest first, without their values").query(JOB_FILTERS).json::<JobPage>();
+    get "/v1/queues/{id}/job-names" => workflows::list::names, QueuesList, "jobs",
+        doc("Get the counts and times of the last hour's jobs, by name").json::<JobNames>();
+    delete "/v1/jobs/{id}" => workflows::job::delete, Purge, "jobs",
+        doc("Delete a finished job that is in no workflow");
     delete "/v1/jobs" => workflows::delete::jobs, Purge, "jobs",
         doc("Delete a batch of finished jobs that are in no workflow").query(DELETION).json::<DeletedRecords>();
     get "/v1/jobs/{id}" => workflows::job::get, JobsRead, "jobs",
@@ -45,7 +73,7 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
     delete "/v1/workflows" => workflows::delete::workflows, Purge, "workflows",
         doc("Delete a batch of finished workflows with their jobs").query(DELETION).json::<DeletedRecords>();
     get "/v1/workflows/{id}" => workflows::workflow::get, JobsRead, "workflows",
-        doc("Get a workflow, or wait until it ends or parks").query(&[WAIT]).json::<Workflow>();
+        doc("Get a workflow, or wait until it ends or parks").query(&[WAIT, WORKERS]).json::<Workflow>();
     post "/v1/workflows/{id}/cancel" => workflows::workflow::cancel, Send, "workflows",
         doc("Cancel every job of a workflow that has not ended").json::<Workflow>();
     get "/v1/workflows/{id}/steps/{step}/jobs" => workflows::workflow::list_jobs, JobsRead, "workflows",

@@ -81,6 +81,8 @@ const FILES: [&str; 71] = [
     "workflows-entry-1.bin",
     "workflows-rows-1.bin",
     "delete-records-entry-1.bin",
+    "job-details-entry-1.bin",
+    "job-details-rows-1.bin",
     "catalog-access-entry-5.bin",
     "catalog-access-rows-5.bin",
 ];

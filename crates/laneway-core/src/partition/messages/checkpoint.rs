@@ -25,6 +25,7 @@ impl MessageTables {
             MessageKey::Source(key) => self.sources.contains_key(&key),
             MessageKey::JobRecord(id) => self.records.contains_key(&id),
             MessageKey::Workflow(id) => self.workflows.contains_key(&id),
+            MessageKey::JobPack(number) => self.packs.contains_key(&number),
         }
     }
 
@@ -47,7 +48,14 @@ impl MessageTables {
             MessageKey::ControlState(key) => MessageRow::ControlState(self.control_states[&key]),
             MessageKey::KeyRate(key) => MessageRow::KeyRate(self.key_rates[&key]),
             MessageKey::Source(key) => MessageRow::Source(self.sources[&key]),
-            MessageKey::JobRecord(id) => MessageRow::JobRecord(self.records[&id].clone()),
+            MessageKey::JobRecord(id) => {
+                let mut record = self.records[&id].clone();
+                match record.details.take() {
+                    Some(details) => MessageRow::DetailedJob(record, details),
+                    None => MessageRow::JobRecord(record),
+                }
+            }
+            MessageKey::JobPack(number) => MessageRow::JobPack(self.packs[&number].clone()),
             MessageKey::Workflow(id) => MessageRow::Workflow(Box::new(self.workflows[&id].clone())),
         })
     }
@@ -96,6 +104,13 @@ impl MessageTables {
                 _ = self.sources.insert(key, row)
             }
             (MessageKey::JobRecord(id), MessageRow::JobRecord(row)) => _ = self.records.insert(id, row),
+            (MessageKey::JobRecord(id), MessageRow::DetailedJob(mut row, details)) => {
+                row.details = Some(details);
+                self.records.insert(id, row);
+            }
+            (MessageKey::JobPack(number), MessageRow::JobPack(row)) if row.is_sound() => {
+                self.packs.insert(number, row);
+            }
             (MessageKey::Workflow(id), MessageRow::Workflow(row))
                 if row.plan.is_sound() && row.steps.len() == row.plan.steps.len() =>
             {
@@ -121,6 +136,7 @@ impl MessageTables {
             MessageKey::Source(key) => _ = self.sources.remove(&key),
             MessageKey::JobRecord(id) => _ = self.records.remove(&id),
             MessageKey::Workflow(id) => _ = self.workflows.remove(&id),
+            MessageKey::JobPack(number) => _ = self.packs.remove(&number),
         }
     }
 
@@ -157,6 +173,7 @@ impl MessageTables {
             .chain(keys!(&self.sources, MessageKey::Source))
             .chain(keys!(&self.records, MessageKey::JobRecord))
             .chain(keys!(&self.workflows, MessageKey::Workflow))
+            .chain(keys!(&self.packs, MessageKey::JobPack))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {

@@ -40,7 +40,12 @@ impl Engine<'_> {
             ControlOp::SettleExpired(settle) => return Ok(self.settle(queue, &settle)),
             ControlOp::Receive(receive, grant) => {
                 return self
-                    .receive(queue, receive, Some(grant))
+                    .receive(queue, receive, Some(grant), None)
+                    .map(MessageReply::Received);
+            }
+            ControlOp::ReceiveBy(receive, grant, worker) => {
+                return self
+                    .receive(queue, receive, grant, Some(&worker))
                     .map(MessageReply::Received);
             }
             ControlOp::Requeue(copies) => {

@@ -1,16 +1,20 @@
 //! The records of jobs in a partition.
 //!
 //! **Invariants.** A record shares its slot with its message. A job that has not ended has a message.
-//! [`Engine::edit_record`] is the only way to change a record.
+//! [`Engine::edit_record`] is the only way to change what an index sees. An id is in the records or in a pack, never
+//! in both.
 
+pub(super) mod attempts;
 mod delete;
 pub(super) mod index;
 mod lifecycle;
+mod list;
+mod packs;
 mod query;
 
 use super::Engine;
 use crate::messages::MessageKey;
-use crate::messages::jobs::{JobId, JobRecord};
+use crate::messages::jobs::{JobDetails, JobId, JobRecord};
 use crate::messages::workflows::Phase;
 
 impl Engine<'_> {
@@ -43,11 +47,26 @@ impl Engine<'_> {
         }
     }
 
+    /// For a change of a running job's attempts, which no index sees.
+    fn edit_details(&mut self, id: JobId, edit: impl FnOnce(&mut JobDetails)) {
+        if self.tables.records[&id].details.is_some() {
+            self.touch(MessageKey::JobRecord(id));
+            if let Some(details) = self
+                .tables
+                .records
+                .get_mut(&id)
+                .and_then(|it| it.details.as_mut())
+            {
+                edit(details);
+            }
+        }
+    }
+
     /// Its message, if it still has one, stays as a plain message.
     pub(super) fn remove_record(&mut self, id: JobId) {
         let record = &self.tables.records[&id];
         self.tables.index.set_job(id, record, &self.tables.pages, false);
-        for offset in [record.progress, record.result].into_iter().flatten() {
+        for offset in record.values().into_iter().flatten() {
             self.values().release(id.slot(), offset);
         }
         self.remove_row(MessageKey::JobRecord(id));

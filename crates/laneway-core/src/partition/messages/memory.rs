@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::MessageTables;
 use crate::memory::{Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes};
 use crate::messages::controls::{ControlItem, ControlOp};
+use crate::messages::jobs::{Keep, PACKED_JOB_BYTES};
 use crate::messages::workflows::WorkflowCommand;
 use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch, SendItem, SendLane};
 use crate::parking::MessageAction;
@@ -28,13 +29,20 @@ const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
 const CONTROLS_BYTES: u64 = 384;
 
 /// A job's record with its index entries and two short names.
-const RECORD_BYTES: u64 = 480;
+const RECORD_BYTES: u64 = 528;
+
+/// A record's details, without their texts.
+const DETAILS_BYTES: u64 = 160;
+const ATTEMPT_BYTES: u64 = 64;
+
+/// A pack with its index entries, without its jobs.
+const PACK_BYTES: u64 = 384;
 
 /// The further index entries of a job in a workflow.
 const MEMBER_BYTES: u64 = 256;
 
 /// The most that a message with a record adds.
-const KEPT_BYTES: u64 = DELIVERY_BYTES + CONTROLS_BYTES + RECORD_BYTES + ROW_BYTES;
+const KEPT_BYTES: u64 = DELIVERY_BYTES + CONTROLS_BYTES + RECORD_BYTES + 2 * DETAILS_BYTES + ROW_BYTES;
 
 /// A step's counters and index entries.
 const STEP_BYTES: u64 = 256;
@@ -49,7 +57,7 @@ impl WeighedKey for MessageKey {
             Self::Page(_) | Self::Controls(_) => RowKind::Messages,
             Self::Acks(_) | Self::Reply(_) => RowKind::KeptResponses,
             Self::Parking(_) => RowKind::Failures,
-            Self::JobRecord(_) | Self::Workflow(_) => RowKind::Jobs,
+            Self::JobRecord(_) | Self::Workflow(_) | Self::JobPack(_) => RowKind::Jobs,
         }
     }
 }
@@ -85,11 +93,19 @@ impl MessageTables {
             MessageKey::Source(key) => row_bytes(self.sources.get(&key)),
             MessageKey::JobRecord(id) => self.records.get(&id).map_or(0, |record| {
                 let names = count(record.project.len() + record.queue_name.len());
+                let details = record.details.as_ref().map_or(0, |details| {
+                    DETAILS_BYTES + ATTEMPT_BYTES * count(details.attempts.len()) + content_bytes(details)
+                });
                 RECORD_BYTES
                     + names
+                    + details
                     + content_bytes(&record.error)
                     + record.member.map_or(0, |_| MEMBER_BYTES)
             }),
+            MessageKey::JobPack(number) => {
+                let pack = self.packs.get(&number);
+                pack.map_or(0, |pack| PACK_BYTES + PACKED_JOB_BYTES * count(pack.jobs.len()))
+            }
             MessageKey::Workflow(id) => self.workflows.get(&id).map_or(0, |workflow| {
                 2 * ROW_BYTES + row_bytes(Some(workflow)) + STEP_BYTES * count(workflow.steps.len())
             }),
@@ -116,7 +132,7 @@ impl MessageTables {
         part.send.lanes.iter().any(is_new)
             || part.items().any(is_delayed)
             || part.controls.iter().any(has_controls)
-            || part.keeps.iter().any(Option::is_some)
+            || part.keeps.iter().any(Keep::is_job)
     }
 
     pub(in crate::partition) fn has_kept_replies(&self) -> bool {
@@ -132,7 +148,9 @@ impl MessageCommand {
     /// Every operation is listed, so that a new one has to say whether it adds.
     pub(in crate::partition) fn growth(&self) -> Growth {
         let operation = match self {
-            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) => return Growth::None,
+            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) | Self::PackJobs(_) => {
+                return Growth::None;
+            }
             Self::Workflow(command) => return workflow_growth(command),
             Self::Queue { operation, .. } => operation,
         };
@@ -167,6 +185,7 @@ impl MessageCommand {
             | Operation::Transfer(_)
             | Operation::Control(
                 ControlOp::Receive(..)
+                | ControlOp::ReceiveBy(..)
                 | ControlOp::Fence(_)
                 | ControlOp::Requeue(_)
                 | ControlOp::Cancel(_)
@@ -186,7 +205,7 @@ impl MessageCommand {
 impl MessagePart {
     /// What its sends may add to the machine.
     pub fn growth(&self) -> Growth {
-        let has_jobs = self.keeps.iter().any(Option::is_some);
+        let has_jobs = self.keeps.iter().any(Keep::is_job);
         send_growth(
             &self.send,
             if has_jobs {
@@ -201,8 +220,10 @@ impl MessagePart {
 /// Assumes that each queue and priority needs a new lane, and one for waiting jobs.
 fn workflow_growth(command: &WorkflowCommand) -> Growth {
     let (plan, new) = match command {
-        WorkflowCommand::Create(new) => (Some(&new.plan), &new.jobs),
-        WorkflowCommand::Add(_, _, new) => (None, new),
+        WorkflowCommand::Create(new) | WorkflowCommand::CreateDetailed(new, _) => {
+            (Some(&new.plan), &new.jobs)
+        }
+        WorkflowCommand::Add(_, _, new) | WorkflowCommand::AddDetailed(_, _, new, _) => (None, new),
         WorkflowCommand::Cancel(_) | WorkflowCommand::CancelJob(_) => return Growth::None,
     };
     let lanes: BTreeSet<_> = new.jobs.iter().map(|job| (job.queue, job.priority)).collect();

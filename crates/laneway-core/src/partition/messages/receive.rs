@@ -21,6 +21,7 @@ impl Engine<'_> {
         id: QueueId,
         receive: Receive,
         grant: Option<Grant>,
+        worker: Option<&str>,
     ) -> Result<Received, Rejection> {
         let queue = Arc::clone(&self.tables.queues[&id].queue);
         self.tables.check_grant(&queue, grant)?;
@@ -53,6 +54,7 @@ impl Engine<'_> {
             }
             let before = messages.len();
             self.lease(&queue, &positions, (receive.nonce, seconds), &mut messages);
+            self.start_attempts(id, &messages[before..], worker);
             self.charge_key(lane, messages.len() - before);
             if self.tables.lanes[&lane].turn.is_some() {
                 self.set_ready(lane, true);
@@ -91,9 +93,17 @@ impl Engine<'_> {
         (nonce, seconds): (u64, u32),
         messages: &mut Vec<Leased>,
     ) {
-        let now = self.now;
+        let Some(first) = positions.first() else { return };
+        let (now, own) = (
+            self.now,
+            self.tables
+                .own_retries(queue.queue_id(), first.lane, positions.iter().copied()),
+        );
         self.edit_messages(positions, |position, record| {
-            if queue.settings.is_exhausted(record.receive_count) {
+            if own
+                .of(position)
+                .is_exhausted(&queue.settings, record.receive_count)
+            {
                 record.state = DeliveryState::Exhausted;
                 return;
             }
@@ -113,6 +123,7 @@ impl Engine<'_> {
                 first_received: record.first_received,
             });
         });
+        self.drop_exhausted(queue, &own);
     }
 }
 
@@ -125,7 +136,10 @@ impl MessageTables {
             let mut positions = Vec::new();
             let mut behind_exhausted = false;
             for message in self.messages_from(Position::start_of(lane)).take(messages_max) {
-                let exhausted = queue.settings.is_exhausted(message.receive_count());
+                // Only a message that was received can be exhausted, so no other looks for its job.
+                let count = message.receive_count();
+                let own = || self.own_retry(queue.queue_id(), message.position);
+                let exhausted = count > 0 && own().is_exhausted(&queue.settings, count);
                 let blocked = behind_exhausted && !exhausted || message.record.is_none() && !may_track_more;
                 if blocked || message.state() != DeliveryState::Visible {
                     break;

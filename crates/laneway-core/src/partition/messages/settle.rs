@@ -6,14 +6,18 @@ use super::edit::search;
 use super::{Engine, plus_seconds};
 use crate::history::HistoryKey;
 use crate::ids::QueueId;
+use crate::messages::jobs::JobRetry;
 use crate::messages::{
-    Delivery, DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, Position, Receipt, ReceiptError,
-    Settings, Settle, SettleAction, VISIBILITY_SECONDS_MAX,
+    Delivery, DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, PAGE_OFFSETS, Position, Receipt,
+    ReceiptError, Settings, Settle, SettleAction, VISIBILITY_SECONDS_MAX,
 };
 use crate::partition::history::Ending;
 use crate::time::LeaseTime;
 
 type SettleResult = Result<(), ReceiptError>;
+
+/// What decides about a message's retries.
+type Rules<'a> = (JobRetry, &'a Settings);
 
 impl Engine<'_> {
     pub(super) fn settle(&mut self, id: QueueId, settle: &Settle) -> MessageReply {
@@ -34,7 +38,11 @@ impl Engine<'_> {
                 results.extend(receipts.iter().map(|_| Err(ReceiptError::Gone)));
                 continue;
             }
-            let mut failed = Vec::new();
+            let unacked = receipts.iter().filter(|(_, action)| *action != SettleAction::Ack);
+            let own = self
+                .tables
+                .own_retries(id, page.lane, unacked.map(|(receipt, _)| receipt.position));
+            let (mut failed, first_result) = (Vec::new(), results.len());
             self.edit_page(page, |records| {
                 results.extend(receipts.iter().map(|(receipt, action)| {
                     let record = find_delivery(records, *receipt, is_lenient(action), now)?;
@@ -43,11 +51,17 @@ impl Engine<'_> {
                         let attempt = record.receive_count;
                         failed.extend(ending(*receipt, action).map(|how| (receipt.position, attempt, how)));
                     }
-                    apply_action(record, action, &queue.settings, now)
+                    apply_action(record, action, (own.of(receipt.position), &queue.settings), now)
                 }));
             });
+            for ((receipt, action), result) in receipts.iter().zip(&results[first_result..]) {
+                if *action == SettleAction::Release && result.is_ok() {
+                    self.undo_attempt(id, receipt.position);
+                }
+            }
             self.record_failures(id, failed);
             self.refresh(page.lane);
+            self.drop_exhausted(&queue, &own);
         }
         self.record_acks(id, settle, &mut results);
         MessageReply::Settled {
@@ -60,6 +74,7 @@ impl Engine<'_> {
         for (position, attempt, ending) in failed {
             let key = HistoryKey::of_message(position);
             self.histories().record(queue, key, attempt, ending);
+            self.fail_attempt(queue, position, ending);
         }
     }
 
@@ -100,15 +115,22 @@ impl Engine<'_> {
                 .first()
                 .expect("the queue has a deadline");
             let queue = Arc::clone(&self.tables.queues[&id].queue);
-            let mut failed = Vec::new();
+            let positions = (0..PAGE_OFFSETS).map(|at| Position {
+                offset: page.offset.plus(at),
+                ..page
+            });
+            let (own, mut failed) = (self.tables.own_retries(id, page.lane, positions), Vec::new());
             self.edit_page(page, |records| {
                 for record in records {
                     if let DeliveryState::InFlight(deadline) = record.state
                         && deadline <= now
                     {
-                        fail(record, None, &queue.settings, deadline);
-                        let offset = record.offset;
-                        failed.push((Position { offset, ..page }, record.receive_count, Ending::Expired));
+                        let position = Position {
+                            offset: record.offset,
+                            ..page
+                        };
+                        fail(record, None, (own.of(position), &queue.settings), deadline);
+                        failed.push((position, record.receive_count, Ending::Expired));
                     }
                     if matches!(record.state, DeliveryState::Delayed(until) if until <= now) {
                         record.state = DeliveryState::Visible;
@@ -117,6 +139,7 @@ impl Engine<'_> {
             });
             self.record_failures(id, failed);
             self.refresh(page.lane);
+            self.drop_exhausted(&queue, &own);
         }
     }
 }
@@ -156,7 +179,7 @@ fn find_delivery(
 fn apply_action(
     record: &mut Delivery,
     action: &SettleAction,
-    settings: &Settings,
+    rules: Rules<'_>,
     now: LeaseTime,
 ) -> SettleResult {
     match action {
@@ -165,13 +188,13 @@ fn apply_action(
             if let Some(error) = error {
                 record.last_error = Some(error.as_str().into());
             }
-            fail(record, *delay_seconds, settings, now);
+            fail(record, *delay_seconds, rules, now);
         }
         SettleAction::Release => {
             record.receive_count = record.receive_count.saturating_sub(1);
             record.state = DeliveryState::Visible;
         }
-        SettleAction::Visibility { seconds: 0 } => fail(record, Some(0), settings, now),
+        SettleAction::Visibility { seconds: 0 } => fail(record, Some(0), rules, now),
         SettleAction::Visibility { seconds } => {
             let deadline = plus_seconds(now, *seconds);
             if deadline > plus_seconds(record.last_received, VISIBILITY_SECONDS_MAX) {
@@ -184,14 +207,10 @@ fn apply_action(
 }
 
 /// Ends a receive that failed at `time`.
-fn fail(record: &mut Delivery, delay_seconds: Option<u32>, settings: &Settings, time: LeaseTime) {
-    let backoff = || {
-        settings
-            .retry
-            .map_or(0, |retry| retry.delay_after(record.receive_count))
-    };
+fn fail(record: &mut Delivery, delay_seconds: Option<u32>, (own, settings): Rules<'_>, time: LeaseTime) {
+    let backoff = || own.delay_after(settings, record.receive_count);
     record.state = match delay_seconds.unwrap_or_else(backoff) {
-        _ if settings.is_exhausted(record.receive_count) => DeliveryState::Exhausted,
+        _ if own.is_exhausted(settings, record.receive_count) => DeliveryState::Exhausted,
         0 => DeliveryState::Visible,
         seconds => DeliveryState::Delayed(plus_seconds(time, seconds)),
     };

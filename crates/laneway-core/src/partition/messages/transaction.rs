@@ -204,7 +204,7 @@ impl Engine<'_> {
             self.check_control_room(part.queue)
                 .map_err(MessageFailure::Queue)?;
         }
-        self.check_record_room(part.keeps.iter().flatten().count())
+        self.check_record_room(part.keeps.iter().filter(|keep| keep.is_job()).count())
             .map_err(MessageFailure::Queue)
     }
 

@@ -211,7 +211,7 @@ pub(super) fn result<'a>(
     op: &MessageOp,
     accepted: Option<&Accepted>,
 ) -> AnyResult<'a> {
-    let (sent, job) = (accepted.map(|it| it.sent), accepted.and_then(|it| it.job));
+    let (sent, job) = (accepted.map(|it| it.sent), accepted.and_then(Accepted::job_ref));
     let (success, queue_name) = (true, name_of(op));
     if !op.is_send() {
         return AnyResult::Message(MessageOperationResult::AckMessage {

@@ -1,5 +1,7 @@
 //! Jobs with records, and workflows.
 
+mod named;
+
 use laneway_node::EncryptionKey;
 
 use super::access::{key, start};

@@ -30,7 +30,7 @@ use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::jobs::context::Delivered;
 use crate::messages::leader::Leader;
-use crate::messages::lease::{GrantedLease, Lease};
+use crate::messages::lease::{GrantedLease, Lease, LeaseBy};
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{AtLeader, Route, RouteTable};
 
@@ -147,15 +147,24 @@ impl Messages {
         queue: &Queue,
         lease: Lease,
         wait: Duration,
+        worker: Option<Box<str>>,
     ) -> Result<Dispatched, Error> {
         if !queue.limit().is_set() {
-            return self.dispatch_here(lease, wait).await;
+            return self.dispatch_here(lease, wait, worker.as_deref()).await;
         }
         let (router, request) = (&self.router, Dispatch(lease, wait));
-        let partition = self.dispatching_partition(queue, &router.slots());
-        router
-            .at_group_with(self, router.leader_deadline(), partition, request)
-            .await?
+        let (partition, deadline) = (
+            self.dispatching_partition(queue, &router.slots()),
+            router.leader_deadline(),
+        );
+        match worker {
+            Some(worker) => {
+                router
+                    .at_group_with(self, deadline, partition, DispatchBy(request, worker))
+                    .await?
+            }
+            None => router.at_group_with(self, deadline, partition, request).await?,
+        }
     }
 
     /// Whether the catalog records the queue's shares.
@@ -193,7 +202,12 @@ impl Messages {
         ledger
     }
 
-    async fn dispatch_here(&self, mut lease: Lease, wait: Duration) -> Result<Dispatched, Error> {
+    async fn dispatch_here(
+        &self,
+        mut lease: Lease,
+        wait: Duration,
+        worker: Option<&str>,
+    ) -> Result<Dispatched, Error> {
         self.router.catalog_reaches(lease.version.0).await?;
         let (dispatcher, deadline) = (self.dispatcher(lease.queue), Instant::now() + wait.min(WAIT_MAX));
         let wanted = Wanted {
@@ -209,13 +223,18 @@ impl Messages {
                 Err(outcome) => return Ok((None, outcome)),
             };
             (lease.receive.messages_max, lease.version) = (permit.count, permit.grant.version);
-            let request = GrantedLease(lease, permit.grant);
-            let (leased, messages) =
-                match Box::pin(self.router.at_route_by(Instant::now(), permit.route, request)).await {
-                    Ok(answer) => answer,
-                    Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
-                    Err(error) => return Err(error.into_error().into()),
-                };
+            let (router, now, route, grant) = (&self.router, Instant::now(), permit.route, permit.grant);
+            let answer = match worker {
+                Some(name) => {
+                    Box::pin(router.at_route_by(now, route, LeaseBy(lease, Some(grant), name.into()))).await
+                }
+                None => Box::pin(router.at_route_by(now, route, GrantedLease(lease, grant))).await,
+            };
+            let (leased, messages) = match answer {
+                Ok(answer) => answer,
+                Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
+                Err(error) => return Err(error.into_error().into()),
+            };
             permit.leased = Some(leased);
             let is_short = leased < permit.count;
             drop(permit);
@@ -405,7 +424,21 @@ impl AtLeader<Messages> for Dispatch {
     type Answer = Result<Dispatched, Error>;
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(Box::pin(owner.dispatch_here(self.0, self.1)).await)
+        Ok(Box::pin(owner.dispatch_here(self.0, self.1, None)).await)
+    }
+}
+
+/// A [`Dispatch`] for the worker with this name. Needs feature level 5.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DispatchBy(Dispatch, Box<str>);
+
+impl AtLeader<Messages> for DispatchBy {
+    const WRITES: bool = false;
+    type Answer = Result<Dispatched, Error>;
+
+    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
+        let Self(Dispatch(lease, wait), worker) = self;
+        Ok(Box::pin(owner.dispatch_here(lease, wait, Some(&worker))).await)
     }
 }
 

@@ -12,7 +12,9 @@ use crate::api::{ErrorClass, RequestError};
 use crate::messages::idempotency::hash64;
 use crate::messages::leader::Apply;
 use crate::messages::send::Outgoing;
-use crate::messages::{Attribute, DeadLetterInfo, Error, Messages, Queue, QueuePatch, WallTime, validate};
+use crate::messages::{
+    Attribute, DeadLetterInfo, Error, Messages, Queue, QueuePatch, WallTime, jobs, validate,
+};
 
 /// How far ahead a message can be due.
 const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
@@ -63,6 +65,7 @@ impl Messages {
             .map(|ms| u32::try_from(ms.div_ceil(1000)).unwrap_or(u32::MAX));
         validate::range("ttl", ttl_seconds, 1..=DELAY_SECONDS_MAX)?;
         validate::range("keep", outgoing.keep_seconds, validate::KEEP_SECONDS)?;
+        jobs::request::check(outgoing)?;
         controls.due.map_or(Ok(()), |due| self.check_due(due))?;
         if queue.is_fifo() && controls.priority > 0 {
             return Err(Error::invalid("priority applies only to standard queues"));

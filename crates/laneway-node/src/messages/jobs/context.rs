@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::JobId;
+use laneway_core::internal::jobs::{JobId, JobRef, JobRetry};
 use laneway_core::internal::workflows::WorkflowId;
 use laneway_core::messages::Received;
 use laneway_storage::codec;
@@ -30,7 +30,20 @@ pub struct JobContext {
     pub workflow: Option<WorkflowId>,
     pub step: Option<String>,
     pub progress: Option<Bytes>,
+    #[serde(skip)]
+    pub chosen_id: Option<u128>,
+    #[serde(skip)]
+    pub retry: JobRetry,
 }
+
+impl JobContext {
+    pub fn reference(&self) -> JobRef {
+        JobRef::new(self.id, self.chosen_id)
+    }
+}
+
+/// The type of an attribute that also has the fields of feature level 5, which no job has before.
+const DETAILED: &str = "5";
 
 /// Peers of 0.4 know only the message, so its encoding carries the job as a last attribute with a reserved name.
 impl Serialize for Delivered {
@@ -39,10 +52,15 @@ impl Serialize for Delivered {
             return self.received.serialize(serializer);
         };
         let mut received = self.received.clone();
+        let (data_type, value) = if job.chosen_id.is_some() || job.retry != JobRetry::default() {
+            (DETAILED, codec::encode(&(job, job.chosen_id, job.retry)))
+        } else {
+            ("", codec::encode(job))
+        };
         received.message.attributes.push(Attribute {
             name: HEADER_NAME.to_owned(),
-            data_type: Some(String::new()),
-            value: codec::encode(job).into(),
+            data_type: Some(data_type.to_owned()),
+            value: value.into(),
         });
         received.serialize(serializer)
     }
@@ -53,7 +71,17 @@ impl<'de> Deserialize<'de> for Delivered {
         let mut received = ReceivedMessage::deserialize(deserializer)?;
         let attributes = &mut received.message.attributes;
         let last = attributes.pop_if(|last| last.data_type.is_some() && last.name == HEADER_NAME);
-        let job = last.and_then(|last| codec::decode(&last.value).ok());
+        let job = last.and_then(|last| {
+            if last.data_type.as_deref() != Some(DETAILED) {
+                return codec::decode(&last.value).ok();
+            }
+            let (job, chosen_id, retry) = codec::decode(&last.value).ok()?;
+            Some(JobContext {
+                chosen_id,
+                retry,
+                ..job
+            })
+        });
         Ok(Self { received, job })
     }
 }
@@ -89,12 +117,14 @@ impl Leader<'_> {
         for at in gone {
             stored[at] = None;
         }
-        let jobs = self.with_values(jobs, u64::MAX).await?;
+        let jobs = self.with_values(jobs, u64::MAX, false).await?;
         let contexts = jobs
             .into_iter()
             .map(|JobStatus { job, progress, .. }| JobContext {
                 id: job.id,
                 workflow: job.record.member.map(|member| member.workflow),
+                chosen_id: job.record.spec().and_then(|spec| spec.chosen_id),
+                retry: job.record.spec().map(|spec| spec.retry).unwrap_or_default(),
                 step: job.step,
                 progress,
             });

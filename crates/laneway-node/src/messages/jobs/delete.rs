@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{DeleteRecords, RecordFilter};
+use laneway_core::internal::jobs::{DeleteRecords, JobView, RecordFilter, RecordKind};
 use laneway_core::messages::{MessageCommand, MessageReply};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::errors::failed;
+use super::errors::{failed, undeletable};
 use super::records::Response;
 use crate::api::RequestError;
 use crate::messages::leader::Leader;
@@ -52,7 +52,7 @@ impl Messages {
             };
             let (ids, next) = merge(self.router.ask_all(find).await?, from);
             if !dry_run {
-                self.delete_ids(&filter, &ids).await?;
+                self.delete_ids(filter.kind, filter.age_seconds, &ids).await?;
             }
             Ok(DeletedBatch {
                 count: ids.len() as u64,
@@ -60,11 +60,21 @@ impl Messages {
             })
         })
     }
+
+    /// Deletes the record of a job that was just read. If it is replayed meanwhile, it stays.
+    pub fn delete_job<'a>(&'a self, job: &'a JobView) -> Response<'a, ()> {
+        Box::pin(async move {
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_5, "deleting a job")
+                .await?;
+            undeletable(&job.record).map_or(Ok(()), Err)?;
+            self.delete_ids(RecordKind::Job, 0, &[job.id.0]).await
+        })
+    }
 }
 
 impl Messages {
-    async fn delete_ids(&self, filter: &RecordFilter, ids: &[u128]) -> Result<(), RequestError> {
-        let (kind, age_seconds) = (filter.kind, filter.age_seconds);
+    async fn delete_ids(&self, kind: RecordKind, age_seconds: u32, ids: &[u128]) -> Result<(), RequestError> {
         let delete = |table: RouteTable| {
             let mut parts: BTreeMap<Route, Vec<u128>> = BTreeMap::new();
             for &id in ids {

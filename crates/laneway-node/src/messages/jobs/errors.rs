@@ -1,5 +1,6 @@
 //! The errors of requests for records. Peers do not know their codes, so only gateways make them.
 
+use laneway_core::internal::jobs::JobRecord;
 use laneway_core::internal::workflows::{WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX, WorkflowRefusal};
 
 use crate::api::{ErrorClass, RequestError};
@@ -36,6 +37,18 @@ pub(crate) fn step_not_found() -> RequestError {
         "step_not_found",
         "the workflow has no such step",
     )
+}
+
+pub(super) fn undeletable(record: &JobRecord) -> Option<RequestError> {
+    let (code, message) = match (record.member, record.end) {
+        (Some(_), _) => (
+            "conflict",
+            "a job of a workflow is deleted only with its workflow",
+        ),
+        (None, None) => ("job_not_ended", "the job has not ended; cancel it first"),
+        (None, Some(_)) => return None,
+    };
+    Some(error(ErrorClass::Conflict, code, message))
 }
 
 /// For the failed read after a change, whose own error would say that nothing was done.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::{LaneId, Offset, PartitionId};
-use laneway_core::internal::jobs::{JobId, JobView};
+use laneway_core::internal::jobs::{JobDetails, JobId, JobRef, JobView, JobWait, Located};
 use laneway_core::internal::state::value_lane;
 use laneway_core::internal::workflows::{WorkflowCommand, WorkflowRefusal};
 use laneway_raft::FeatureLevel;
@@ -12,6 +12,7 @@ use laneway_storage::payload::StoredMessage;
 use serde::{Deserialize, Serialize};
 
 use super::errors::{done_but_unread, job_not_found, refused};
+use super::request::ARGUMENT_BYTES_MAX;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::budget;
 use crate::messages::Messages;
@@ -24,9 +25,14 @@ pub const PROGRESS_BYTES_MAX: usize = 4 << 10;
 
 /// About what a job takes of a response, without its values and its error.
 pub(crate) const JOB_BYTES: usize = 512;
+const ATTEMPT_BYTES: usize = 256;
+
+/// A value may be packed or replaced between finding and reading it.
+const READS_MAX: usize = 3;
 
 /// Room for one job or one workflow.
-pub(crate) const RECORD_BYTES: u64 = (JOB_BYTES + RESULT_BYTES_MAX + PROGRESS_BYTES_MAX) as u64;
+pub(crate) const RECORD_BYTES: u64 =
+    (JOB_BYTES + RESULT_BYTES_MAX + PROGRESS_BYTES_MAX + ARGUMENT_BYTES_MAX) as u64;
 
 pub(crate) type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
@@ -35,12 +41,47 @@ pub struct JobStatus {
     pub job: JobView,
     pub progress: Option<Bytes>,
     pub result: Option<Bytes>,
+    /// The start of its body. Only a read of one job has them.
+    #[serde(skip)]
+    pub arguments: Option<Bytes>,
 }
 
 impl JobStatus {
+    pub(super) fn without_values(job: JobView) -> Self {
+        Self {
+            job,
+            progress: None,
+            result: None,
+            arguments: None,
+        }
+    }
+
     pub(crate) fn bytes(&self) -> u64 {
-        let values: usize = self.progress.iter().chain(&self.result).map(Bytes::len).sum();
-        (JOB_BYTES + values + self.job.record.error.as_deref().map_or(0, str::len)) as u64
+        let record = &self.job.record;
+        let values = self.progress.iter().chain(&self.result).chain(&self.arguments);
+        let attempts = record.details.as_ref().map_or(0, |it| it.attempts.len());
+        let error = record.error.as_deref().map_or(0, str::len);
+        (JOB_BYTES + ATTEMPT_BYTES * attempts + values.map(Bytes::len).sum::<usize>() + error) as u64
+    }
+}
+
+/// A [`JobStatus`] with the fields that its own encoding leaves out. Packs store it, and peers exchange it
+/// from feature level 5.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FullJob(JobStatus, Option<Box<JobDetails>>, Option<JobWait>, Option<Bytes>);
+
+impl From<JobStatus> for FullJob {
+    fn from(mut status: JobStatus) -> Self {
+        let (details, wait) = (status.job.record.details.take(), status.job.wait);
+        let arguments = status.arguments.take();
+        Self(status, details, wait, arguments)
+    }
+}
+
+impl From<FullJob> for JobStatus {
+    fn from(FullJob(mut status, details, wait, arguments): FullJob) -> Self {
+        (status.job.record.details, status.job.wait, status.arguments) = (details, wait, arguments);
+        status
     }
 }
 
@@ -50,14 +91,15 @@ impl Leader<'_> {
         &self,
         jobs: Vec<JobView>,
         bytes_max: u64,
+        with_arguments: bool,
     ) -> Result<Vec<JobStatus>, RequestError> {
         let payloads = &self.stores.payloads;
         let cache = |lane, at: Offset| payloads.read_cached(lane, at, at.plus(1), u64::MAX).ok_or(());
-        let found = match read_values(&jobs, bytes_max, cache) {
+        let found = match read_values(&jobs, bytes_max, with_arguments, cache) {
             Ok(found) => found,
             Err(()) => {
                 self.on_disk(move |store| {
-                    read_values(&jobs, bytes_max, |lane, at| {
+                    read_values(&jobs, bytes_max, with_arguments, |lane, at| {
                         store.read(lane, at, at.plus(1), u64::MAX)
                     })
                 })
@@ -73,23 +115,25 @@ impl Leader<'_> {
 fn read_values<E>(
     jobs: &[JobView],
     bytes_max: u64,
+    with_arguments: bool,
     read: impl Fn(LaneId, Offset) -> Result<Vec<StoredMessage>, E>,
 ) -> Result<Option<Vec<JobStatus>>, E> {
     let (mut all, mut bytes) = (Vec::new(), 0);
     for job in jobs {
-        let mut values = [None, None];
-        for (value, offset) in values.iter_mut().zip([job.record.progress, job.record.result]) {
+        let (mut values, wanted) = ([None, None, None], 2 + usize::from(with_arguments));
+        for (value, offset) in values.iter_mut().zip(job.record.values()).take(wanted) {
             let Some(offset) = offset else { continue };
             let Some(stored) = read(value_lane(job.id.slot()), offset)?.pop() else {
                 return Ok(None);
             };
             *value = Some(stored.payload);
         }
-        let [progress, result] = values;
+        let [progress, result, arguments] = values;
         let status = JobStatus {
             job: job.clone(),
             progress,
             result,
+            arguments,
         };
         bytes += status.bytes();
         all.push(status);
@@ -111,12 +155,43 @@ impl AtLeader for ReadJob {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
-        let job = leader.query(move |tables, now| {
-            let job = tables.job_view(self.1, now.wall);
-            job.filter(|job| *job.record.project == *self.0)
+        let mut found = leader.read_job(self.1).await;
+        for _ in 1..READS_MAX {
+            if found.as_ref().is_err_and(|error| error.is(ErrorCode::Retry)) {
+                found = leader.read_job(self.1).await;
+            }
+        }
+        Ok(found?.filter(|status| *status.job.record.project == *self.0))
+    }
+}
+
+impl Leader<'_> {
+    async fn read_job(&self, id: JobId) -> Result<Option<JobStatus>, RequestError> {
+        let found = self.query(move |tables, now| {
+            let mut found = tables.locate_job(id, now.wall);
+            if let Some(Located::Record(job)) = &mut found {
+                job.wait = tables.job_wait(job, now);
+            }
+            found
         });
-        let jobs = job.await?.into_iter().collect();
-        Ok(leader.with_values(jobs, u64::MAX).await?.pop())
+        Ok(match found.await? {
+            None => None,
+            Some(Located::Record(job)) => self.with_values(vec![*job], u64::MAX, true).await?.pop(),
+            Some(Located::Packed(id, frame)) => self.unpack(vec![(id, frame)], true).await?.remove(&id),
+        })
+    }
+}
+
+/// Needs feature level 5.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadFullJob(ReadJob);
+
+impl AtLeader for ReadFullJob {
+    const WRITES: bool = false;
+    type Answer = Option<FullJob>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        Ok(self.0.run(replicas, group).await?.map(Into::into))
     }
 }
 
@@ -129,7 +204,7 @@ impl AtLeader for HasJob {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<bool, RequestError> {
         let found = replicas.own_partition(group)?.look_linear(move |running| {
-            let job = running.machine.messages().job_view(self.0, running.now().wall);
+            let job = running.machine.messages().locate_job(self.0, running.now().wall);
             job.is_some()
         });
         found.await
@@ -140,6 +215,34 @@ impl AtLeader for HasJob {
 impl Messages {
     /// Reads a job, once it has ended or the wait is over.
     pub fn job<'a>(
+        &'a self,
+        project: &'a str,
+        job: impl Into<JobRef>,
+        wait_seconds: u32,
+        mut stop: BoxFuture<'a, ()>,
+    ) -> Response<'a, JobStatus> {
+        let job = job.into();
+        Box::pin(async move {
+            let (likely, chosen) = match job {
+                JobRef::Assigned(id) => (id, id.0),
+                JobRef::Chosen(chosen) => (JobId::of_chosen(project, chosen), chosen),
+            };
+            match self
+                .await_job(project, likely, wait_seconds, Box::pin(&mut stop))
+                .await
+            {
+                Err(error) if error.class == ErrorClass::NotFound => {}
+                found => return found,
+            }
+            let id = self
+                .find_chosen(project, chosen)
+                .await?
+                .ok_or_else(job_not_found)?;
+            self.await_job(project, id, wait_seconds, stop).await
+        })
+    }
+
+    fn await_job<'a>(
         &'a self,
         project: &'a str,
         id: JobId,
@@ -180,16 +283,24 @@ impl Messages {
 
     pub(crate) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {
         self.require_records().await?;
-        let found = self
-            .router
-            .at_slot(id.slot(), ReadJob(project.to_owned(), id))
-            .await?;
+        let read = ReadJob(project.to_owned(), id);
+        let found = if self.has_details() {
+            self.router
+                .at_slot(id.slot(), ReadFullJob(read))
+                .await?
+                .map(Into::into)
+        } else {
+            self.router.at_slot(id.slot(), read).await?
+        };
         let mut status = found.ok_or_else(job_not_found)?;
         self.open_values(&mut status)?;
         Ok(status)
     }
 
     pub(crate) fn open_values(&self, job: &mut JobStatus) -> Result<(), RequestError> {
+        // The state of a job stays readable without the key.
+        job.arguments
+            .take_if(|arguments| self.keyring.open_body(arguments).is_err());
         let mut values = job.progress.iter_mut().chain(&mut job.result);
         values.try_for_each(|value| self.keyring.open_body(value))
     }

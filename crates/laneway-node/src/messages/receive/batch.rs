@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::messages::controls::dispatch::Outcome;
 use crate::messages::header::Header;
 use crate::messages::jobs::context::Delivered;
-use crate::messages::lease::Lease;
+use crate::messages::lease::{Lease, LeaseBy};
 use crate::messages::{Error, Messages, Queue};
 use crate::routing::{RouteError, Target};
 
@@ -32,15 +32,24 @@ impl Batch {
     pub(super) async fn fill(
         mut self,
         source: Source,
+        worker: Option<Box<str>>,
     ) -> Result<(Option<Self>, Option<Outcome>), RouteError<Error>> {
         let Messages { router, replicas, .. } = &self.owner;
         let (leased, outcome) = match source {
             Source::Partition(target) => {
-                let leased = router.at_target(&**replicas, Instant::now(), target, self.lease);
-                (leased.await.map_err(|error| error.map(Error::from))??, None)
+                let (host, now) = (&**replicas, Instant::now());
+                let leased = match worker {
+                    Some(worker) => {
+                        let leased = router.at_target(host, now, target, LeaseBy(self.lease, None, worker));
+                        leased.await.map(|(_, leased)| leased)
+                    }
+                    None => router.at_target(host, now, target, self.lease).await,
+                };
+                (leased.map_err(|error| error.map(Error::from))??, None)
             }
             Source::Dispatcher(wait) => {
-                let (leased, outcome) = Box::pin(self.owner.dispatch(&self.queue, self.lease, wait)).await?;
+                let (leased, outcome) =
+                    Box::pin(self.owner.dispatch(&self.queue, self.lease, wait, worker)).await?;
                 (leased, Some(outcome))
             }
         };

@@ -34,9 +34,9 @@ impl AtLeader for ChangeWorkflow {
             blob,
         } = self;
         if command
-            .jobs_mut()
+            .blocks_mut()
             .iter()
-            .any(|job| job.block.at as usize + job.block.bytes as usize > blob.len())
+            .any(|block| block.at as usize + block.bytes as usize > blob.len())
         {
             return Err(unexpected(&"a block outside its blob"));
         }

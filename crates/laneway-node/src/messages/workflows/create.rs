@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use laneway_core::ids::CatalogVersion;
 use laneway_core::internal::controls::{Due, Flag};
-use laneway_core::internal::jobs::{JobId, MEMBER_RECORD_BYTES};
+use laneway_core::internal::jobs::{JobId, JobOptions, MEMBER_RECORD_BYTES};
 use laneway_core::internal::workflows::{
     NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When, WorkflowCommand, WorkflowId, WorkflowReply,
 };
@@ -17,6 +17,7 @@ use crate::api::RequestError;
 use crate::messages::idempotency::hash128;
 use crate::messages::jobs::errors::{done_but_unread, failed, refused, step_not_found};
 use crate::messages::jobs::records::Response;
+use crate::messages::jobs::request::JobRequest;
 use crate::messages::payloads::write_block;
 use crate::messages::routed::envelope;
 use crate::messages::send::Outgoing;
@@ -109,12 +110,16 @@ impl Messages {
             for (at, step) in (0..).zip(&new.steps) {
                 jobs.extend(place(at, &step.name, &step.jobs));
             }
-            let create = |jobs| {
-                WorkflowCommand::Create(Box::new(NewWorkflow {
+            let create = |jobs, options| {
+                let new = Box::new(NewWorkflow {
                     id,
                     plan: plan.clone(),
                     jobs,
-                }))
+                });
+                match options {
+                    Some(options) => WorkflowCommand::CreateDetailed(new, options),
+                    None => WorkflowCommand::Create(new),
+                }
             };
             let duplicate = match self
                 .store_jobs(project, plan.stored_bytes(), &jobs, &create)
@@ -156,7 +161,10 @@ impl Messages {
             if let Some(keyless) = jobs.iter().find(|placed| placed.job.key.is_none()) {
                 return Err(keyless.naming(&Error::invalid("key is required, so that a retry adds nothing")));
             }
-            let add = |jobs| WorkflowCommand::Add(id, receipt, jobs);
+            let add = |jobs, options| match options {
+                Some(options) => WorkflowCommand::AddDetailed(id, receipt, jobs, options),
+                None => WorkflowCommand::Add(id, receipt, jobs),
+            };
             match self.store_jobs(project, 0, &jobs, &add).await? {
                 WorkflowReply::Added(added) => {
                     let stored = added.iter().filter(|(_, duplicate)| !duplicate).count();
@@ -176,20 +184,32 @@ impl Messages {
         project: &str,
         plan_bytes: u64,
         jobs: &[Placed<'_>],
-        command: &(dyn Fn(NewJobs) -> WorkflowCommand + Sync),
+        command: &(dyn Fn(NewJobs, Option<Vec<JobOptions>>) -> WorkflowCommand + Sync),
     ) -> Result<WorkflowReply, RequestError> {
         check_size(jobs).map_err(failed)?;
         self.router.check_gateway_disk()?;
+        let asked = jobs
+            .iter()
+            .map(|placed| placed.job.outgoing.job)
+            .find(JobRequest::is_set);
+        self.require_job_fields(asked.unwrap_or_default()).await?;
+        let has_details = asked.is_some() || self.has_details();
         for _ in 0..VALIDATIONS_MAX {
             let Some(queues) = self.queues_of(jobs).await? else {
                 continue;
             };
-            let (new, blob) = self.frames(jobs, &queues)?;
+            let (new, mut blob) = self.frames(jobs, &queues)?;
+            let options = jobs.iter().zip(&queues).map(|(placed, queue)| {
+                Ok::<_, RequestError>(self.describe(queue, &placed.job.outgoing)?.write(&mut blob))
+            });
+            let options = has_details
+                .then(|| options.collect::<Result<Vec<_>, _>>())
+                .transpose()?;
             let bytes = plan_bytes + MEMBER_RECORD_BYTES * jobs.len() as u64 + blob.len() as u64;
             let _reserved = self.quotas.admit_definition(project, bytes).await?;
             let change = ChangeWorkflow {
                 version: new.version,
-                command: command(new),
+                command: command(new, options),
                 blob: blob.into(),
             };
             match self.change_workflow(change).await? {
@@ -254,6 +274,7 @@ impl Messages {
             ("uniqueKey", controls.unique.is_some()),
             ("ttl", controls.ttl_ms.is_some() || message.ttl_ms.is_some()),
             ("keep", outgoing.keep_seconds.is_some()),
+            ("jobId", outgoing.job.chosen_id.is_some()),
             ("deliverAt", matches!(controls.due, Some(Due::At(_)))),
         ] {
             if is_given {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::jobs::errors::{failed, step_not_found, workflow_not_found};
-use crate::messages::jobs::records::{JobStatus, RECORD_BYTES, Response};
+use crate::messages::jobs::records::{FullJob, JobStatus, RECORD_BYTES, Response};
 use crate::messages::leader::Leader;
 use crate::messages::{Messages, Page, PageRequest, validate};
 use crate::routing::AtLeader;
@@ -97,7 +97,14 @@ impl Messages {
                 limit: page.limit,
                 bytes_max: grant.bytes(),
             };
-            let found = self.router.at_slot(id.slot(), read).await?;
+            let found = if self.has_details() {
+                self.router
+                    .at_slot(id.slot(), ReadFullStep(read))
+                    .await?
+                    .map(convert)
+            } else {
+                self.router.at_slot(id.slot(), read).await?
+            };
             let (workflow, mut items, next) = found.ok_or_else(workflow_not_found)?;
             step_index(&workflow, step).ok_or_else(step_not_found)?;
             items.iter_mut().try_for_each(|job| self.open_values(job))?;
@@ -164,8 +171,7 @@ pub(crate) struct ReadStep {
 
 impl AtLeader for ReadStep {
     const WRITES: bool = false;
-    /// With the `from` of the next page. An unknown step has no jobs.
-    type Answer = Option<(Workflow, Vec<JobStatus>, Option<u32>)>;
+    type Answer = Option<StepPage<JobStatus>>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let number = |job: &JobView| job.record.member.map(|member| member.number);
@@ -181,12 +187,13 @@ impl AtLeader for ReadStep {
                 .into_iter()
                 .flat_map(|step| tables.step_jobs(self.id, step, self.from, now.wall));
             let (mut jobs, mut next) = (Vec::new(), None);
-            for (scanned, job) in all.enumerate() {
+            for (scanned, mut job) in all.enumerate() {
                 let matches = self.state.is_none_or(|state| state == job.state);
                 if scanned == SCAN_MAX || matches && jobs.len() == self.limit as usize {
                     next = number(&job);
                     break;
                 }
+                job.wait = tables.job_wait(&job, now);
                 jobs.extend(matches.then_some(job));
             }
             Some((workflow.clone(), jobs, next))
@@ -195,8 +202,28 @@ impl AtLeader for ReadStep {
             return Ok(None);
         };
         let numbers: Vec<u32> = jobs.iter().filter_map(number).collect();
-        let jobs = leader.with_values(jobs, bytes_max).await?;
+        let jobs = leader.with_values(jobs, bytes_max, false).await?;
         let next = numbers.get(jobs.len()).copied().or(next);
         Ok(Some((workflow, jobs, next)))
+    }
+}
+
+/// With the `from` of the next page. An unknown step has no jobs.
+type StepPage<T> = (Workflow, Vec<T>, Option<u32>);
+
+fn convert<A, B: From<A>>((workflow, jobs, next): StepPage<A>) -> StepPage<B> {
+    (workflow, jobs.into_iter().map(B::from).collect(), next)
+}
+
+/// Needs feature level 5.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadFullStep(ReadStep);
+
+impl AtLeader for ReadFullStep {
+    const WRITES: bool = false;
+    type Answer = Option<StepPage<FullJob>>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        Ok(self.0.run(replicas, group).await?.map(convert))
     }
 }

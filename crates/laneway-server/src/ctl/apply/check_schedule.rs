@@ -81,7 +81,15 @@ fn message_bytes(fields: &Fields) -> usize {
 
 fn for_lane_queue(fields: &Fields, lane: &str) -> Result<(), String> {
     let attributes = text_map(fields, "message.attributes");
-    let options = ["groupId", "priority", "ttl", "uniqueKey"];
+    let options = [
+        "groupId",
+        "priority",
+        "ttl",
+        "uniqueKey",
+        "keep",
+        "maxAttempts",
+        "backoff",
+    ];
     let names_bytes = lane.len() + field(fields, "queue").as_str().map_or(0, str::len);
     if lane.is_empty() || lane.contains(char::is_control) || names_bytes > NAMES_BYTES_MAX {
         return Err("lane is empty, too long, or has a control character".to_owned());

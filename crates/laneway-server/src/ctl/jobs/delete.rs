@@ -30,6 +30,16 @@ pub(crate) struct DeleteArgs {
     pub(super) dry_run: bool,
 }
 
+pub(super) async fn one_job(id: &str, client: &Client, json: bool, yes: bool) -> Result<String> {
+    if !yes {
+        terminal::confirm(&format!("Delete the job {id:?} with its result?"))?;
+    }
+    client.delete_job(id).await?;
+    shown(json, &json!({"deleted": 1, "dryRun": false}), |_| {
+        format!("deleted the job {id}\n")
+    })
+}
+
 impl DeleteArgs {
     pub(super) async fn run(&self, kind: Kind, client: &Client, json: bool, yes: bool) -> Result<String> {
         let what = match kind {

@@ -40,6 +40,8 @@ fn describe(found: &FoundMessage) -> String {
             ("lane", found.lane.as_ref()),
             ("sent", Some(&found.sent_at)),
             ("priority", priority.as_ref()),
+            ("job", found.job_id.as_ref()),
+            ("job name", found.job_name.as_ref()),
             ("unique key", found.unique_key.as_ref()),
             ("expires", found.expires_at.as_ref()),
             (

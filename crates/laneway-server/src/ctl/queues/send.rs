@@ -33,6 +33,15 @@ pub(crate) struct SendArgs {
     /// Time after which a message expires, counted from when it is due.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     ttl: Option<u32>,
+    /// Make each message a job, whose record lasts this long after its end. Name it with --attribute job=NAME.
+    #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
+    keep: Option<u32>,
+    /// The job's id, for a single BODY. While its record lasts, a repeat is a duplicate.
+    #[arg(long, value_name = "UUID", requires = "keep")]
+    job_id: Option<String>,
+    /// The job's own limit, in place of the queue's.
+    #[arg(long, value_name = "COUNT", requires = "keep")]
+    max_attempts: Option<u32>,
 }
 
 /// When a message is due.
@@ -71,6 +80,10 @@ impl SendArgs {
             self.unique_key.is_none() || bodies.bodies.len() == 1,
             Exit::Usage("--unique-key needs exactly one BODY: more would be duplicates")
         );
+        ensure!(
+            self.job_id.is_none() || bodies.bodies.len() == 1,
+            Exit::Usage("--job-id needs exactly one BODY: more would be duplicates")
+        );
         let message = |body: String| {
             let mut message = JobMessage::default();
             (message.body, message.attributes) = (body, bodies.attributes());
@@ -78,6 +91,8 @@ impl SendArgs {
             (message.delay, message.deliver_at) = (self.due.delay, self.due.deliver_at.clone());
             (message.unique_key, message.on_duplicate) = (self.unique_key.clone(), self.on_duplicate);
             (message.priority, message.ttl) = (self.priority, self.ttl);
+            (message.keep, message.max_attempts) = (self.keep, self.max_attempts);
+            message.job_id.clone_from(&self.job_id);
             message
         };
         let send = async |batch: Vec<String>| queue.send_jobs(batch.into_iter().map(message).collect()).await;

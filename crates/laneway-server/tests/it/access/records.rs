@@ -8,8 +8,15 @@ use super::{Cluster, column, serve};
 use crate::broker::{Broker, WAIT_MAX, output};
 use crate::http::Http;
 
+/// A record with the frame of its arguments.
+const JOB_BYTES: u64 = 512 + 9;
+const MEMBER_BYTES: u64 = 768 + 9;
+
+/// Each has another `keep`, so that none is packed.
 fn send_jobs(queue: &str, count: usize) -> String {
-    let messages = vec![json!({"body": "x", "keep": "1d"}); count];
+    let messages: Vec<_> = (0..count)
+        .map(|n| json!({"body": "x", "keep": 86_400 + n}))
+        .collect();
     format!(
         "POST /v1/queues/{queue}/messages {}",
         json!({"messages": messages})
@@ -95,17 +102,17 @@ fn ctl(caller: &Http, code: i32, command: &str) -> String {
 async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
     let mut cluster = Cluster::spawn(1).await;
     let shop = project(&cluster, "shop").await;
-    let quota = r#"PATCH /v1/quotas/shop {"storedBytes":62000}"#;
+    let quota = r#"PATCH /v1/quotas/shop {"storedBytes":63000}"#;
     cluster.admin.expect(200, quota).await;
     shop.expect(201, &send_jobs("q", 100)).await;
     shop.expect(200, "POST /v1/queues/q/purge").await;
-    used(&shop, 100 * 512).await;
+    used(&shop, 100 * JOB_BYTES).await;
     let workflow = path(
         "workflows",
         &shop.expect(201, &start_workflow("a", 10)).await["id"],
     );
     shop.expect(200, &format!("POST {workflow}/cancel")).await;
-    used(&shop, 100 * 512 + 1_536 + 10 * 768).await;
+    used(&shop, 100 * JOB_BYTES + 1_536 + 10 * MEMBER_BYTES).await;
     // There is room for one more step, also if it has no jobs.
     shop.until(201, "", &start_workflow("b", 0)).await;
     for request in [send_jobs("q", 1), start_workflow("c", 0)] {
@@ -119,13 +126,13 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
     cluster.brokers.drain(..).for_each(Broker::kill);
     let broker = serve(&cluster.dir, 1);
     let shop = Http::new(&broker.url, &shop.token);
-    used(&shop, 100 * 512 + 2 * 1_536 + 10 * 768).await;
+    used(&shop, 100 * JOB_BYTES + 2 * 1_536 + 10 * MEMBER_BYTES).await;
     assert_eq!(
         ctl(&shop, 0, "workflow delete --yes"),
         "deleted 2 finished workflow(s)\n"
     );
     shop.expect(404, &format!("GET {workflow}")).await;
-    used(&shop, 100 * 512).await;
+    used(&shop, 100 * JOB_BYTES).await;
     assert_eq!(ctl(&shop, 0, "job delete --yes"), "deleted 100 finished job(s)\n");
     used(&shop, 0).await;
     shop.until(201, "", &start_workflow("a", 10)).await;

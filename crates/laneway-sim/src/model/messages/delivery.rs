@@ -1,7 +1,7 @@
 //! Receives, and the ways in which a delivery ends.
 
 use laneway_core::internal::controls::Grant;
-use laneway_core::internal::jobs::JobEnd;
+use laneway_core::internal::jobs::{JobEnd, JobRetry, LEASE_EXPIRED};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
 use laneway_core::messages::{
     Backoff, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive, Received, Rejection,
@@ -16,13 +16,20 @@ use crate::model::history::Ended;
 const NONCE_STEP: u64 = 128;
 
 impl Message {
-    /// Whether it has had all the receives that the queue allows.
-    pub(super) fn is_spent(&self, queue: &Queue) -> bool {
-        matches!(&queue.settings.dead_letter, Some(policy) if self.receives >= policy.receives_max)
+    /// Whether it has had all the receives that its job, or else the queue, allows.
+    pub(super) fn is_spent(&self, queue: &Queue, own: JobRetry) -> bool {
+        let by_queue = queue
+            .settings
+            .dead_letter
+            .as_ref()
+            .map(|policy| policy.receives_max);
+        own.attempts_max
+            .or(by_queue)
+            .is_some_and(|max| self.receives >= max)
     }
 
-    fn fail(&mut self, queue: &Queue, at: LeaseTime, delay_seconds: Option<u32>) {
-        let backoff = queue.settings.retry.map_or(0, |retry| {
+    fn fail(&mut self, queue: &Queue, own: JobRetry, at: LeaseTime, delay_seconds: Option<u32>) {
+        let backoff = own.backoff.or(queue.settings.retry).map_or(0, |retry| {
             let mut seconds = retry.delay_seconds;
             if retry.backoff == Backoff::Exponential {
                 for _ in 1..self.receives {
@@ -31,7 +38,7 @@ impl Message {
             }
             seconds.min(retry.delay_seconds_max)
         });
-        self.state = match self.is_spent(queue) {
+        self.state = match self.is_spent(queue, own) {
             true => Exhausted,
             false => hidden_for(at, delay_seconds.unwrap_or(backoff)),
         };
@@ -43,17 +50,25 @@ impl MessageModel {
         self.now = now;
         self.acks.retain(|(_, _, until)| now.lease < *until);
         self.replies.retain(|_, (until, _)| now.lease < *until);
-        for message in &mut self.messages {
-            if let InFlight(deadline) = message.state
+        for at in 0..self.messages.len() {
+            let Message { state, position, .. } = self.messages[at];
+            if let InFlight(deadline) = state
                 && deadline <= now.lease
             {
-                message.fail(&self.queues[&message.queue], deadline, None);
+                self.note_error(position, LEASE_EXPIRED);
+                let (own, message) = (self.own_retry(position), &mut self.messages[at]);
+                message.fail(&self.queues[&message.queue], own, deadline, None);
                 message.history.push(Ended::expired(now.wall));
             }
+            let message = &mut self.messages[at];
             if matches!(message.state, Delayed(until) if until <= now.lease) {
                 message.state = Visible;
             }
         }
+        for queue in self.queues.clone().into_values() {
+            self.drop_exhausted(&queue);
+        }
+        self.release_successors();
         self.update_parking();
     }
 
@@ -97,11 +112,12 @@ impl MessageModel {
         self.expire_idle(queue, |message| {
             skipped.contains(&message.position) && message.is_past_ttl(now)
         });
-        for message in &mut self.messages {
-            if skipped.contains(&message.position) && message.is_spent(queue) {
-                message.state = Exhausted;
+        for at in 0..self.messages.len() {
+            if skipped.contains(&self.messages[at].position) && self.is_spent(queue, &self.messages[at]) {
+                self.messages[at].state = Exhausted;
             }
         }
+        self.drop_exhausted(queue);
         let mut messages: Vec<Leased> = Vec::new();
         for positions in std::mem::take(&mut self.choices.received).chunk_by(|a, b| a.lane == b.lane) {
             if let Err(why) = self.lease(queue, positions, (receive.nonce, seconds), &mut messages) {
@@ -198,7 +214,7 @@ impl MessageModel {
         };
         !queue.settings.paused
             && message.state == Visible
-            && !message.is_spent(queue)
+            && !self.is_spent(queue, message)
             && !message.is_past_ttl(self.now.wall)
             && self.ahead_of(queue, message).all(in_batch)
     }
@@ -215,11 +231,34 @@ impl MessageModel {
 
     /// An ack ends a job with `end`.
     pub(super) fn settle(&mut self, queue: &Queue, settle: &Settle, end: JobEnd) -> MessageReply {
-        let receipts = settle.receipts.iter();
-        let results =
-            receipts.map(|(receipt, action)| self.settle_one(queue, *receipt, action, settle.lenient, end));
+        let mut results = Vec::new();
+        // A receipt that is named again within its page still finds the message that it has exhausted.
+        for page in settle
+            .receipts
+            .chunk_by(|a, b| a.0.position.page() == b.0.position.page())
+        {
+            let mut errors = Vec::new();
+            for (receipt, action) in page {
+                let at = self.find(queue, receipt.position);
+                let was_in_flight = at.is_some_and(|at| matches!(self.messages[at].state, InFlight(_)));
+                let result = self.settle_one(queue, *receipt, action, settle.lenient, end);
+                if let SettleAction::Nack {
+                    error: Some(error), ..
+                } = action
+                    && was_in_flight
+                    && result.is_ok()
+                {
+                    errors.push((receipt.position, error));
+                }
+                results.push(result);
+            }
+            for (position, error) in errors {
+                self.note_error(position, error);
+            }
+            self.drop_exhausted(queue);
+        }
         MessageReply::Settled {
-            results: results.collect(),
+            results,
             dead_letters_due: self.has_dead_letters_due(queue),
         }
     }
@@ -237,7 +276,7 @@ impl MessageModel {
             return Ok(());
         }
         let at = self.find(queue, receipt.position).ok_or(ReceiptError::Gone)?;
-        let message = &mut self.messages[at];
+        let (own, message) = (self.own_retry(receipt.position), &mut self.messages[at]);
         // Only a receive may put a message in flight where limits apply.
         let exceeds_limits = matches!(action, SettleAction::Visibility { seconds: 1.. })
             && (queue.limit().is_set() || queue.key_limit().is_set());
@@ -264,13 +303,13 @@ impl MessageModel {
             }
             SettleAction::Nack { delay_seconds, error } => {
                 message.last_error = error.clone().or_else(|| message.last_error.take());
-                message.fail(queue, now, *delay_seconds);
+                message.fail(queue, own, now, *delay_seconds);
             }
             SettleAction::Release => {
                 message.receives -= 1;
                 message.state = Visible;
             }
-            SettleAction::Visibility { seconds: 0 } => message.fail(queue, now, Some(0)),
+            SettleAction::Visibility { seconds: 0 } => message.fail(queue, own, now, Some(0)),
             SettleAction::Visibility { seconds } => {
                 if after(now, *seconds) > after(message.last_received, 12 * 3600) {
                     return Err(ReceiptError::PastVisibilityLimit);

@@ -5,7 +5,7 @@ use laneway_core::internal::controls::{
     ControlItem, ControlOp, ControlState, Flag, Grant, MovedKey, OnDuplicate, REASON_EXPIRED, Requeue,
     RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
 };
-use laneway_core::internal::jobs::JobEnd;
+use laneway_core::internal::jobs::{JobEnd, Keep};
 use laneway_core::internal::workflows::NewJob;
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, InFlight, Visible};
 use laneway_core::messages::{
@@ -95,6 +95,9 @@ impl MessageModel {
                     .receive(queue, receive, Some(grant))
                     .map(MessageReply::Received);
             }
+            ControlOp::ReceiveBy(receive, grant, _) => {
+                return self.receive(queue, receive, grant).map(MessageReply::Received);
+            }
             ControlOp::Requeue(copies) => {
                 let results = copies.into_iter().map(|copy| self.requeue(queue, copy));
                 return Ok(MessageReply::Changed(results.collect()));
@@ -151,7 +154,7 @@ impl MessageModel {
         mut group: LaneName,
         delay: u32,
         item: ControlItem,
-        keep: Option<u32>,
+        keep: &Keep,
     ) -> Sent {
         let (id, now) = (queue.queue_id(), self.now.wall);
         let duplicate = |offset, wall| Sent {
@@ -165,6 +168,9 @@ impl MessageModel {
                 return duplicate(Offset(0), now);
             }
             self.sources.insert(source, once.sequence);
+        }
+        if let Some(sent) = self.sent_before(queue, group.slot, keep) {
+            return duplicate(Offset(0), sent);
         }
         let is_indexed = item.due.is_some() || item.unique.is_some() || item.ttl_ms.is_some();
         let mut job = Job {
@@ -195,8 +201,10 @@ impl MessageModel {
         }
         let position = self.append(id, group, state, None);
         self.set_job(position, job);
-        if let Some(seconds) = keep {
-            self.keep_job(Record::new(queue, position, job.sent, item.seed), seconds);
+        if let Some(seconds) = keep.seconds() {
+            let mut record = Record::new(queue, position, job.sent, item.seed);
+            record.spec = keep.options().map(|options| options.spec.clone());
+            self.keep_job(record, seconds);
         }
         Sent {
             offset: position.offset,

@@ -8,7 +8,7 @@ use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{BundleId, PartitionId};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::{HistoryCommand, HistoryKey};
-use laneway_core::internal::jobs::JobId;
+use laneway_core::internal::jobs::{JobFilter, JobId, Located};
 use laneway_core::internal::state::{
     LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };
@@ -47,8 +47,11 @@ impl Lockstep {
     }
 
     pub fn begin_entry(&mut self, stamps: Stamps) {
-        self.machine.begin_entry(stamps);
+        let effects = self.machine.begin_entry(stamps);
         self.model.pass_time(self.machine.stamps());
+        self.model
+            .ended
+            .retain(|id| !effects.contains(&Effect::Ended(*id)));
     }
 
     pub fn delete_queue(&mut self, delete: DeleteQueue) {
@@ -206,9 +209,17 @@ impl Lockstep {
 
     fn choices(&self, command: &MessageCommand, outcome: &Outcome) -> Choices {
         let mut choices = stored_by(outcome);
+        if let MessageCommand::PackJobs(packs) = command {
+            let ids = packs.iter().flat_map(|pack| &pack.jobs).map(|(_, id)| *id);
+            let is_packed = |id: &JobId| self.machine.messages().job_record(*id).is_none();
+            choices
+                .packed
+                .extend(ids.filter(|id| self.model.job(*id).is_some()).filter(is_packed));
+        }
         if let MessageCommand::Queue {
             queue,
-            operation: Operation::Receive(_) | Operation::Control(ControlOp::Receive(..)),
+            operation:
+                Operation::Receive(_) | Operation::Control(ControlOp::Receive(..) | ControlOp::ReceiveBy(..)),
             ..
         } = command
             && let Reply::Messages(MessageReply::Received(received)) = &outcome.reply
@@ -242,13 +253,45 @@ impl Lockstep {
         for id in self.model.records.keys() {
             self.compare_record(*id)?;
         }
+        self.compare_listing()?;
         self.compare_workflows()
+    }
+
+    fn compare_listing(&self) -> Result<(), String> {
+        let project = "default".to_owned();
+        let (mut filter, mut listed) = (
+            JobFilter {
+                project,
+                ..JobFilter::default()
+            },
+            Vec::new(),
+        );
+        loop {
+            let (page, end) = self
+                .machine
+                .messages()
+                .list_jobs(&filter, 16, self.model.now.wall);
+            listed.extend(page.into_iter().map(|(key, _)| key));
+            filter.before = end;
+            if end.is_none() {
+                return same("listing", listed, self.model.listing(&filter.project));
+            }
+        }
     }
 
     fn compare_record(&self, id: JobId) -> Result<(), String> {
         let (tables, expected) = (self.machine.messages(), &self.model.records[&id]);
+        if expected.is_packed {
+            let is_found = matches!(
+                tables.locate_job(id, self.model.now.wall),
+                Some(Located::Packed(..))
+            );
+            return same("a packed job is found", is_found, self.model.job(id).is_some());
+        }
         let mut view = tables.job_view(id, self.model.now.wall);
         if let Some(view) = &mut view {
+            let spec = view.record.details.take().map(|details| details.spec);
+            same("what the sender asked for", &spec, &expected.spec)?;
             let lane = value_lane(id.slot());
             let offsets = [view.record.progress.take(), view.record.result.take()];
             let sizes = [expected.progress, expected.result].map(|it| it.map_or(0, |block| block.bytes));
@@ -286,7 +329,7 @@ impl Lockstep {
         same(
             "records",
             tables.record_count(),
-            model.records.len() + model.workflows.len(),
+            model.records.values().filter(|it| !it.is_packed).count() + model.workflows.len(),
         )?;
         same(
             "round needed",

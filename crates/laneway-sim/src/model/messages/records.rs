@@ -3,7 +3,8 @@
 use laneway_core::command::Block;
 use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::internal::MessageAction;
-use laneway_core::internal::jobs::{DeleteRecords, JobEnd, JobId, JobRecord, JobState, RecordKind};
+use laneway_core::internal::controls::REASON_EXPIRED;
+use laneway_core::internal::jobs::{DeleteRecords, JobEnd, JobId, JobRecord, JobSpec, JobState, RecordKind};
 use laneway_core::internal::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
 use laneway_core::messages::{MessageReply, Position, Queue, Rejection, Settle, SettleAction, uuid_v7};
@@ -19,6 +20,8 @@ pub(super) struct Record {
     pub(super) result: Option<Block>,
     /// The purged or deleted queue that had its message. The job ends with the next trim.
     pub(super) unswept: Option<QueueId>,
+    pub(super) spec: Option<JobSpec>,
+    pub(super) is_packed: bool,
 }
 
 impl Record {
@@ -39,10 +42,13 @@ impl Record {
                 result: None,
                 value_bytes: [0; 2],
                 member: None,
+                details: None,
             },
             progress: None,
             result: None,
             unswept: None,
+            spec: None,
+            is_packed: false,
         }
     }
 
@@ -60,7 +66,8 @@ impl Record {
     fn count_attempts(&mut self, message: &Message) {
         if self.row.end.is_none() {
             self.row.attempts += message.receives;
-            let error = message.last_error.as_deref().map(Box::from);
+            let is_news = |error: &&str| self.spec.is_none() || *error == REASON_EXPIRED;
+            let error = message.last_error.as_deref().filter(is_news).map(Box::from);
             self.row.error = error.or_else(|| self.row.error.take());
         }
     }
@@ -71,8 +78,11 @@ impl MessageModel {
         let row = &mut record.row;
         row.keep_seconds = keep_seconds;
         let slot = row.position.expect("a new job has a message").lane.slot();
-        self.records
-            .insert(JobId::of(slot, row.queue, row.message), record);
+        let id = match record.spec.as_ref().and_then(|spec| spec.chosen_id) {
+            Some(chosen) => JobId::of_chosen(&row.project, chosen).in_slot(slot),
+            None => JobId::of(slot, row.queue, row.message),
+        };
+        self.records.insert(id, record);
     }
 
     pub(super) fn job_at(&self, position: Position) -> Option<JobId> {
@@ -108,7 +118,10 @@ impl MessageModel {
         (record.row.position, record.unswept) = (None, None);
         record.row.end.get_or_insert((now, end));
         let has_succeeded = is_first && end == JobEnd::Succeeded;
-        record.row.error.take_if(|_| has_succeeded);
+        record
+            .row
+            .error
+            .take_if(|_| has_succeeded && record.spec.is_none());
         if !matches!(record.phase(), Some(Phase::Succeeded | Phase::Failed)) {
             record.set_phase(match end {
                 _ if has_succeeded => Phase::Succeeded,

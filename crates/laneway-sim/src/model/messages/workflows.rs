@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::MessageId;
-use laneway_core::internal::jobs::{JobEnd, JobId};
+use laneway_core::internal::jobs::{JobEnd, JobId, JobOptions};
 use laneway_core::internal::workflows::{
     Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepPlan, StepState, When, Workflow, WorkflowCommand,
     WorkflowId, WorkflowRefusal, WorkflowReply, WorkflowState,
@@ -53,8 +53,10 @@ fn verdict(step: &StepPlan, steps: &[(StepState, WallTime)]) -> StepState {
 impl MessageModel {
     pub(super) fn run_workflow(&mut self, command: WorkflowCommand) -> MessageReply {
         let reply = match command {
-            WorkflowCommand::Create(new) => self.create(*new),
-            WorkflowCommand::Add(id, receipt, new) => self.add(id, receipt, &new),
+            WorkflowCommand::Create(new) => self.create(*new, &[]),
+            WorkflowCommand::CreateDetailed(new, options) => self.create(*new, &options),
+            WorkflowCommand::Add(id, receipt, new) => self.add(id, receipt, &new, &[]),
+            WorkflowCommand::AddDetailed(id, receipt, new, options) => self.add(id, receipt, &new, &options),
             WorkflowCommand::CancelJob(id) => self.cancel_job(id).map_err(MessageReply::Rejected),
             WorkflowCommand::Cancel(id) => match self.workflow(id).map(|it| it.state) {
                 None => Err(refused(WorkflowRefusal::NotFound)),
@@ -91,7 +93,11 @@ impl MessageModel {
         members
     }
 
-    fn create(&mut self, NewWorkflow { id, plan, jobs }: NewWorkflow) -> Result<WorkflowReply, MessageReply> {
+    fn create(
+        &mut self,
+        NewWorkflow { id, plan, jobs }: NewWorkflow,
+        options: &[JobOptions],
+    ) -> Result<WorkflowReply, MessageReply> {
         if self.workflow(id).is_some() {
             return Ok(WorkflowReply::Created { duplicate: true });
         }
@@ -117,8 +123,8 @@ impl MessageModel {
             jobs: 0,
         };
         self.workflows.insert(id, workflow);
-        for job in &jobs.jobs {
-            self.add_member(id, job);
+        for (at, job) in jobs.jobs.iter().enumerate() {
+            self.add_member(id, job, options.get(at));
         }
         Ok(WorkflowReply::Created { duplicate: false })
     }
@@ -128,6 +134,7 @@ impl MessageModel {
         id: WorkflowId,
         receipt: Receipt,
         new: &NewJobs,
+        options: &[JobOptions],
     ) -> Result<WorkflowReply, MessageReply> {
         let workflow = self
             .workflow(id)
@@ -149,7 +156,11 @@ impl MessageModel {
             return Err(refused(WorkflowRefusal::WrongStep));
         }
         self.check_members(&workflow.plan, new)?;
-        let added = new.jobs.iter().map(|job| self.add_member(id, job));
+        let added = new
+            .jobs
+            .iter()
+            .enumerate()
+            .map(|(at, job)| self.add_member(id, job, options.get(at)));
         Ok(WorkflowReply::Added(added.collect()))
     }
 
@@ -175,7 +186,7 @@ impl MessageModel {
     }
 
     /// Returns the job's id, and whether it is a duplicate.
-    fn add_member(&mut self, id: WorkflowId, job: &NewJob) -> (JobId, bool) {
+    fn add_member(&mut self, id: WorkflowId, job: &NewJob, options: Option<&JobOptions>) -> (JobId, bool) {
         let (queue, now) = (self.queues[&job.queue].clone(), self.now.wall);
         let queues = &mut self.workflow_mut(id).queues;
         if let Err(at) = queues.binary_search(&queue.name) {
@@ -201,6 +212,7 @@ impl MessageModel {
             key: job.key,
             phase: due.map_or(Phase::Held(delay), |_| Phase::Started),
         });
+        record.spec = options.map(|options| options.spec.clone());
         self.keep_job(record, 0);
         (job_id, false)
     }
@@ -234,7 +246,10 @@ impl MessageModel {
     pub(super) fn is_overdue(&self) -> bool {
         let mut workflows = self.workflows.iter();
         workflows.any(|(id, it)| self.has_timed_out(it) || self.workflow(*id).is_none())
-            || self.records.keys().any(|id| self.job(*id).is_none())
+            || self
+                .records
+                .iter()
+                .any(|(id, it)| !it.is_packed && self.job(*id).is_none())
     }
 
     /// Follows every command.

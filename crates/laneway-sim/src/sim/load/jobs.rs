@@ -397,6 +397,7 @@ impl Client {
             unique_key: None,
             missed: Missed::All,
             paused: false,
+            job: None,
         });
         until("changing a schedule", STEP_MAX, async || {
             let definition = definition.clone();

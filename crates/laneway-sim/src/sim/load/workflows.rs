@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join3};
-use laneway_node::internal::jobs::{JobContext, JobId, JobState, JobStatus};
+use laneway_node::internal::jobs::{JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus};
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
 };
@@ -16,7 +16,7 @@ use laneway_node::messages::{
     DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueueRef, ReceiveRequest,
     ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
 };
-use laneway_node::{ErrorClass, RequestError};
+use laneway_node::{ErrorClass, FeatureLevel, RequestError};
 
 use super::client::Client;
 use super::jobs::text;
@@ -295,21 +295,22 @@ impl Run {
 
     /// A job outside workflows, which may be cancelled while it runs.
     async fn run_job(&self, client: &mut Client) -> Checked<JobStatus> {
-        let key = client.request_id();
-        let Accepted { job: id, .. } = until("sending a job", STEP_MAX, async || {
-            let batch = vec![Outgoing {
-                keep_seconds: Some(86_400),
-                ..self.step_job("work").outgoing
-            }];
-            let sent = client
-                .broker
-                .on_queue(&self.queue, Some(&key), async |api, queue, key| {
-                    api.send_outgoing(queue, batch, key).await?.remove(0)
-                });
-            sent.await.map_err(text)
-        })
-        .await?;
-        let id = id.ok_or("a job was sent without an id")?;
+        let (key, mut job) = (client.request_id(), JobRequest::default());
+        let level = client
+            .broker
+            .call(async |node| Ok(node.feature_level()))
+            .await
+            .result;
+        if level.is_ok_and(|level| level >= FeatureLevel::RELEASE_0_5) && client.chance(60) {
+            job.chosen_id = Some(JobId::of_chosen(&key, 0).0);
+            job.retry.attempts_max = Some(1);
+        }
+        // A chosen id alone must keep a retry from running twice.
+        let key = job.chosen_id.is_none().then_some(&*key);
+        let accepted = self.send_job(client, job, key).await?;
+        let (Some(id), Some(reference)) = (accepted.job, accepted.job_ref()) else {
+            return Err("a job was sent without an id".to_owned());
+        };
         if client.chance(40) {
             client.pause(0..=200).await;
             drop(
@@ -318,14 +319,55 @@ impl Run {
                     .await,
             );
         }
-        until("the end of a job", STEP_MAX, async || {
+        let status = until("the end of a job", STEP_MAX, async || {
             let status = client
-                .ask(async move |api| api.job(DEFAULT_PROJECT, id, 2, Box::pin(pending())).await)
+                .ask(async move |api| api.job(DEFAULT_PROJECT, reference, 2, Box::pin(pending())).await)
                 .await?;
             match status.job.record.end {
                 Some(_) => Ok(status),
                 None => Err(format!("{status:?}")),
             }
+        })
+        .await?;
+        if let JobRef::Chosen(_) = reference {
+            let again = self.send_job(client, job, None).await?.sent;
+            let filter = JobFilter {
+                project: DEFAULT_PROJECT.to_owned(),
+                queue: Some(self.queue.clone()),
+                state: Some(status.job.state),
+                ..JobFilter::default()
+            };
+            let page = until("listing jobs", STEP_MAX, async || {
+                let filter = filter.clone();
+                client
+                    .ask(async move |api| api.jobs(filter, &PageRequest::default()).await)
+                    .await
+            })
+            .await?;
+            let is_listed = page.items.iter().any(|it| it.job.id == id);
+            if !(again.duplicate && again.id == accepted.sent.id && is_listed)
+                || status.job.record.attempts > 1
+            {
+                return Err(format!(
+                    "{status:?} was sent again as {again:?}, and listed: {is_listed}"
+                ));
+            }
+            client.broker.shared.count("job with a chosen id");
+        }
+        Ok(status)
+    }
+
+    async fn send_job(&self, client: &mut Client, job: JobRequest, key: Option<&str>) -> Checked<Accepted> {
+        until("sending a job", STEP_MAX, async || {
+            let batch = vec![Outgoing {
+                keep_seconds: Some(86_400),
+                job,
+                ..self.step_job("work").outgoing
+            }];
+            let sent = client.broker.on_queue(&self.queue, key, async |api, queue, key| {
+                api.send_outgoing(queue, batch, key).await?.remove(0)
+            });
+            sent.await.map_err(text)
         })
         .await
     }

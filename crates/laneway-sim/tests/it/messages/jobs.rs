@@ -74,12 +74,15 @@ impl Generator {
                     priority_min: self.pick(&[0, 0, 0, 0, 1, 5]),
                     debt_us: self.pick(&[0, 500_000, 3_000_000]),
                 };
-                ControlOp::Receive(receive, grant)
+                match self.has_workflows {
+                    true => ControlOp::ReceiveBy(receive, Some(grant), "worker".into()),
+                    false => ControlOp::Receive(receive, grant),
+                }
             }
             Operation::Expire(prefixes) => ControlOp::Retention(prefixes),
             Operation::Settle(settle) if self.has_workflows => self.report(settle),
             Operation::Control(ControlOp::Send(send, jobs)) if self.has_workflows => {
-                let keeps = self.keeps(jobs.len());
+                let keeps = self.keeps(&send, &jobs);
                 ControlOp::SendKept(send, jobs, keeps)
             }
             Operation::Import(import) | Operation::ImportUnexpired(import) => {

@@ -63,7 +63,7 @@ impl Generator {
         MessagePart {
             queue,
             acks,
-            keeps: self.keeps(jobs.len()),
+            keeps: self.keeps(&send, &jobs),
             send,
             controls: jobs,
         }

@@ -1,7 +1,7 @@
 //! The generator's commands for job records and workflows.
 
 use laneway_core::command::Block;
-use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::controls::{ControlItem, ControlOp};
 use laneway_core::internal::jobs::*;
 use laneway_core::internal::workflows::*;
 use laneway_core::messages::*;
@@ -19,7 +19,8 @@ impl Generator {
         let mut queue = row.queue_id();
         let operation = match self.rng.random_range(0..100) {
             0..3 => return Some(MessageCommand::DeleteRecords(self.delete_records())),
-            3..30 => return self.workflow_command().map(MessageCommand::Workflow),
+            3..8 => return Some(MessageCommand::PackJobs(vec![self.pack()?])),
+            8..30 => return self.workflow_command().map(MessageCommand::Workflow),
             30..50 => self.receive(),
             50..72 => Operation::Settle(self.finish_attempts(row)?),
             72..84 => Operation::Control(self.release_due(row)),
@@ -61,7 +62,12 @@ impl Generator {
             0..10 => {
                 let plan = self.plan();
                 let jobs = self.new_jobs(plan.steps.len(), None);
-                WorkflowCommand::Create(Box::new(NewWorkflow { id, plan, jobs }))
+                let options = jobs.jobs.iter().map(|_| self.options()).collect();
+                let new = Box::new(NewWorkflow { id, plan, jobs });
+                match self.rng.random() {
+                    true => WorkflowCommand::CreateDetailed(new, options),
+                    false => WorkflowCommand::Create(new),
+                }
             }
             10..17 => self.add_jobs(id)?,
             17 => WorkflowCommand::Cancel(id),
@@ -174,13 +180,56 @@ impl Generator {
         ControlOp::Report(settle, values)
     }
 
-    pub(super) fn keeps(&mut self, count: usize) -> Vec<Option<u32>> {
-        if !self.has_workflows || count > 10 {
-            return vec![None; count];
+    /// One for each item of the send.
+    pub(super) fn keeps(&mut self, send: &SendBatch, items: &[ControlItem]) -> Vec<Keep> {
+        if !self.has_workflows || items.len() > 10 {
+            return vec![Keep::No; items.len()];
         }
-        (0..count)
-            .map(|_| self.pick(&[None, Some(1), Some(5), Some(20)]))
-            .collect()
+        let sizes = send
+            .lanes
+            .iter()
+            .flat_map(|lane| vec![lane.items.len(); lane.items.len()]);
+        let keeps = sizes
+            .zip(items)
+            .map(|(size, item)| match self.pick(&[0, 1, 5, 20]) {
+                0 => Keep::No,
+                seconds if self.rng.random_ratio(1, 3) => Keep::Seconds(seconds),
+                seconds => {
+                    let mut options = self.options();
+                    options.spec.retry.attempts_max = self.pick(&[None, Some(1), Some(2), Some(5)]);
+                    let chosen_id = self.pick(&[None, Some(1), Some(2), Some(3)]);
+                    options.spec.chosen_id = chosen_id.filter(|_| size == 1 && item.unique.is_none());
+                    Keep::Detailed(seconds, Box::new(options))
+                }
+            });
+        keeps.collect()
+    }
+
+    fn options(&mut self) -> JobOptions {
+        let mut spec = JobSpec::default();
+        spec.retry.backoff = self.pick(&[None, Some(RetryPolicy::default())]);
+        JobOptions {
+            spec,
+            arguments: Block::default(),
+        }
+    }
+
+    /// Mostly the oldest jobs that ended like some job, which is what the engine accepts.
+    fn pack(&mut self) -> Option<NewPack> {
+        let tables = self.pair.machine.messages();
+        let ended = self.jobs.iter().filter_map(|id| {
+            let record = tables.job_record(*id)?;
+            let (at, end) = record.end?;
+            Some(((record.queue, id.slot(), record.keep_seconds, end), (at, *id)))
+        });
+        let (kind, _) = ended.clone().choose(&mut self.rng)?;
+        let mut jobs: Vec<_> = ended.filter(|it| it.0 == kind).map(|it| it.1).collect();
+        jobs.sort_unstable();
+        jobs.drain(..usize::from(self.rng.random_ratio(1, 8)));
+        Some(NewPack {
+            jobs,
+            block: Block::default(),
+        })
     }
 
     /// Notes the jobs that exist, and returns the cases that they and their workflows show to be covered.
@@ -194,7 +243,9 @@ impl Generator {
         }
         self.jobs.retain(|id| {
             let Some(JobView { record, .. }) = tables.job_view(*id, now) else {
-                return false;
+                let is_packed = tables.locate_job(*id, now).is_some();
+                seen.extend(is_packed.then(|| "job packed".to_owned()));
+                return is_packed;
             };
             seen.extend(record.end.map(|(_, end)| format!("job {end:?}")));
             seen.extend(record.result.map(|_| "job result".to_owned()));

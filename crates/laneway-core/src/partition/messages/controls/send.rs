@@ -6,6 +6,7 @@ use crate::ids::{MessageId, Offset, QueueId};
 use crate::messages::controls::{
     CONTROLLED_MAX, ControlItem, Controls, MovedKey, OnDuplicate, Once, SCHEDULED_GROUP, SlotKey, id_tag,
 };
+use crate::messages::jobs::Keep;
 use crate::messages::{
     DEDUP_WINDOW_SECONDS, DeliveryState, MessageKey, Position, Rejection, SendBatch, SendItem, SendLane,
     Sent, uuid_v7,
@@ -27,11 +28,11 @@ impl Engine<'_> {
         queue: QueueId,
         send: SendBatch,
         items: &[ControlItem],
-        keeps: &[Option<u32>],
+        keeps: &[Keep],
     ) -> Result<Vec<Sent>, Rejection> {
         self.check_send(queue, &send)?;
         self.check_control_room(queue)?;
-        self.check_record_room(keeps.iter().flatten().count())?;
+        self.check_record_room(keeps.iter().filter(|keep| keep.is_job()).count())?;
         Ok(self.store_controlled(queue, send, items, keeps))
     }
 
@@ -49,7 +50,7 @@ impl Engine<'_> {
         queue: QueueId,
         mut send: SendBatch,
         mut items: &[ControlItem],
-        keeps: &[Option<u32>],
+        keeps: &[Keep],
     ) -> Vec<Sent> {
         let count: usize = send.lanes.iter().map(|lane| lane.items.len()).sum();
         assert_eq!(count, items.len(), "one control item for each item of a send");
@@ -62,7 +63,7 @@ impl Engine<'_> {
                 && item.known.is_none()
             {
                 let item = *item;
-                let sent = self.send_one(queue, lane, row, keeps.first().copied().flatten());
+                let sent = self.send_one(queue, lane, row, keeps.first().unwrap_or(&Keep::No));
                 // The row has the time of the original, which must be recent enough for it to outlast the
                 // retries.
                 if sent.wall.plus_seconds(DEDUP_WINDOW_SECONDS) > self.now.wall {
@@ -91,13 +92,14 @@ impl Engine<'_> {
         mut position: Position,
         items: &[SendItem],
         rows: &[ControlItem],
-        keeps: &[Option<u32>],
+        keeps: &[Keep],
     ) {
-        let all = items.iter().zip(rows).zip(keeps);
-        for ((_, row), keep) in all.filter(|((item, _), _)| item.known.is_none()) {
-            if let Some(seconds) = keep {
-                self.keep_job(position, (self.now.wall, row.seed), *seconds);
-            }
+        let (queue, all) = (
+            self.tables.lanes[&position.lane].queue,
+            items.iter().zip(rows).zip(keeps),
+        );
+        for ((item, row), keep) in all.filter(|((item, _), _)| item.known.is_none()) {
+            self.keep_job(position, &self.new_controls(queue, item, row), row.seed, keep);
             position = position.successor();
         }
     }
@@ -116,14 +118,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Stores the only item of a lane, unless its source or unique key makes it a duplicate.
-    fn send_one(
-        &mut self,
-        queue: QueueId,
-        lane: &mut SendLane,
-        item: &ControlItem,
-        keep: Option<u32>,
-    ) -> Sent {
+    /// Stores the only item of a lane, unless its source, unique key or job's id makes it a duplicate.
+    fn send_one(&mut self, queue: QueueId, lane: &mut SendLane, item: &ControlItem, keep: &Keep) -> Sent {
         let mut row = self.new_controls(queue, &lane.items[0], item);
         let sent = |offset, wall, duplicate| Sent {
             offset,
@@ -135,6 +131,9 @@ impl Engine<'_> {
             .is_some_and(|once| !self.advance_source(queue, lane, once))
         {
             return sent(Offset(0), self.now.wall, true);
+        }
+        if let Some(first_sent) = self.sent_before(queue, lane.slot, keep) {
+            return sent(Offset(0), first_sent, true);
         }
         let holders = row
             .unique
@@ -159,9 +158,7 @@ impl Engine<'_> {
         }
         let position = self.store(queue, lane).expect("the item is new");
         self.add_controls(position, &[row], false);
-        if let Some(seconds) = keep {
-            self.keep_job(position, (row.sent, item.seed), seconds);
-        }
+        self.keep_job(position, &row, item.seed, keep);
         sent(position.offset, row.sent, is_replacement)
     }
 

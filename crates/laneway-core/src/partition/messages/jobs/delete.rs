@@ -24,6 +24,15 @@ fn first_matches(all: impl Iterator<Item = (u128, bool)>, limit: usize) -> (Vec<
     (found, None)
 }
 
+/// Merges two ascending lists.
+fn ascending<T: Ord>(a: impl Iterator<Item = T>, b: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let (mut a, mut b) = (a.peekable(), b.peekable());
+    std::iter::from_fn(move || {
+        let first = a.next_if(|next| b.peek().is_none_or(|other| next < other));
+        first.or_else(|| b.next())
+    })
+}
+
 impl MessageTables {
     /// The ids of up to `limit` matching records, ascending from `from`, and the first id that was not looked
     /// at.
@@ -44,7 +53,14 @@ impl MessageTables {
                         && self.is_deletable(record, filter.age_seconds, now);
                     (id.0, matches)
                 });
-                first_matches(jobs, limit)
+                let packed = self.packed_from(JobId(from)).map(|packed| {
+                    let matches = *packed.pack.project == *project
+                        && queue.is_none_or(|queue| *packed.pack.queue_name == **queue)
+                        && is_old_enough(Some(packed.job.ended), filter.age_seconds, now)
+                        && packed.is_live(now);
+                    (packed.job.id.0, matches)
+                });
+                first_matches(ascending(jobs, packed), limit)
             }
             RecordKind::Workflow => {
                 let workflows = self.workflows.range(WorkflowId(from)..).map(|(id, workflow)| {
@@ -91,6 +107,10 @@ impl Engine<'_> {
         let record = self.tables.records.get(&id);
         if record.is_some_and(|record| self.tables.is_deletable(record, age_seconds, self.now.wall)) {
             self.remove_record(id);
+        } else if let Some(packed) = self.tables.live_packed(id, self.now.wall)
+            && is_old_enough(Some(packed.job.ended), age_seconds, self.now.wall)
+        {
+            self.remove_packed(id);
         }
     }
 

@@ -3,7 +3,8 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::messages::jobs::{JobId, JobRecord};
+use crate::ids::{QueueId, Slot};
+use crate::messages::jobs::{JobEnd, JobId, JobKey, JobPack, JobRecord, PACKED_JOB_BYTES};
 use crate::messages::workflows::{Member, Phase};
 use crate::messages::{MessageKey, Position};
 use crate::partition::LoadError;
@@ -18,10 +19,53 @@ pub(crate) struct JobIndex {
     pub(crate) by_position: BTreeMap<Position, JobId>,
     /// Ended jobs outside workflows.
     pub(crate) expiring: BTreeSet<(WallTime, JobId)>,
-    /// The size of all results and progress.
+    pub(super) groups: BTreeMap<Group, BTreeSet<JobKey>>,
+    /// The numbers of each group's packs, by their first job.
+    pub(super) packs: BTreeMap<Group, BTreeSet<(JobKey, u32)>>,
+    /// The [`tag`] of each packed job, with its pack.
+    pub(super) packed_ids: BTreeSet<(u32, u32)>,
+    pub(super) expiring_packs: BTreeSet<(WallTime, u32)>,
+    /// The size of all values and packs.
     pub(super) value_bytes: u64,
     /// What the records and their values count towards each project's quota.
     pub(super) stored_bytes: BTreeMap<Box<str>, u64>,
+}
+
+/// Records that a listing includes or excludes together, and that may share a pack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Group {
+    queue: QueueId,
+    pub(super) end: Option<JobEnd>,
+    /// The slot and `keep` of records that will not change again. A dead letter may be replayed, and a
+    /// workflow keeps its jobs together.
+    pub(super) packing: Option<(Slot, u32)>,
+}
+
+impl Group {
+    pub(super) fn of(id: JobId, record: &JobRecord) -> Self {
+        let end = record.end.map(|(_, end)| end);
+        let is_final = end.is_some_and(|end| end != JobEnd::DeadLettered)
+            && record.member.is_none()
+            && record.position.is_none();
+        Self {
+            queue: record.queue,
+            end,
+            packing: is_final.then(|| (id.slot(), record.keep_seconds)),
+        }
+    }
+}
+
+/// The first 32 bits of an id.
+pub(super) fn tag(id: JobId) -> u32 {
+    u32::try_from(id.0 >> 96).expect("32 bits are left")
+}
+
+fn set_in_group<T: Ord>(groups: &mut BTreeMap<Group, BTreeSet<T>>, group: Group, item: T, exists: bool) {
+    let items = groups.entry(group).or_default();
+    set_member(items, item, exists);
+    if items.is_empty() {
+        groups.remove(&group);
+    }
 }
 
 pub(crate) fn set_entry<K: Ord>(map: &mut BTreeMap<K, JobId>, key: K, id: JobId, exists: bool) {
@@ -48,6 +92,8 @@ impl Index {
         if let Some(position) = record.position {
             set_entry(&mut self.jobs.by_position, position, id, exists);
         }
+        let key = (record.end.map_or(record.sent, |(ended, _)| ended), id);
+        set_in_group(&mut self.jobs.groups, Group::of(id, record), key, exists);
         if let Some(expires) = record.expires() {
             set_member(&mut self.jobs.expiring, (expires, id), exists);
         }
@@ -62,6 +108,34 @@ impl Index {
 }
 
 impl JobIndex {
+    pub(super) fn set_pack(&mut self, number: u32, pack: &JobPack, exists: bool) {
+        let group = Group {
+            queue: pack.queue,
+            end: Some(pack.end),
+            packing: Some((pack.slot, pack.keep_seconds)),
+        };
+        set_in_group(&mut self.packs, group, (pack.first, number), exists);
+        set_member(
+            &mut self.expiring_packs,
+            (pack.expires(pack.newest), number),
+            exists,
+        );
+        for job in &pack.jobs {
+            set_member(&mut self.packed_ids, (tag(job.id), number), exists);
+        }
+        self.count_packed(pack, pack.jobs.len() as u64, exists);
+    }
+
+    pub(super) fn count_packed(&mut self, pack: &JobPack, jobs: u64, exists: bool) {
+        let bytes = jobs * u64::from(pack.bytes_each);
+        if exists {
+            self.value_bytes += bytes;
+        } else {
+            self.value_bytes -= bytes;
+        }
+        self.count_stored(&pack.project, bytes + jobs * PACKED_JOB_BYTES, exists);
+    }
+
     pub(crate) fn count_stored(&mut self, project: &str, bytes: u64, exists: bool) {
         match self.stored_bytes.get_mut(project) {
             // The usual case needs no copy of the name.
@@ -81,6 +155,9 @@ impl MessageTables {
                 return Err(LoadError::Misfit { key });
             }
             self.index.set_job(*id, record, &self.pages, true);
+        }
+        for (number, pack) in &self.packs {
+            self.index.jobs.set_pack(*number, pack, true);
         }
         let mut steps = Vec::new();
         for (id, workflow) in &self.workflows {

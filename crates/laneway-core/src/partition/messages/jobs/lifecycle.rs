@@ -1,9 +1,9 @@
 //! Keeping a job's record in step with its message.
 
 use crate::command::Block;
-use crate::ids::{MessageId, QueueId};
-use crate::messages::controls::ControlOp;
-use crate::messages::jobs::{JobEnd, JobId, JobRecord, RECORDS_MAX};
+use crate::ids::{MessageId, QueueId, Slot};
+use crate::messages::controls::{ControlOp, Controls};
+use crate::messages::jobs::{JobDetails, JobEnd, JobId, JobOptions, JobRecord, Keep, RECORDS_MAX};
 use crate::messages::workflows::Phase;
 use crate::messages::{
     Delivery, MessageReply, Operation, Position, Rejection, Settle, SettleAction, uuid_v7,
@@ -21,6 +21,7 @@ impl JobEnd {
             | Operation::Expire(_)
             | Operation::Control(
                 ControlOp::Receive(..)
+                | ControlOp::ReceiveBy(..)
                 | ControlOp::Expire
                 | ControlOp::Retention(_)
                 | ControlOp::SettleExpired(_),
@@ -67,24 +68,64 @@ impl Engine<'_> {
             result: None,
             value_bytes: [0; 2],
             member: None,
+            details: None,
         }
     }
 
-    /// Makes a new message a job. A replacement has the id of the message that it replaces, so it starts that
-    /// job again.
-    pub(crate) fn keep_job(&mut self, position: Position, (sent, seed): (WallTime, u128), keep_seconds: u32) {
-        let queue = self.tables.lanes[&position.lane].queue;
-        let record = JobRecord {
+    /// Stores the arguments of a new job, which is ready at `ready`.
+    pub(crate) fn new_details(
+        &mut self,
+        slot: Slot,
+        options: &JobOptions,
+        ready: WallTime,
+    ) -> Box<JobDetails> {
+        Box::new(JobDetails {
+            spec: options.spec.clone(),
+            arguments: self.values().store(slot, options.arguments),
+            argument_bytes: options.arguments.bytes,
+            ready,
+            waited_us: 0,
+            attempts: Vec::new(),
+        })
+    }
+
+    fn chosen_id(&self, queue: QueueId, slot: Slot, keep: &Keep) -> Option<JobId> {
+        let chosen = keep.options()?.spec.chosen_id?;
+        Some(JobId::of_chosen(&self.tables.queues[&queue].queue.project, chosen).in_slot(slot))
+    }
+
+    /// When the job with this chosen id was sent, if it still has its record.
+    pub(crate) fn sent_before(&self, queue: QueueId, slot: Slot, keep: &Keep) -> Option<WallTime> {
+        let (id, now) = (self.chosen_id(queue, slot, keep)?, self.now.wall);
+        let packed = || self.tables.live_packed(id, now).map(|packed| packed.job.sent());
+        self.tables
+            .live_record(id, now)
+            .map(|record| record.sent)
+            .or_else(packed)
+    }
+
+    /// Makes a new message a job, if `keep` says so. A replacement has the id of the message that it
+    /// replaces, so it starts that job again.
+    pub(crate) fn keep_job(&mut self, position: Position, row: &Controls, seed: u128, keep: &Keep) {
+        let Some(keep_seconds) = keep.seconds() else {
+            return;
+        };
+        let (queue, slot) = (self.tables.lanes[&position.lane].queue, position.lane.slot());
+        let mut record = JobRecord {
             keep_seconds,
             position: Some(position),
-            ..self.new_record(queue, sent, seed)
+            ..self.new_record(queue, row.sent, seed)
         };
-        let id = JobId::of(position.lane.slot(), queue, record.message);
+        let chosen = self.chosen_id(queue, slot, keep);
+        let id = chosen.unwrap_or_else(|| JobId::of(slot, queue, record.message));
         match self.tables.records.get(&id).map(|old| old.member) {
             Some(Some(_)) => return,
             Some(None) => self.remove_record(id),
-            None => {}
+            None => self.remove_packed(id),
         }
+        record.details = keep
+            .options()
+            .map(|options| self.new_details(slot, options, row.due));
         self.insert_record(id, record);
     }
 
@@ -103,7 +144,10 @@ impl Engine<'_> {
             if record.end.is_none() {
                 record.end = Some((now, end));
                 record.add_attempts(last.as_ref());
-                record.error.take_if(|_| end == JobEnd::Succeeded);
+                match &mut record.details {
+                    Some(details) => details.end_with_job(now, end),
+                    None => drop(record.error.take_if(|_| end == JobEnd::Succeeded)),
+                }
             }
             if let Some(member) = &mut record.member {
                 member.phase = match member.phase {
@@ -140,8 +184,12 @@ impl Engine<'_> {
     /// Gives a job a message in its own queue again.
     pub(crate) fn resume_job(&mut self, id: Option<JobId>, position: Position) {
         let Some(id) = id else { return };
+        let now = self.now.wall;
         self.edit_record(id, |record| {
             (record.position, record.end) = (Some(position), None);
+            if let Some(details) = &mut record.details {
+                details.ready = now;
+            }
             if let Some(member) = record.member.as_mut().filter(|it| it.phase == Phase::Parked) {
                 member.phase = Phase::Started;
             }

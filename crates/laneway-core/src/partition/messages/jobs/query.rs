@@ -1,12 +1,13 @@
 //! Reading the records of jobs. An expired one counts as missing, whether or not a round has removed it.
 
-use crate::ids::{Offset, QueueId, Slot};
-use crate::messages::Position;
-use crate::messages::jobs::{JobEnd, JobId, JobRecord, JobState, JobView};
+use crate::ids::{Offset, QueueId, SLOTS, Slot};
+use crate::messages::controls::NOT_DUE;
+use crate::messages::jobs::{JobEnd, JobId, JobRecord, JobState, JobView, JobWait, Located};
 use crate::messages::workflows::Phase;
+use crate::messages::{DeliveryState, Position};
 use crate::partition::messages::MessageTables;
 use crate::partition::messages::workflows::started::Activity;
-use crate::time::WallTime;
+use crate::time::{Stamps, WallTime};
 
 #[doc(hidden)]
 impl MessageTables {
@@ -35,10 +36,55 @@ impl MessageTables {
             state,
             record,
             step,
+            wait: None,
         })
     }
 
-    /// The size of the results and progress of all jobs.
+    /// The record as it is stored, unless it is packed.
+    pub fn job_record(&self, id: JobId) -> Option<&JobRecord> {
+        self.records.get(&id).map(|record| &**record)
+    }
+
+    pub fn locate_job(&self, id: JobId, now: WallTime) -> Option<Located> {
+        let packed = || Some(Located::Packed(id, self.live_packed(id, now)?.pack.frame));
+        let view = self.job_view(id, now);
+        view.map(|view| Located::Record(Box::new(view))).or_else(packed)
+    }
+
+    /// A job whose id differs from `like` at most in its slot.
+    pub fn job_in_any_slot(&self, like: JobId, now: WallTime) -> Option<JobId> {
+        let ids = like.in_slot(Slot(0))..=like.in_slot(Slot(SLOTS - 1));
+        let packed = self.packed_like(like).map(|packed| packed.job.id);
+        let mut all = self.records.range(ids.clone()).map(|(id, _)| *id).chain(packed);
+        all.find(|id| ids.contains(id) && self.locate_job(*id, now).is_some())
+    }
+
+    /// `None` unless the job is waiting.
+    pub fn job_wait(&self, job: &JobView, now: Stamps) -> Option<JobWait> {
+        let position = job.record.position.filter(|_| job.state == JobState::Waiting)?;
+        let message = self.record(position)?;
+        match (message.due(), message.state) {
+            _ if self.waits_for_step(position) => Some(JobWait::Step),
+            (Some(NOT_DUE), _) => Some(JobWait::UniqueKey),
+            (Some(due), _) => Some(JobWait::Time(due)),
+            (None, DeliveryState::Delayed(until)) => {
+                let due = WallTime(now.wall.0 + until.0.saturating_sub(now.lease.0));
+                Some(if message.receive_count > 0 {
+                    JobWait::Retry(due)
+                } else {
+                    JobWait::Time(due)
+                })
+            }
+            (None, _) => None,
+        }
+    }
+
+    /// Whether any job still has its message.
+    pub fn has_job_messages(&self) -> bool {
+        !self.index.jobs.by_position.is_empty()
+    }
+
+    /// The size of the values and packs of all jobs.
     pub fn job_value_bytes(&self) -> u64 {
         self.index.jobs.value_bytes
     }
@@ -53,21 +99,23 @@ impl MessageTables {
     }
 
     pub fn has_records(&self) -> bool {
-        self.record_count() > 0
+        self.record_count() > 0 || !self.packs.is_empty()
     }
 }
 
 impl MessageTables {
-    /// The results and progress in the value lanes.
+    /// The frames in the value lanes.
     pub(crate) fn values(&self) -> impl Iterator<Item = (Slot, Offset)> {
-        self.records.iter().flat_map(|(id, record)| {
-            let offsets = [record.progress, record.result].into_iter().flatten();
+        let records = self.records.iter().flat_map(|(id, record)| {
+            let offsets = record.values().into_iter().flatten();
             offsets.map(|offset| (id.slot(), offset))
-        })
+        });
+        records.chain(self.packs.values().map(|pack| (pack.slot, pack.frame)))
     }
 
     /// The job of a message, also of a dead letter.
-    pub(crate) fn job_id(&self, position: Position) -> Option<JobId> {
+    #[doc(hidden)]
+    pub fn job_id(&self, position: Position) -> Option<JobId> {
         self.index.jobs.by_position.get(&position).copied()
     }
 
@@ -95,7 +143,7 @@ impl MessageTables {
         }
     }
 
-    fn job_state(&self, record: &JobRecord, now: WallTime) -> JobState {
+    pub(super) fn job_state(&self, record: &JobRecord, now: WallTime) -> JobState {
         if let Some((_, end)) = record.end {
             return end.state();
         }

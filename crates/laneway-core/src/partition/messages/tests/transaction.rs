@@ -4,6 +4,7 @@ use super::*;
 use crate::command::{Bundle, FinishBundle, PrepareBundle, WithNacks};
 use crate::ids::BundleId;
 use crate::messages::controls::{ControlItem, OnDuplicate};
+use crate::messages::jobs::Keep;
 use crate::parking::MessageAction;
 use crate::reply::BundleEnd;
 use crate::state::{
@@ -44,7 +45,7 @@ fn part(queue: QueueId, sends: usize) -> MessagePart {
             lanes: vec![lane; sends],
         },
         controls: vec![ControlItem::default(); sends],
-        keeps: vec![None; sends],
+        keeps: vec![Keep::No; sends],
     }
 }
 

@@ -1,3 +1,5 @@
+mod details;
+
 use super::*;
 use crate::ids::MessageId;
 use crate::messages::controls::{ControlItem, ControlOp, Due, OnDuplicate, Requeue, RequeueTo, Unchanged};
@@ -88,7 +90,7 @@ impl Driver {
             idempotency: None,
             lanes: vec![lane],
         };
-        let send = ControlOp::SendKept(send, vec![item], vec![Some(KEEP)]);
+        let send = ControlOp::SendKept(send, vec![item], vec![Keep::Seconds(KEEP)]);
         let MessageReply::Sent(sent) = self.run(SOURCE, Operation::Control(send)) else {
             panic!("not sent")
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::steps::decision;
 use crate::messages::controls::{Controls, SCHEDULED_GROUP, id_tag, lane_group};
-use crate::messages::jobs::{JobEnd, JobId, JobRecord};
+use crate::messages::jobs::{JobEnd, JobId, JobOptions, JobRecord};
 use crate::messages::workflows::{
     Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepState, WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX,
     Workflow, WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply, WorkflowState,
@@ -27,8 +27,12 @@ fn reject<T>(rejection: Rejection) -> Checked<T> {
 impl Engine<'_> {
     pub(in crate::partition::messages) fn run_workflow(&mut self, command: WorkflowCommand) -> MessageReply {
         let result = match command {
-            WorkflowCommand::Create(new) => self.create_workflow(*new),
-            WorkflowCommand::Add(id, receipt, new) => self.extend_workflow(id, receipt, &new),
+            WorkflowCommand::Create(new) => self.create_workflow(*new, &[]),
+            WorkflowCommand::CreateDetailed(new, options) => self.create_workflow(*new, &options),
+            WorkflowCommand::Add(id, receipt, new) => self.extend_workflow(id, receipt, &new, &[]),
+            WorkflowCommand::AddDetailed(id, receipt, new, options) => {
+                self.extend_workflow(id, receipt, &new, &options)
+            }
             WorkflowCommand::Cancel(id) => match self.tables.workflow(id, self.now.wall).map(|it| it.state) {
                 None => refuse(WorkflowRefusal::NotFound),
                 Some(WorkflowState::Succeeded) => refuse(WorkflowRefusal::Succeeded),
@@ -43,7 +47,11 @@ impl Engine<'_> {
         result.map_or_else(|reply| reply, MessageReply::Workflow)
     }
 
-    fn create_workflow(&mut self, NewWorkflow { id, plan, jobs }: NewWorkflow) -> Checked<WorkflowReply> {
+    fn create_workflow(
+        &mut self,
+        NewWorkflow { id, plan, jobs }: NewWorkflow,
+        options: &[JobOptions],
+    ) -> Checked<WorkflowReply> {
         let now = self.now.wall;
         if self.tables.workflow(id, now).is_some() {
             return Ok(WorkflowReply::Created { duplicate: true });
@@ -69,12 +77,18 @@ impl Engine<'_> {
             jobs: 0,
         };
         self.insert_workflow(id, workflow);
-        self.store_members(id, &jobs, queues);
+        self.store_members(id, &jobs, options, queues);
         self.decide(id);
         Ok(WorkflowReply::Created { duplicate: false })
     }
 
-    fn extend_workflow(&mut self, id: WorkflowId, receipt: Receipt, new: &NewJobs) -> Checked<WorkflowReply> {
+    fn extend_workflow(
+        &mut self,
+        id: WorkflowId,
+        receipt: Receipt,
+        new: &NewJobs,
+        options: &[JobOptions],
+    ) -> Checked<WorkflowReply> {
         let Some(workflow) = self.tables.workflow(id, self.now.wall) else {
             return refuse(WorkflowRefusal::NotFound);
         };
@@ -98,7 +112,7 @@ impl Engine<'_> {
             return refuse(WorkflowRefusal::WrongStep);
         }
         let queues = self.check_jobs(id, &workflow.plan, new)?;
-        Ok(WorkflowReply::Added(self.store_members(id, new, queues)))
+        Ok(WorkflowReply::Added(self.store_members(id, new, options, queues)))
     }
 
     /// Returns the names of all the workflow's queues with those of these jobs.
@@ -153,16 +167,25 @@ impl Engine<'_> {
             .copied()
     }
 
-    fn store_members(&mut self, id: WorkflowId, new: &NewJobs, queues: Vec<String>) -> Vec<(JobId, bool)> {
+    fn store_members(
+        &mut self,
+        id: WorkflowId,
+        new: &NewJobs,
+        options: &[JobOptions],
+        queues: Vec<String>,
+    ) -> Vec<(JobId, bool)> {
         let mut number = self.tables.workflows[&id].jobs;
         let mut results = Vec::with_capacity(new.jobs.len());
-        for job in &new.jobs {
+        for (at, job) in new.jobs.iter().enumerate() {
             let record = self.new_record(job.queue, self.now.wall, job.seed);
             let own_id = || JobId::of(id.slot(), job.queue, record.message);
             let job_id = self.job_with_key(id, job).unwrap_or_else(own_id);
             let is_duplicate = self.tables.records.contains_key(&job_id);
             if !is_duplicate {
-                let record = self.store_member(id, job, number, record);
+                let mut record = self.store_member(id, job, number, record);
+                record.details = options
+                    .get(at)
+                    .map(|it| self.new_details(id.slot(), it, record.sent));
                 self.insert_record(job_id, record);
                 number += 1;
             }
@@ -220,7 +243,11 @@ impl Engine<'_> {
 
     fn cancel_job(&mut self, id: JobId) -> Checked<WorkflowReply> {
         let Some(record) = self.tables.live_record(id, self.now.wall) else {
-            return refuse(WorkflowRefusal::NotFound);
+            return match self.tables.live_packed(id, self.now.wall).map(|it| it.pack.end) {
+                None => refuse(WorkflowRefusal::NotFound),
+                Some(JobEnd::Succeeded) => refuse(WorkflowRefusal::Succeeded),
+                Some(_) => Ok(WorkflowReply::Cancelled),
+            };
         };
         if matches!(record.end, Some((_, JobEnd::Succeeded))) {
             return refuse(WorkflowRefusal::Succeeded);

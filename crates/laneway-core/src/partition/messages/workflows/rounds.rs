@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::index::{OPEN, Pending};
-use crate::messages::jobs::{JobEnd, JobId};
+use crate::messages::jobs::{JobEnd, JobId, PACK_JOBS_MAX};
 use crate::messages::workflows::{Phase, StepState, WorkflowId};
 use crate::messages::{DeliveryState, MessageKey, Position};
 use crate::partition::messages::Engine;
@@ -23,6 +23,9 @@ impl Engine<'_> {
             } else if let Some(&(_, id)) = jobs.expiring.first().filter(|first| first.0 <= now) {
                 self.remove_record(id);
                 1
+            } else if let Some(number) = self.tables.expired_pack(now) {
+                self.remove_pack(number);
+                budget.min(PACK_JOBS_MAX / 4)
             } else {
                 return;
             };

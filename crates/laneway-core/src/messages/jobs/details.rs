@@ -1,0 +1,136 @@
+//! What feature level 5 adds to a job: its name, arguments, own retries and attempts.
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::Block;
+use crate::ids::Offset;
+use crate::messages::{RetryPolicy, Settings};
+use crate::time::WallTime;
+
+/// Attempts that a record remembers.
+pub const ATTEMPTS_KEPT: usize = 5;
+
+pub const ATTEMPT_ERROR_BYTES_MAX: usize = 256;
+
+/// The error of an attempt whose worker went silent.
+pub const LEASE_EXPIRED: &str = "lease expired";
+
+/// Whether a message is a job, and for how many seconds after its end the record lasts. The first two
+/// variants are stored like the `Option<u32>` that this was.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Keep {
+    No,
+    Seconds(u32),
+    /// Needs feature level 5.
+    Detailed(u32, Box<JobOptions>),
+}
+
+impl Keep {
+    pub fn seconds(&self) -> Option<u32> {
+        match self {
+            Self::No => None,
+            Self::Seconds(seconds) | Self::Detailed(seconds, _) => Some(*seconds),
+        }
+    }
+
+    pub fn is_job(&self) -> bool {
+        self.seconds().is_some()
+    }
+
+    pub fn options(&self) -> Option<&JobOptions> {
+        let Self::Detailed(_, options) = self else {
+            return None;
+        };
+        Some(options)
+    }
+
+    pub fn block_mut(&mut self) -> Option<&mut Block> {
+        let Self::Detailed(_, options) = self else {
+            return None;
+        };
+        Some(&mut options.arguments)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct JobOptions {
+    pub spec: JobSpec,
+    /// One frame with the start of the body, which outlives the message.
+    pub arguments: Block,
+}
+
+/// What the sender says about a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct JobSpec {
+    pub name: Box<str>,
+    /// While a record with this id lasts, a send is a duplicate. Such a job is alone in its `SendLane`.
+    pub chosen_id: Option<u128>,
+    pub retry: JobRetry,
+    /// The body is longer than the arguments that are kept.
+    pub is_truncated: bool,
+}
+
+/// A job's own retry settings, each of which replaces the queue's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct JobRetry {
+    pub attempts_max: Option<u32>,
+    pub backoff: Option<RetryPolicy>,
+}
+
+impl JobRetry {
+    pub(crate) fn is_exhausted(self, queue: &Settings, receive_count: u32) -> bool {
+        let by_queue = || queue.is_exhausted(receive_count);
+        self.attempts_max
+            .map_or_else(by_queue, |max| receive_count >= max)
+    }
+
+    pub(crate) fn delay_after(self, queue: &Settings, receive_count: u32) -> u32 {
+        let policy = self.backoff.or(queue.retry);
+        policy.map_or(0, |policy| policy.delay_after(receive_count))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct JobDetails {
+    pub spec: JobSpec,
+    /// A frame in the slot's value lane.
+    pub arguments: Offset,
+    pub argument_bytes: u32,
+    /// When it last became ready other than for a retry.
+    pub ready: WallTime,
+    /// From then until the attempt that followed.
+    pub waited_us: u64,
+    /// The latest, oldest first.
+    pub attempts: Vec<Attempt>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Attempt {
+    pub number: u32,
+    pub worker: Option<Box<str>>,
+    pub started: WallTime,
+    pub end: Option<(WallTime, AttemptEnd)>,
+}
+
+impl Attempt {
+    /// `None` while it runs.
+    pub fn duration_us(&self) -> Option<u64> {
+        let (ended, _) = self.end.as_ref()?;
+        Some(ended.0.saturating_sub(self.started.0))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum AttemptEnd {
+    Succeeded,
+    Failed(Option<Box<str>>),
+    LeaseExpired,
+    /// The job ended otherwise meanwhile.
+    Interrupted,
+}
+
+/// The start of `text` that fits into `bytes_max`.
+pub fn clipped(text: &str, bytes_max: usize) -> &str {
+    let mut ends = (0..=bytes_max.min(text.len())).rev();
+    ends.find_map(|end| text.get(..end)).unwrap_or_default()
+}

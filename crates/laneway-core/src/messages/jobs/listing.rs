@@ -1,0 +1,31 @@
+//! Finding the records of jobs, whether or not they are packed.
+
+use serde::{Deserialize, Serialize};
+
+use super::{JobId, JobState, JobView};
+use crate::ids::Offset;
+use crate::time::WallTime;
+
+/// A job's place in a listing: the time of its end, or else of its send.
+pub type JobKey = (WallTime, JobId);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobFilter {
+    pub project: String,
+    /// The name of a queue, which need not exist any more.
+    pub queue: Option<String>,
+    pub name: Option<String>,
+    pub state: Option<JobState>,
+    pub since: WallTime,
+    pub before: Option<JobKey>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Located {
+    Record(Box<JobView>),
+    /// In this frame of its slot's value lane.
+    Packed(JobId, Offset),
+}
+
+/// Jobs in descending order, and the place after which there may be more.
+pub type Listed<T> = (Vec<(JobKey, T)>, Option<JobKey>);

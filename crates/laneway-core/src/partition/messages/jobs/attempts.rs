@@ -1,0 +1,149 @@
+//! The attempts of jobs: their history, and the limits that a job sets for itself.
+
+use std::collections::BTreeMap;
+
+use crate::ids::{LaneId, QueueId};
+use crate::messages::jobs::{
+    ATTEMPT_ERROR_BYTES_MAX, ATTEMPTS_KEPT, Attempt, AttemptEnd, JobDetails, JobEnd, JobRetry, LEASE_EXPIRED,
+    clipped,
+};
+use crate::messages::{DeliveryState, Leased, Position, Queue};
+use crate::partition::history::Ending;
+use crate::partition::messages::{Engine, MessageTables};
+use crate::time::WallTime;
+
+/// The retry settings of those among some messages that have their own.
+#[derive(Default)]
+pub(crate) struct OwnRetries(BTreeMap<Position, JobRetry>);
+
+impl OwnRetries {
+    pub(crate) fn of(&self, position: Position) -> JobRetry {
+        self.0.get(&position).copied().unwrap_or_default()
+    }
+}
+
+impl MessageTables {
+    /// If not, the lane's messages skip all work for jobs.
+    pub(crate) fn has_jobs_in(&self, lane: LaneId) -> bool {
+        let positions = Position::start_of(lane)..=Position::end_of(lane);
+        self.index.jobs.by_position.range(positions).next().is_some()
+    }
+
+    pub(crate) fn own_retry(&self, queue: QueueId, position: Position) -> JobRetry {
+        let spec = self
+            .job_id_at(queue, position)
+            .and_then(|id| self.records[&id].spec());
+        spec.map(|spec| spec.retry).unwrap_or_default()
+    }
+
+    /// The positions are in `lane`.
+    pub(crate) fn own_retries(
+        &self,
+        queue: QueueId,
+        lane: LaneId,
+        positions: impl Iterator<Item = Position>,
+    ) -> OwnRetries {
+        if !self.has_jobs_in(lane) {
+            return OwnRetries::default();
+        }
+        let all = positions.map(|position| (position, self.own_retry(queue, position)));
+        OwnRetries(all.filter(|(_, retry)| *retry != JobRetry::default()).collect())
+    }
+}
+
+impl JobDetails {
+    fn start_attempt(&mut self, worker: Option<&str>, now: WallTime) {
+        let last = self.attempts.last();
+        if last.is_none_or(|last| last.started < self.ready) {
+            self.waited_us = now.0.saturating_sub(self.ready.0);
+        }
+        let number = last.map_or(1, |last| last.number.saturating_add(1));
+        if self.attempts.len() >= ATTEMPTS_KEPT {
+            self.attempts.remove(0);
+        }
+        self.attempts.reserve_exact(1);
+        self.attempts.push(Attempt {
+            number,
+            worker: worker.map(Into::into),
+            started: now,
+            end: None,
+        });
+    }
+
+    /// A lenient ack succeeds after its attempt has failed.
+    pub(super) fn end_with_job(&mut self, now: WallTime, end: JobEnd) {
+        let Some(last) = self.attempts.last_mut() else {
+            return;
+        };
+        if end == JobEnd::Succeeded {
+            last.end = Some((now, AttemptEnd::Succeeded));
+        }
+        last.end.get_or_insert((now, AttemptEnd::Interrupted));
+    }
+}
+
+impl Engine<'_> {
+    /// The messages are of one lane.
+    pub(crate) fn start_attempts(&mut self, queue: QueueId, leased: &[Leased], worker: Option<&str>) {
+        let mut positions = leased.iter().map(|leased| leased.receipt.position).peekable();
+        if positions
+            .peek()
+            .is_some_and(|first| self.tables.has_jobs_in(first.lane))
+        {
+            let now = self.now.wall;
+            for position in positions {
+                if let Some(id) = self.tables.job_id_at(queue, position) {
+                    self.edit_details(id, |details| details.start_attempt(worker, now));
+                }
+            }
+        }
+    }
+
+    /// A released delivery was no attempt.
+    pub(crate) fn undo_attempt(&mut self, queue: QueueId, position: Position) {
+        if let Some(id) = self.tables.job_id_at(queue, position) {
+            self.edit_details(id, |details| drop(details.attempts.pop()));
+        }
+    }
+
+    pub(in crate::partition::messages) fn fail_attempt(
+        &mut self,
+        queue: QueueId,
+        at: Position,
+        how: Ending<'_>,
+    ) {
+        let id = self.tables.job_id_at(queue, at);
+        let Some(id) = id.filter(|id| self.tables.records[id].details.is_some()) else {
+            return;
+        };
+        let (error, end) = match how {
+            Ending::Expired => (Some(LEASE_EXPIRED), AttemptEnd::LeaseExpired),
+            Ending::Reported(_, error) => {
+                let short = error.map(|error| clipped(error, ATTEMPT_ERROR_BYTES_MAX).into());
+                (error, AttemptEnd::Failed(short))
+            }
+        };
+        let now = self.now.wall;
+        self.edit_record(id, |record| {
+            if let Some(error) = error {
+                record.error = Some(error.into());
+            }
+            if let Some(last) = record.details.as_mut().and_then(|it| it.attempts.last_mut()) {
+                last.end = Some((now, end));
+            }
+        });
+    }
+
+    /// Deletes the jobs that have used their own attempts, if the queue has no place for them.
+    pub(crate) fn drop_exhausted(&mut self, queue: &Queue, own: &OwnRetries) {
+        if own.0.is_empty() || queue.settings.dead_letter.is_some() || queue.parks() {
+            return;
+        }
+        let is_exhausted =
+            |at: &Position| self.tables.state_at(queue.queue_id(), *at) == Some(DeliveryState::Exhausted);
+        let positions: Vec<_> = own.0.keys().copied().filter(is_exhausted).collect();
+        let job_end = std::mem::replace(&mut self.job_end, JobEnd::Exhausted);
+        self.edit_messages(&positions, |_, record| record.state = DeliveryState::Done);
+        self.job_end = job_end;
+    }
+}

@@ -1,0 +1,187 @@
+//! Packing finished records, and finding and removing the packed ones.
+//!
+//! **Invariant.** A pack takes the oldest records of its [`Group`], which ended before the present entry. So
+//! the packs of a group do not overlap, and a listing reads them one after another.
+
+use super::index::{Group, tag};
+use crate::ids::{Offset, Slot};
+use crate::messages::MessageKey;
+use crate::messages::jobs::{JobId, JobKey, JobPack, NewPack, PACK_JOBS_MAX, PackedJob};
+use crate::partition::messages::{Engine, MessageTables};
+use crate::time::WallTime;
+
+/// Whoever awaits a result reads it before it is packed.
+const AGE_SECONDS_MIN: u64 = 2;
+
+/// So many records are packed at once. After `PATIENCE_SECONDS`, fewer are.
+const JOBS_ENOUGH: usize = 64;
+const JOBS_MIN: usize = 8;
+const PATIENCE_SECONDS: u64 = 600;
+
+/// A packed job with its pack.
+#[derive(Clone, Copy)]
+pub(crate) struct Packed<'a> {
+    number: u32,
+    pub(crate) pack: &'a JobPack,
+    pub(crate) job: PackedJob,
+}
+
+impl Packed<'_> {
+    pub(super) fn is_live(self, now: WallTime) -> bool {
+        now < self.pack.expires(self.job.ended)
+    }
+}
+
+#[doc(hidden)]
+impl MessageTables {
+    /// The jobs of each pack that is worth making now.
+    pub fn packs_due(&self, now: WallTime) -> impl Iterator<Item = Vec<JobKey>> {
+        let groups = self.index.jobs.groups.iter();
+        groups.filter_map(move |(group, keys)| {
+            let (_, keep_seconds) = group.packing?;
+            let (oldest, _) = keys.first()?;
+            let is_patient = now < oldest.plus_seconds(PATIENCE_SECONDS);
+            let wanted = if is_patient { JOBS_ENOUGH } else { JOBS_MIN };
+            // A round is about to remove an expired one, and the pack would then be refused.
+            if keys.len() < wanted || oldest.plus_seconds(keep_seconds.into()) <= now {
+                return None;
+            }
+            let aged = keys
+                .iter()
+                .take_while(|(ended, _)| ended.plus_seconds(AGE_SECONDS_MIN) <= now);
+            Some(aged.take(PACK_JOBS_MAX).copied().collect::<Vec<_>>()).filter(|jobs| jobs.len() >= wanted)
+        })
+    }
+
+    /// Whether a `Trim` would remove a pack.
+    pub fn has_expired_pack(&self, now: WallTime) -> bool {
+        self.expired_pack(now).is_some()
+    }
+
+    pub fn packed_jobs(&self) -> usize {
+        self.packs.values().map(|pack| pack.jobs.len()).sum()
+    }
+}
+
+impl MessageTables {
+    pub(crate) fn pack_slot(&self, number: u32) -> Slot {
+        self.packs[&number].slot
+    }
+
+    pub(crate) fn expired_pack(&self, now: WallTime) -> Option<u32> {
+        let &(expires, number) = self.index.jobs.expiring_packs.first()?;
+        (expires <= now).then_some(number)
+    }
+
+    /// The packed jobs whose ids begin like this one, also the expired ones.
+    pub(super) fn packed_like(&self, id: JobId) -> impl Iterator<Item = Packed<'_>> {
+        let numbers = self
+            .index
+            .jobs
+            .packed_ids
+            .range((tag(id), 0)..=(tag(id), u32::MAX));
+        numbers.flat_map(move |&(_, number)| {
+            let pack = &*self.packs[&number];
+            let jobs = pack.jobs.iter().filter(move |job| tag(job.id) == tag(id));
+            jobs.map(move |&job| Packed { number, pack, job })
+        })
+    }
+
+    pub(crate) fn live_packed(&self, id: JobId, now: WallTime) -> Option<Packed<'_>> {
+        self.packed_like(id).find(|it| it.job.id == id && it.is_live(now))
+    }
+
+    /// Ascending by id.
+    pub(super) fn packed_from(&self, from: JobId) -> impl Iterator<Item = Packed<'_>> {
+        let ids = &self.index.jobs.packed_ids;
+        let next = move |first: u32| ids.range((first, 0)..).next().map(|(tag, _)| *tag);
+        let tags = std::iter::successors(next(tag(from)), move |tag| next(tag.checked_add(1)?));
+        tags.flat_map(move |tag| {
+            let like = self.packed_like(JobId(u128::from(tag) << 96));
+            let mut jobs: Vec<_> = like.filter(|it| it.job.id >= from).collect();
+            jobs.sort_unstable_by_key(|it| it.job.id);
+            jobs
+        })
+    }
+
+    /// The pack of these records without its frame, unless they have changed since the leader read them.
+    fn new_pack(&self, new: &NewPack, now: WallTime) -> Option<JobPack> {
+        let (&first, &(newest, _)) = new.jobs.first().zip(new.jobs.last())?;
+        let record = self.records.get(&first.1)?;
+        let group = Group::of(first.1, record);
+        let (end, (slot, keep_seconds)) = group.end.zip(group.packing)?;
+        let oldest = self.index.jobs.groups[&group].iter().take(new.jobs.len());
+        if newest >= now || !oldest.eq(&new.jobs) {
+            return None;
+        }
+        let packed = |key: &JobKey| {
+            let record = &self.records[&key.1];
+            PackedJob::new(*key, record.sent, record.name())
+        };
+        Some(JobPack {
+            slot,
+            queue: record.queue,
+            project: record.project.clone(),
+            queue_name: record.queue_name.clone(),
+            keep_seconds,
+            end,
+            frame: Offset(0),
+            bytes_each: new.block.bytes.div_ceil(u32::try_from(new.jobs.len()).ok()?),
+            first,
+            newest,
+            jobs: new.jobs.iter().map(packed).collect(),
+        })
+    }
+}
+
+impl Engine<'_> {
+    pub(crate) fn pack_jobs(&mut self, new: &NewPack) {
+        let Some(mut pack) = self.tables.new_pack(new, self.now.wall) else {
+            return;
+        };
+        new.jobs.iter().for_each(|(_, id)| self.remove_record(*id));
+        pack.frame = self.values().store(pack.slot, new.block);
+        // A counter would have to be shared by the halves of a split.
+        let mut number = tag(pack.first.1);
+        while self.tables.packs.contains_key(&number) {
+            number = number.wrapping_add(1);
+        }
+        self.touch(MessageKey::JobPack(number));
+        self.tables.index.jobs.set_pack(number, &pack, true);
+        self.tables.packs.insert(number, Box::new(pack));
+    }
+
+    pub(crate) fn remove_pack(&mut self, number: u32) {
+        let pack = &self.tables.packs[&number];
+        let (slot, frame) = (pack.slot, pack.frame);
+        self.tables.index.jobs.set_pack(number, pack, false);
+        self.values().release(slot, frame);
+        self.remove_row(MessageKey::JobPack(number));
+    }
+
+    /// Does nothing unless the job is packed.
+    pub(super) fn remove_packed(&mut self, id: JobId) {
+        let Some(number) = self
+            .tables
+            .packed_like(id)
+            .find(|it| it.job.id == id)
+            .map(|it| it.number)
+        else {
+            return;
+        };
+        if self.tables.packs[&number].jobs.len() == 1 {
+            return self.remove_pack(number);
+        }
+        self.touch(MessageKey::JobPack(number));
+        let pack = self.tables.packs.get_mut(&number).expect("it was found above");
+        pack.jobs.retain(|job| job.id != id);
+        if pack.jobs.len() * 2 < pack.jobs.capacity() {
+            pack.jobs.shrink_to_fit();
+        }
+        let index = &mut self.tables.index.jobs;
+        index.count_packed(pack, 1, false);
+        if pack.jobs.iter().all(|job| tag(job.id) != tag(id)) {
+            index.packed_ids.remove(&(tag(id), number));
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! A job's id in place of its message's.
+
+use laneway_node::ErrorClass;
+use laneway_node::internal::jobs::JobRef;
+use laneway_node::messages::MessageId;
+
+use crate::error::ApiError;
+use crate::queues::call::Call;
+
+/// The id of a message or of a job. A UUID may be either.
+#[derive(Clone, Copy)]
+pub(crate) struct AnyId {
+    message: Option<MessageId>,
+    job: Option<JobRef>,
+}
+
+impl AnyId {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (message, job) = (text.trim().parse().ok(), text.trim().parse().ok());
+        (message.is_some() || job.is_some()).then_some(Self { message, job })
+    }
+
+    /// Tries it as a message's id, and then as a job's. `find` decides what the caller may see.
+    pub(crate) async fn find<T, F>(
+        self,
+        call: &Call,
+        find: impl Fn(MessageId) -> F,
+    ) -> Result<Option<T>, ApiError>
+    where
+        F: Future<Output = Result<Option<T>, ApiError>>,
+    {
+        if let Some(id) = self.message
+            && let Some(found) = find(id).await?
+        {
+            return Ok(Some(found));
+        }
+        let Some(job) = self.job else { return Ok(None) };
+        let (project, never) = (call.caller().project(), Box::pin(std::future::pending()));
+        match call.messages().job(project, job, 0, never).await {
+            Ok(status) => find(status.job.record.message).await,
+            // Below feature level 4 there are no jobs.
+            Err(error) if matches!(error.class, ErrorClass::NotFound | ErrorClass::Conflict) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

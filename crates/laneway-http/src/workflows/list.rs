@@ -1,0 +1,84 @@
+//! Listing jobs, and their figures by name.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use laneway_node::internal::jobs::{JobFilter, Times, WINDOW_SECONDS};
+use laneway_node::messages::WallTime;
+use laneway_wire::input::duration;
+use laneway_wire::workflows as wire;
+
+use super::{params, view};
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::names::quoted;
+use crate::queues::call::Call;
+use crate::{json, stamp};
+
+const PARAMETERS: &[&str] = &["queue", "name", "state", "since", "limit", "cursor"];
+
+pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, PARAMETERS).await?;
+    let filter = JobFilter {
+        project: call.caller().project().to_owned(),
+        queue: params::queue_name(&call).await?,
+        name: call.query.text("name").map(str::to_owned),
+        state: params::state(&call, &view::JOB_STATES, view::job_state)?,
+        since: since(&call)?,
+        before: None,
+    };
+    let page = call.messages().jobs(filter, &call.page()?).await?;
+    let jobs = page.items.into_iter();
+    let readable = jobs.filter(|status| call.caller().can_access(&status.job.record.queue_name));
+    let mut body = wire::JobPage::default();
+    (body.jobs, body.next_cursor) = (readable.map(view::job).collect(), page.next_cursor);
+    Ok(json::response(StatusCode::OK, &body))
+}
+
+fn since(call: &Call) -> Result<WallTime, ApiError> {
+    let Some(text) = call.query.text("since") else {
+        return Ok(WallTime(0));
+    };
+    let ago = || {
+        let seconds = u64::try_from(duration(text, Duration::from_secs(1))?).ok()?;
+        Some(WallTime(
+            call.messages()
+                .now()
+                .0
+                .saturating_sub(seconds.saturating_mul(1_000_000)),
+        ))
+    };
+    ago().or_else(|| stamp::parse(text)).ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "since must be an RFC 3339 time or an age such as 1h, not {}",
+            quoted(text)
+        ))
+    })
+}
+
+pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let queue = Box::pin(call.messages().resolve(&call.queue().await?)).await?;
+    let (names, missing_nodes) = call.messages().job_names(queue.queue_id()).await?;
+    let mut body = wire::JobNames::default();
+    (body.window_seconds, body.missing_nodes) = (WINDOW_SECONDS, missing_nodes);
+    for (name, tally) in names {
+        let mut shown = wire::JobNameStats::default();
+        [shown.succeeded, shown.failed, shown.cancelled, shown.skipped] = tally.counts;
+        (shown.waiting, shown.running) = (percentiles(&tally.waiting), percentiles(&tally.running));
+        shown.name = name;
+        body.names.push(shown);
+    }
+    Ok(json::response(StatusCode::OK, &body))
+}
+
+fn percentiles(times: &Times) -> Option<wire::Percentiles> {
+    let mut shown = wire::Percentiles::default();
+    (shown.median, shown.p95) = (
+        times.percentile(50)?.as_secs_f64(),
+        times.percentile(95)?.as_secs_f64(),
+    );
+    Some(shown)
+}

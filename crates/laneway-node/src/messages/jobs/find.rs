@@ -1,0 +1,93 @@
+//! Finding a job by a chosen id in any slot, or by its message. Both need feature level 5.
+
+use laneway_core::ids::PartitionId;
+use laneway_core::internal::jobs::{JobId, JobRef};
+use laneway_core::messages::Position;
+use laneway_raft::FeatureLevel;
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+
+use super::records::Response;
+use super::request::name_in;
+use crate::api::RequestError;
+use crate::messages::Messages;
+use crate::messages::leader::Leader;
+use crate::routing::AtLeader;
+
+/// The job that a message or dead letter is.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct JobLabel {
+    /// `None` without a record.
+    pub id: Option<JobRef>,
+    pub name: Option<String>,
+}
+
+impl Messages {
+    /// A job's group or queue may have decided its slot.
+    pub(super) async fn find_chosen(
+        &self,
+        project: &str,
+        chosen: u128,
+    ) -> Result<Option<JobId>, RequestError> {
+        if !self.router.has_level(FeatureLevel::RELEASE_0_5).await? {
+            return Ok(None);
+        }
+        let found = self.router.ask_all(FindChosen(JobId::of_chosen(project, chosen)));
+        Ok(found.await?.into_iter().flatten().next())
+    }
+
+    /// The caller has found the message, and may read it. Empty below feature level 5.
+    #[doc(hidden)]
+    pub fn job_label(&self, message: Position) -> Response<'_, JobLabel> {
+        Box::pin(async move {
+            if !self.has_details() {
+                return Ok(JobLabel::default());
+            }
+            self.router.at_slot(message.lane.slot(), ReadLabel(message)).await
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct FindChosen(JobId);
+
+impl AtLeader for FindChosen {
+    const WRITES: bool = false;
+    type Answer = Option<JobId>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        let found = partition.look_linear(move |running| {
+            running
+                .machine
+                .messages()
+                .job_in_any_slot(self.0, running.now().wall)
+        });
+        found.await
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadLabel(Position);
+
+impl AtLeader for ReadLabel {
+    const WRITES: bool = false;
+    type Answer = JobLabel;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<JobLabel, RequestError> {
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        let job = leader.query(move |tables, now| tables.job_view(tables.job_id(self.0)?, now.wall));
+        let job = job.await?;
+        let name = match job.as_ref().and_then(|job| job.record.spec()) {
+            Some(spec) => Some(spec.name.to_string()),
+            None => {
+                let stored = leader.read(vec![self.0], u64::MAX).await?.pop().flatten();
+                stored.and_then(|stored| name_in(&stored.envelope.attributes).map(str::to_owned))
+            }
+        };
+        Ok(JobLabel {
+            id: job.map(|job| job.reference()),
+            name: name.filter(|name| !name.is_empty()),
+        })
+    }
+}

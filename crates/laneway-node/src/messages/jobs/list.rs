@@ -1,0 +1,120 @@
+//! Listing jobs across all partitions, newest first. Needs feature level 5.
+
+use std::cmp::Reverse;
+
+use laneway_core::ids::PartitionId;
+use laneway_core::internal::jobs::{JobFilter, JobKey, Listed, Located};
+use laneway_raft::FeatureLevel;
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+
+use super::errors::failed;
+use super::records::{FullJob, JobStatus, Response};
+use crate::api::RequestError;
+use crate::budget;
+use crate::messages::leader::Leader;
+use crate::messages::{Error, Messages, Page, PageRequest, WallTime, validate};
+use crate::routing::AtLeader;
+
+/// Room for a job without its values, with a long error.
+const LISTED_JOB_BYTES: u64 = 8 << 10;
+
+#[doc(hidden)]
+impl Messages {
+    /// Jobs without their values. A page may be short or empty and still have a cursor.
+    pub fn jobs<'a>(&'a self, mut filter: JobFilter, page: &'a PageRequest) -> Response<'a, Page<JobStatus>> {
+        Box::pin(async move {
+            let cursor: Option<String> = validate::page(page).map_err(failed)?;
+            let parse = |text: String| parse_cursor(&text).ok_or_else(|| failed(Error::invalid_cursor()));
+            filter.before = cursor.map(parse).transpose()?;
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_5, "listing jobs")
+                .await?;
+            let limit = page.limit as usize;
+            let grant = budget::reserve_exactly(LISTED_JOB_BYTES * u64::from(page.limit)).await?;
+            let (jobs, end) = merge(self.router.ask_all(ListJobs(filter, limit)).await?, limit);
+            let items: Vec<JobStatus> = jobs.into_iter().map(|(_, job)| job.into()).collect();
+            grant.keep(items.iter().map(JobStatus::bytes).sum());
+            let next_cursor = end.map(|(time, id)| format!("{}.{id}", time.0));
+            Ok(Page { items, next_cursor })
+        })
+    }
+}
+
+fn parse_cursor(text: &str) -> Option<JobKey> {
+    let (time, id) = text.split_once('.')?;
+    Some((WallTime(time.parse().ok()?), id.parse().ok()?))
+}
+
+/// The partitions' lists are all complete only down to the latest of their ends.
+fn merge<T>(lists: Vec<Listed<T>>, limit: usize) -> Listed<T> {
+    let mut end = lists.iter().filter_map(|(_, end)| *end).max();
+    let all = lists.into_iter().flat_map(|(jobs, _)| jobs);
+    let mut all: Vec<_> = all.filter(|(key, _)| Some(*key) >= end).collect();
+    all.sort_unstable_by_key(|(key, _)| Reverse(*key));
+    if all.len() > limit {
+        all.truncate(limit);
+        end = all.last().map(|(key, _)| *key);
+    }
+    (all, end)
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListJobs(JobFilter, usize);
+
+impl AtLeader for ListJobs {
+    const WRITES: bool = false;
+    type Answer = Listed<FullJob>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        leader.sync().await?;
+        let name = self.0.name.clone();
+        let listed = leader.query(move |tables, now| {
+            let (mut jobs, end) = tables.list_jobs(&self.0, self.1, now.wall);
+            for (_, located) in &mut jobs {
+                if let Located::Record(job) = located {
+                    job.wait = tables.job_wait(job, now);
+                }
+            }
+            (jobs, end)
+        });
+        let (jobs, end) = listed.await?;
+        let packed = jobs.iter().filter_map(|(_, located)| match located {
+            Located::Packed(id, frame) => Some((*id, *frame)),
+            Located::Record(_) => None,
+        });
+        let mut packed = leader.unpack(packed.collect(), false).await?;
+        let jobs = jobs.into_iter().filter_map(|(key, located)| {
+            let status = match located {
+                Located::Record(job) => JobStatus::without_values(*job),
+                Located::Packed(id, _) => packed.remove(&id)?,
+            };
+            let matches = name.as_ref().is_none_or(|name| name == status.job.record.name());
+            matches.then(|| (key, status.into()))
+        });
+        Ok((jobs.collect(), end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use laneway_core::internal::jobs::JobId;
+
+    use super::*;
+
+    #[test]
+    fn a_page_ends_where_the_first_partition_stopped() {
+        let key = |time| (WallTime(time), JobId(0));
+        let list = |times: &[u64], end: Option<u64>| -> Listed<()> {
+            (times.iter().map(|time| (key(*time), ())).collect(), end.map(key))
+        };
+        let lists = || vec![list(&[9, 4], None), list(&[8], Some(5)), list(&[7, 3], Some(3))];
+        assert_eq!(merge(lists(), 5), list(&[9, 8, 7], Some(5)));
+        assert_eq!(merge(lists(), 2), list(&[9, 8], Some(8)));
+        assert_eq!(
+            merge(vec![list(&[2], None), list(&[1], None)], 2),
+            list(&[2, 1], None)
+        );
+    }
+}

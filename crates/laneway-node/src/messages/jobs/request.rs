@@ -1,0 +1,114 @@
+//! What a sender asks of a job beside `keep`, and what the job's record takes from its message.
+
+use laneway_core::internal::jobs::{JobOptions, JobRetry, JobSpec, clipped};
+use laneway_raft::FeatureLevel;
+use laneway_storage::codec;
+use serde::Serialize;
+
+use crate::api::RequestError;
+use crate::messages::payloads::write_block;
+use crate::messages::send::Outgoing;
+use crate::messages::{Attribute, Error, Messages, Queue, validate};
+
+/// The attribute that holds a job's name.
+pub const NAME_ATTRIBUTE: &str = "job";
+
+const NAME_BYTES_MAX: usize = 128;
+pub(super) const ARGUMENT_BYTES_MAX: usize = 4 << 10;
+
+/// The fields that need feature level 5.
+pub(crate) const FIELDS: &str = "jobId, maxAttempts or backoff";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct JobRequest {
+    /// A UUID, which is the job's id and makes a repeat a duplicate.
+    pub chosen_id: Option<u128>,
+    pub retry: JobRetry,
+}
+
+impl JobRequest {
+    pub(crate) fn is_set(&self) -> bool {
+        *self != Self::default()
+    }
+}
+
+/// A job's options, before its arguments have their place in a blob.
+pub(crate) struct Described {
+    spec: JobSpec,
+    /// As they are stored.
+    pub(crate) arguments: Vec<u8>,
+}
+
+impl Described {
+    pub(crate) fn write(&self, blob: &mut Vec<u8>) -> JobOptions {
+        JobOptions {
+            spec: self.spec.clone(),
+            arguments: write_block(blob, |blob| {
+                codec::push_frame(blob, "", None, None, &self.arguments)
+            }),
+        }
+    }
+}
+
+pub(crate) fn name_in(attributes: &[Attribute]) -> Option<&str> {
+    let name = attributes.iter().find(|it| it.name == NAME_ATTRIBUTE)?;
+    Some(clipped(str::from_utf8(&name.value).ok()?, NAME_BYTES_MAX))
+}
+
+pub(crate) fn check(
+    Outgoing {
+        message,
+        controls,
+        job,
+        ..
+    }: &Outgoing,
+) -> Result<(), Error> {
+    validate::range("maxAttempts", job.retry.attempts_max, 1..=1_000)?;
+    if let Some(backoff) = job.retry.backoff {
+        validate::retry(["backoff.delay", "backoff.maxDelay"], backoff)?;
+    }
+    // A duplicate by another key would leave the id without a record.
+    if job.chosen_id.is_some() && (controls.unique.is_some() || message.dedup_id.is_some()) {
+        return Err(Error::invalid(
+            "jobId cannot be combined with uniqueKey or dedupId",
+        ));
+    }
+    Ok(())
+}
+
+impl Messages {
+    /// Rejects a request below the feature level that its fields need.
+    #[doc(hidden)]
+    pub async fn require_job_fields(&self, job: JobRequest) -> Result<(), RequestError> {
+        if job.is_set() {
+            Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_5, FIELDS)).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether new records have details, as far as this node knows.
+    pub(crate) fn has_details(&self) -> bool {
+        self.router.feature_level() >= FeatureLevel::RELEASE_0_5
+    }
+
+    pub(crate) fn describe(&self, queue: &Queue, outgoing: &Outgoing) -> Result<Described, RequestError> {
+        let Outgoing {
+            message,
+            controls,
+            job,
+            ..
+        } = outgoing;
+        let start = &message.body[..message.body.len().min(ARGUMENT_BYTES_MAX)];
+        let encrypts = controls.encrypts || queue.is_encrypted();
+        let sealed = self.keyring.seal_body(&queue.name, start, encrypts)?;
+        Ok(Described {
+            spec: JobSpec {
+                name: name_in(&message.attributes).unwrap_or_default().into(),
+                chosen_id: job.chosen_id,
+                retry: job.retry,
+                is_truncated: start.len() < message.body.len(),
+            },
+            arguments: sealed.unwrap_or_else(|| start.to_vec()),
+        })
+    }
+}

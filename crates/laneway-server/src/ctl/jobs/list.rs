@@ -1,0 +1,84 @@
+//! `laneway ctl job list` and `laneway ctl job names`
+
+use anyhow::Result;
+use clap::Args;
+use laneway_client::wire::workflows::{JobNames, JobPage, JobState, Percentiles};
+use laneway_client::{Client, JobQuery};
+
+use super::{Paging, more};
+use crate::ctl::shown;
+use crate::ctl::table::Table;
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Only those of this queue, which may have been deleted.
+    #[arg(long, value_name = "NAME")]
+    queue: Option<String>,
+    /// Only those with this name.
+    #[arg(long)]
+    name: Option<String>,
+    /// Only those that are waiting, ready, running, succeeded, failed, cancelled or skipped.
+    #[arg(long)]
+    state: Option<JobState>,
+    /// Only those that ended, or else were sent, within an age such as 24h or since an RFC 3339 time.
+    #[arg(long, value_name = "WHEN")]
+    since: Option<String>,
+    #[command(flatten)]
+    paging: Paging,
+}
+
+impl ListArgs {
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        let mut query = JobQuery::default();
+        (query.queue, query.name, query.state) = (self.queue.clone(), self.name.clone(), self.state);
+        (query.since, query.cursor) = (self.since.clone(), self.paging.cursor.clone());
+        shown(json, &client.jobs(&query, self.paging.limit).await?, job_table)
+    }
+}
+
+pub(super) fn seconds(seconds: f64) -> String {
+    format!("{seconds:.3}s")
+}
+
+fn job_table(page: &JobPage) -> String {
+    let mut table = Table::new(["JOB", "QUEUE", "NAME", "STATE", "ATTEMPTS", "AT", "TOOK", "ERROR"]);
+    for job in &page.jobs {
+        table.row([
+            job.id.clone(),
+            job.queue.clone(),
+            job.name.clone().unwrap_or_default(),
+            job.state.as_str().to_owned(),
+            job.attempts.to_string(),
+            job.ended_at.as_ref().unwrap_or(&job.sent_at).clone(),
+            job.duration.map(seconds).unwrap_or_default(),
+            job.error.clone().unwrap_or_default(),
+        ]);
+    }
+    table.to_string() + &more(page.next_cursor.as_deref())
+}
+
+pub(super) fn name_table(all: &JobNames) -> String {
+    let both = |times: Percentiles| format!("{} / {}", seconds(times.median), seconds(times.p95));
+    let mut table = Table::new([
+        "NAME",
+        "SUCCEEDED",
+        "FAILED",
+        "CANCELLED",
+        "WAITED (MEDIAN / P95)",
+        "RAN (MEDIAN / P95)",
+    ]);
+    for name in &all.names {
+        table.row([
+            name.name.clone(),
+            name.succeeded.to_string(),
+            name.failed.to_string(),
+            name.cancelled.to_string(),
+            name.waiting.map(both).unwrap_or_default(),
+            name.running.map(both).unwrap_or_default(),
+        ]);
+    }
+    match &all.missing_nodes[..] {
+        [] => table.to_string(),
+        nodes => format!("{table}without the jobs that the nodes {nodes:?} have counted\n"),
+    }
+}

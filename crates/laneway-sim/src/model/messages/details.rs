@@ -1,0 +1,82 @@
+//! What feature level 5 adds to jobs: chosen ids, own retries, and packs, which change nothing that a reader
+//! sees.
+
+use laneway_core::ids::Slot;
+use laneway_core::internal::jobs::{JobEnd, JobId, JobKey, JobRetry, Keep};
+use laneway_core::messages::{DeliveryState, Position, Queue};
+use laneway_core::time::WallTime;
+
+use super::records::Record;
+use super::{Message, MessageModel};
+
+impl MessageModel {
+    /// When the job with this chosen id was sent, if it still has its record.
+    pub(super) fn sent_before(&self, queue: &Queue, slot: Slot, keep: &Keep) -> Option<WallTime> {
+        let id = JobId::of_chosen(&queue.project, keep.options()?.spec.chosen_id?);
+        let record = self.job(id.in_slot(slot))?;
+        let step_us = if record.is_packed { 1000 } else { 1 };
+        Some(WallTime(record.row.sent.0 / step_us * step_us))
+    }
+
+    /// A dead letter is no attempt of its job.
+    fn open_job(&self, position: Position) -> Option<JobId> {
+        self.job_at(position)
+            .filter(|id| self.records[id].row.end.is_none())
+    }
+
+    pub(super) fn own_retry(&self, position: Position) -> JobRetry {
+        let spec = self
+            .open_job(position)
+            .and_then(|id| self.records[&id].spec.as_ref());
+        spec.map(|spec| spec.retry).unwrap_or_default()
+    }
+
+    pub(super) fn is_spent(&self, queue: &Queue, message: &Message) -> bool {
+        message.receives > 0 && message.is_spent(queue, self.own_retry(message.position))
+    }
+
+    /// A detailed record takes the error at once.
+    pub(super) fn note_error(&mut self, position: Position, error: &str) {
+        if let Some(id) = self
+            .open_job(position)
+            .filter(|id| self.records[id].spec.is_some())
+        {
+            self.record_mut(id).row.error = Some(error.into());
+        }
+    }
+
+    /// Only a job's own limit exhausts a message in a queue that has no place for it.
+    pub(super) fn drop_exhausted(&mut self, queue: &Queue) {
+        if queue.settings.dead_letter.is_none() && !queue.parks() {
+            self.remove(queue.queue_id(), JobEnd::Exhausted, |it| {
+                it.state == DeliveryState::Exhausted
+            });
+        }
+    }
+
+    pub(super) fn pack_jobs(&mut self) {
+        for id in std::mem::take(&mut self.choices.packed) {
+            let Record { row, is_packed, .. } = self.record_mut(id);
+            *is_packed = true;
+            let may_change = row.end.is_none_or(|(_, end)| end == JobEnd::DeadLettered);
+            if may_change || row.member.is_some() || row.position.is_some() {
+                self.objections
+                    .push(format!("job {id} was packed and may still change"));
+            }
+        }
+    }
+
+    /// Newest first.
+    pub(super) fn listing(&self, project: &str) -> Vec<JobKey> {
+        let live = self
+            .records
+            .keys()
+            .filter_map(|id| Some((*id, &self.job(*id)?.row)));
+        let own = live.filter(|(_, row)| *row.project == *project);
+        let mut keys: Vec<_> = own
+            .map(|(id, row)| (row.end.map_or(row.sent, |end| end.0), id))
+            .collect();
+        keys.sort_unstable_by(|a, b| b.cmp(a));
+        keys
+    }
+}
