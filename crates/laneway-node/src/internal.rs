@@ -1,6 +1,6 @@
 //! Items that other Laneway crates need. They may change in any release.
 
-pub use laneway_core::internal::jobs::{Due, Flag, Limit, Once, Rate, Unchanged};
+pub use laneway_core::internal::jobs::{Due, Flag, Limit, Once, Rate, Setting, Unchanged};
 pub use laneway_replica::internal::PipelineFaults;
 pub use laneway_storage::release_free_pages;
 pub use laneway_storage::wal::Wal;

@@ -22,6 +22,7 @@ pub(crate) mod lookup;
 mod payloads;
 pub(crate) mod peek;
 pub(crate) mod peek_scan;
+pub(crate) mod queue_expiry;
 mod queues;
 mod realm_format;
 mod receive;
@@ -84,6 +85,7 @@ pub struct Messages {
     dispatchers: Arc<jobs::dispatch::Dispatchers>,
     throttling: Arc<jobs::status::Throttling>,
     peeks: Arc<peek::RateLimiter>,
+    usage: Arc<queue_expiry::Usage>,
     redrive_waits: Arc<redrive::coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
     parked: Arc<workflows::list::Parked>,
@@ -107,6 +109,7 @@ impl Messages {
             dispatchers: Arc::default(),
             throttling: Arc::default(),
             peeks: Arc::default(),
+            usage: Arc::new(queue_expiry::Usage::new()),
             redrive_waits: Arc::default(),
             deliveries: Arc::default(),
             parked: Arc::default(),
@@ -124,6 +127,9 @@ impl Messages {
             Box::pin(jobs::scheduled::round(&owner.replicas, partition))
         });
         runner.spawn(Task::Redrives, self, Self::coordinate_redrives);
+        runner.on_catalog_leader(Task::QueueExpiry, replicas, self, |owner, countdowns| {
+            Box::pin(owner.expire_queues(countdowns))
+        });
     }
 
     /// Begins the names of the attributes that a dead letter gains.

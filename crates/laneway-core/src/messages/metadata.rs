@@ -47,6 +47,8 @@ settings! {
         BURST: u32 = "laneway.burst", (4, "burst");
         KEY_BURST: u32 = "laneway.keyBurst", (4, "burst");
         ON_EXHAUSTED: Park = "laneway.onExhausted", (3, "parking");
+        /// Seconds without a receive after which the queue is deleted.
+        EXPIRES_AFTER: u32 = "laneway.expiresAfter", (5, "expiresAfter");
     }
     flags {
         /// The queue has had per-key limits. It stays on, so that lifting them does not break producers that

@@ -1,6 +1,6 @@
-//! The settings that need a feature level: parking, limits, dead-lettering on expiry and encryption.
+//! The settings that need a feature level: parking, limits, expiry and encryption.
 
-use laneway_node::internal::{Flag, JobCounts, Limit, Rate};
+use laneway_node::internal::{Flag, JobCounts, Limit, Rate, Setting};
 use laneway_node::messages::{Queue, QueuePatch, QueueType};
 use laneway_node::{ErrorClass, FeatureLevel, RequestError};
 use laneway_wire::Given;
@@ -49,6 +49,9 @@ pub(super) async fn write(
         if let Some(is_on) = given {
             patch.set_flag(flag, is_on);
         }
+    }
+    if !spec.expires_after.is_absent() {
+        patch.set(Setting::EXPIRES_AFTER, spec.expires_after.clone().value());
     }
     require_levels(call, patch).await?;
     if spec.encryption_enabled == Some(true) && !call.messages().can_encrypt() {
@@ -141,6 +144,7 @@ pub(super) fn describe(call: &Call, queue: &Queue, counts: Option<JobCounts>, in
     info.limits = Some(limits(call, queue)).filter(|limits| *limits != wire::QueueLimits::default());
     info.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
     info.encryption_enabled = queue.is_encrypted();
+    info.expires_after = queue.get(Setting::EXPIRES_AFTER);
     info.jobs = counts.map(job_counts);
 }
 

@@ -37,6 +37,7 @@ tasks! {
     Placement = "placement",
     Schedules = "schedules",
     Redrives = "redrives",
+    QueueExpiry = "queue_expiry",
     DeadLetterTasks = "dead_letter_tasks",
     TopicCleanup = "topic_cleanup",
     Tombstones = "tombstones",
@@ -93,6 +94,7 @@ impl Task {
                 | Self::MaxWait
                 | Self::Schedules
                 | Self::Redrives
+                | Self::QueueExpiry
                 | Self::DeadLetterTasks
                 | Self::TopicCleanup
                 | Self::CatalogExpiry

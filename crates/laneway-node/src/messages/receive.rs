@@ -251,6 +251,7 @@ impl<'a> Receiver<'a> {
         let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.settings.wait_seconds).into());
         let source = workers::Source::Queue(queue.queue_id());
         owner.waiters.workers.record(&queue.project, source, None, wait);
+        owner.usage.record(&queue, wait);
         let replay_key = match retry {
             Retry::Key(key) => {
                 let content = (messages_max, wait_seconds, visibility_seconds);

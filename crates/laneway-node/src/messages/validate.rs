@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use laneway_core::internal::jobs::{Flag, GROUP_MARK};
+use laneway_core::internal::jobs::{Flag, GROUP_MARK, Setting};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
 
 use super::header::HEADER_NAME;
@@ -96,6 +96,8 @@ pub(super) fn patch(patch: &QueuePatch) -> Result<(), Error> {
     range("delay", patch.delay_seconds, DELAY_SECONDS)?;
     range("maxMessageBytes", patch.message_bytes_max, 1_024..=4_194_304)?;
     range("waitTime", patch.wait_seconds, WAIT_SECONDS)?;
+    let expires_after = patch.get(Setting::EXPIRES_AFTER).flatten();
+    range("expiresAfter", expires_after, 1..=1_209_600)?;
     if let Some(Some((target, receives_max))) = &patch.dead_letter {
         queue_key("redrive.deadLetterQueue", Some(target))?;
         range("redrive.maxReceiveCount", *receives_max, 1..=1_000)?;

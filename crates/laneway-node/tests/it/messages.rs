@@ -5,6 +5,7 @@ mod delivery;
 mod growth;
 #[cfg(test)]
 mod jobs;
+mod queue_expiry;
 #[cfg(test)]
 mod recovery;
 mod redrive;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{JobCounts, QueueLimits};
 use crate::{Given, input};
@@ -93,6 +93,11 @@ pub struct QueueSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub encryption_enabled: Option<bool>,
+    /// Seconds without a receive after which the queue is deleted with its messages, 1 to 1209600; null
+    /// removes it.
+    #[serde(default, skip_serializing_if = "Given::is_absent")]
+    #[serde(deserialize_with = "removable_seconds")]
+    pub expires_after: Given<u32>,
     /// At most 50, shared with SQS. They replace all earlier tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<BTreeMap<String, String>>,
@@ -100,6 +105,10 @@ pub struct QueueSettings {
     /// all earlier ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sqs_attributes: Option<BTreeMap<String, String>>,
+}
+
+fn removable_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Given<u32>, D::Error> {
+    Ok(super::seconds(deserializer)?.map_or(Given::Null, Given::Value))
 }
 
 /// Where a message goes after too many receives.
@@ -181,6 +190,9 @@ pub struct QueueInfo {
     /// Whether new bodies are encrypted.
     #[serde(default)]
     pub encryption_enabled: bool,
+    /// Seconds without a receive after which the queue is deleted. Absent if it never is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_after: Option<u32>,
     /// Absent if there are none, and in a list of queues.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,

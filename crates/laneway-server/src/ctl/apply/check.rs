@@ -22,6 +22,7 @@ const YEAR_SECONDS: u64 = 366 * 86_400;
 const RANGES: &[(Kind, &[&str], u64, u64)] = &[
     (Kind::Queue, &["visibilityTimeout", "retry.delay", "retry.maxDelay"], 0, 43_200),
     (Kind::Queue, &["retention"], 60, 1_209_600),
+    (Kind::Queue, &["expiresAfter"], 1, 1_209_600),
     (Kind::Queue, &["delay"], 0, 900),
     (Kind::Queue, &["maxMessageBytes"], 1_024, 4 << 20),
     (Kind::Queue, &["redrive.maxReceiveCount"], 1, 1_000),

@@ -30,10 +30,11 @@ pub(super) const CONTROLS: [&str; 5] = [
 ];
 
 /// The fields that `null` removes. TOML has no null, so `false` does too.
-const REMOVABLE: [&str; 8] = [
+const REMOVABLE: [&str; 9] = [
     "redrive",
     "retry",
     "limits",
+    "expiresAfter",
     "rate",
     "filter",
     "deadLetterQueue",

@@ -81,6 +81,12 @@ pub(crate) struct Settings {
     /// Message queue: move expired messages to the --dlq instead of dropping them.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     dead_letter_on_expiry: Option<bool>,
+    /// Message queue: delete the queue and its messages once nobody has received from it for this long.
+    #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
+    expires_after: Option<u32>,
+    /// Keep the queue however long it is unused.
+    #[arg(long, conflicts_with = "expires_after")]
+    no_expires_after: bool,
     /// Encrypt the messages that are stored from now on.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     encryption: Option<bool>,
@@ -121,6 +127,11 @@ impl Settings {
         if !self.limits.is_empty() || self.dead_letter_on_expiry.is_some() {
             bail!(Exit::Usage(
                 "the limits and --dead-letter-on-expiry are for message queues; a lane queue has laneway ctl group rate and --max-wait-time"
+            ));
+        }
+        if self.expires_after.is_some() || self.no_expires_after {
+            bail!(Exit::Usage(
+                "only a message queue can expire; a lane queue has --retention for its messages"
             ));
         }
         // The controls go in a second request. If the broker rejected that, the options would already have
@@ -173,6 +184,11 @@ impl Settings {
         spec.limits = self.limits.over(current.and_then(|queue| queue.limits));
         spec.dead_letter_on_expiry = self.dead_letter_on_expiry;
         spec.encryption_enabled = self.encryption;
+        spec.expires_after = match self.expires_after {
+            Some(seconds) => Given::Value(seconds),
+            None if self.no_expires_after => Given::Null,
+            None => Given::Absent,
+        };
         Ok(spec)
     }
 
@@ -251,6 +267,9 @@ fn describe(queue: &QueueInfo, dlq: &str) -> String {
                 duration(max)
             ),
         );
+    }
+    if let Some(seconds) = queue.expires_after {
+        row("expires after", duration(seconds));
     }
     if let Some(option) = queue.on_exhausted {
         row("on exhausted", option.as_str().to_owned());
