@@ -1,0 +1,378 @@
+"""The kombu transport. Consumers run on the session's thread, and hand their messages to the connection's."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+import math
+import queue as queues
+import socket
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
+from time import monotonic
+from typing import Any
+from urllib.parse import quote
+
+import kombu
+from amqp.protocol import queue_declare_ok_t
+from celery import signals
+from celery.exceptions import ImproperlyConfigured
+from kombu.exceptions import ChannelError
+from kombu.transport import base, virtual
+
+from .._errors import LanewayError, OutcomeUnknownError, UnavailableError
+from .._message import Message
+from .._transport import new_id
+from . import _envelope
+from ._consumer import Consumer, Options, Window, explain, restarts_key
+from ._exchanges import RETENTION_MAX, Exchanges, Queue
+from ._session import EXPIRES_AFTER_MIN, Address, Session, lasting, operation
+
+_log = logging.getLogger("laneway")
+
+# The properties that name the queue to which the result is pushed, and the id of a redelivered message.
+WATCHER = "laneway_watcher"
+_REDELIVERED = "laneway_redelivered"
+
+# The id of the task that is about to be sent, and the queue in which its sender awaits results.
+next_watcher: ContextVar[tuple[str, str] | None] = ContextVar("next_watcher", default=None)
+_once: ContextVar[Iterator[str] | None] = ContextVar("once", default=None)
+
+_EXCHANGE_TYPES = frozenset(["direct", "topic", "fanout"])
+_TRANSIENT = 1
+_RETENTION_MIN = 60
+# The messages that wait in the process for a consumer that does not acknowledge.
+_NO_ACK_PREFETCH = 100
+
+
+@contextlib.contextmanager
+def sending_once(name: str) -> Iterator[None]:
+    """If the block runs again under this name within a day, the tasks that it has sent are not sent again."""
+    token = _once.set(f"{name}/{number}" for number in itertools.count())
+    try:
+        yield
+    finally:
+        _once.reset(token)
+
+
+class Channel(virtual.Channel):  # type: ignore[misc]
+    def __init__(self, connection: Transport, **options: object) -> None:
+        super().__init__(connection, **options)
+        self._transport, self._window = connection, Window()
+        # Includes cancelled consumers, whose messages may not be settled yet.
+        self._open: list[Consumer] = []
+        self._by_tag: dict[str, Consumer] = {}
+        # The callback of each active consumer, and whether its messages need no ack.
+        self._callbacks: dict[Consumer, tuple[Callable[[Any], object], bool]] = {}
+        self._unacked: dict[int, tuple[Consumer, Message]] = {}
+        self._getters: dict[str, Consumer] = {}
+
+    @property
+    def _session(self) -> Session:
+        return self._transport.session
+
+    @property
+    def _exchanges(self) -> Exchanges:
+        return self._session.part(Exchanges)
+
+    def _queue(self, name: str) -> Queue:
+        # A worker must not get the commands that were meant for an earlier one of its name.
+        name = f"{name}.{self._session.id}" if name.endswith(".pidbox") else name
+        name = self._session.queue_name(name)
+        return self._exchanges.queues.get(name) or Queue(name)
+
+    def prepare_queue_arguments(self, arguments: Mapping[str, Any], **options: object) -> Any:
+        return base.to_rabbitmq_queue_arguments(arguments, **options)
+
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
+        queue = queue or f"amq.gen-{new_id()}"
+        declared, arguments = self._queue(queue), options.get("arguments") or {}
+        if passive:
+            if not (info := self._session.run(self._exchanges.describe(declared))):
+                raise ChannelError(
+                    f"NOT_FOUND - no queue {queue!r}", (50, 10), "Channel.queue_declare", "404"
+                )
+            return queue_declare_ok_t(queue, (info["approximate"] or {}).get("visible", 0), 0)
+        declared.is_exclusive = bool(options.get("exclusive")) or queue.endswith(".pidbox")
+        if declared.is_exclusive or options.get("auto_delete") or "x-expires" in arguments:
+            declared.expires_after = _seconds(arguments.get("x-expires", 0), EXPIRES_AFTER_MIN)
+            declared.retention = _seconds(arguments.get("x-message-ttl", math.inf), _RETENTION_MIN)
+        # A queue of this process alone may have expired since it was last used.
+        if declared.is_exclusive or declared.name not in self._exchanges.queues:
+            self._session.run(self._exchanges.declare(declared))
+        return queue_declare_ok_t(queue, 0, 0)
+
+    def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
+        kind = self.state.exchanges.get(exchange, {}).get("type", "direct")
+        if kind not in _EXCHANGE_TYPES:
+            raise ImproperlyConfigured(f"the exchange {exchange!r} must be direct, topic or fanout")
+        self._session.run(self._exchanges.bind(self._queue(queue), exchange, kind, routing_key or ""))
+
+    def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
+        bound = self._queue(queue)
+        key = self._exchanges.binding_key(bound, exchange, routing_key or "")
+        self._session.run(self._exchanges.unbind(bound, [key]))
+
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: object) -> None:
+        if not (if_empty and self.queue_declare(queue, passive=True).message_count):
+            self._session.run(self._exchanges.delete(self._queue(queue)))
+
+    def queue_purge(self, queue: str, **_: object) -> int:
+        path, headers = f"{self._queue(queue).path}/purge", {"Idempotency-Key": new_id()}
+        try:
+            return int(
+                self._session.run(self._session.transport.call("POST", path, headers=headers))["purged"]
+            )
+        except LanewayError as error:
+            if error.status != 404:
+                raise
+            return 0
+
+    def after_reply_message_received(self, queue: str) -> None:
+        """The next command uses the queue again, or it expires."""
+
+    def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: object) -> None:
+        exchange, routing_key, properties = exchange or "", routing_key or "", message["properties"]
+        properties.pop("delivery_info", None)
+        if (watcher := next_watcher.get()) and watcher[0] == message["headers"].get("id"):
+            properties[WATCHER] = watcher[1]
+        route = {"exchange": exchange, "routing_key": routing_key}
+        item, session = _envelope.encode({**message, "delivery_info": route}), self._session
+        exchanges, is_task = session.part(Exchanges), "attributes" in item
+        if exchange and not is_task and properties.get("delivery_mode") == _TRANSIENT:
+            session.soon(exchanges.publish_soon, exchange, routing_key, item)
+        else:
+            once = next(names) if is_task and (names := _once.get()) else None
+            session.run(exchanges.publish(exchange, routing_key, item, once))
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: object, **__: object) -> None:
+        self._session.soon(self._window.resize, prefetch_count)
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Callable[[Any], object], consumer_tag: str, **_: object
+    ) -> None:
+        consumer = self._by_tag[consumer_tag] = self._consumer(queue, no_ack)
+        self._callbacks[consumer] = callback, no_ack
+        consumer.session.soon(consumer.start)
+
+    def _consumer(self, name: str, no_ack: bool) -> Consumer:
+        def deliver(consumer: Consumer, messages: Sequence[Message] | LanewayError) -> None:
+            self._transport.enqueue(self, consumer, messages)
+
+        window = Window(_NO_ACK_PREFETCH) if no_ack else self._window
+        self._open.append(
+            Consumer(self._session, self._queue(name), window, self._transport.options, deliver)
+        )
+        return self._open[-1]
+
+    def basic_cancel(self, consumer_tag: str, **_: object) -> None:
+        if consumer := self._by_tag.pop(consumer_tag, None):
+            if self._callbacks.pop(consumer)[1]:
+                self._close([consumer])
+            else:
+                consumer.session.soon(consumer.stop)
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: object) -> Any:
+        if queue not in self._getters:
+            self._getters[queue] = self._consumer(queue, no_ack=False)
+        consumer = self._getters[queue]
+        message = consumer.session.run(consumer.get())
+        return message and self._accept(consumer, message, no_ack)
+
+    def dispatch(self, consumer: Consumer, message: Message) -> bool:
+        """Calls the consumer's callback, unless the consumer is cancelled or the message is gone."""
+        callback, no_ack = self._callbacks.get(consumer, (None, False))
+        if not callback or not (accepted := self._accept(consumer, message, no_ack)):
+            return False
+        callback(accepted)
+        return True
+
+    def _accept(self, consumer: Consumer, message: Message, no_ack: bool) -> Any:
+        if not consumer.claim(message):
+            return None
+        try:
+            fields = _envelope.decode(message.body)
+        except ValueError:
+            _log.error("%r has a message that Celery did not send: %s", message.queue, message.id)
+            consumer.session.soon(consumer.settle, message, "dead-letter", "it was not sent by Celery")
+            return None
+        fields["delivery_info"]["redelivered"] = message.attempt > 1
+        if message.attempt > 1:
+            fields["properties"][_REDELIVERED] = message.id
+        tag = next(self._delivery_tags)
+        if no_ack:
+            consumer.session.soon(consumer.ack_soon, message)
+        else:
+            self._unacked[tag] = consumer, message
+        return kombu.Message(channel=self, delivery_tag=tag, **fields)
+
+    def message_to_python(self, message: Any) -> Any:
+        return message
+
+    def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
+        for tag in (
+            [tag for tag in list(self._unacked) if tag <= delivery_tag] if multiple else [delivery_tag]
+        ):
+            if (held := self._unacked.pop(tag, None)) and held[0].session.is_usable:
+                consumer, message = held
+                if self._transport.has_hub:
+                    consumer.session.soon(consumer.ack_soon, message)
+                else:
+                    # The task runs in this process next. Without `acks_late`, a crash must not repeat it.
+                    consumer.session.run(consumer.ack(message))
+
+    def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
+        if held := self._unacked.pop(delivery_tag, None):
+            consumer, message = held
+            verb = "nack" if requeue else "dead-letter"
+            consumer.session.soon(consumer.settle, message, verb, explain(message, "it was rejected"))
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        while self._unacked:
+            consumer, message = self._unacked.popitem()[1]
+            consumer.session.soon(consumer.settle, message, "release")
+
+    def close(self) -> None:
+        self._callbacks.clear()
+        self._by_tag.clear()
+        self._unacked.clear()
+        self._close(list(self._open))
+        super().close()
+
+    def _close(self, consumers: list[Consumer]) -> None:
+        async def close(consumer: Consumer) -> None:
+            await consumer.close()
+            if (queue := consumer.queue).is_exclusive:
+                unbind = consumer.session.part(Exchanges).unbind(queue, list(queue.bindings))
+                with contextlib.suppress(LanewayError, asyncio.TimeoutError):
+                    await asyncio.wait_for(unbind, consumer.session.transport.settings.timeout)
+
+        async def close_all() -> None:
+            await asyncio.gather(*map(close, consumers))
+
+        self._open = [consumer for consumer in self._open if consumer not in consumers]
+        # After a fork, the consumers are the parent's.
+        if consumers := [consumer for consumer in consumers if consumer.session.is_usable]:
+            consumers[0].session.run(close_all())
+
+
+class Transport(virtual.Transport):  # type: ignore[misc]
+    Channel = Channel
+    driver_type = driver_name = "laneway"
+    implements = virtual.Transport.implements.extend(asynchronous=True, exchange_type=_EXCHANGE_TYPES)
+    connection_errors = (*virtual.Transport.connection_errors, UnavailableError, OutcomeUnknownError)
+
+    def __init__(self, client: Any, **options: object) -> None:
+        super().__init__(client, **options)
+        given = client.transport_options
+        self.address = Address.parse(client.alt or [_url_of(client)], given, client.ssl, client.password)
+        self.options = Options(**{name: given[name] for name in Options.__annotations__ if name in given})
+        self._inbox: queues.SimpleQueue[tuple[Channel, Consumer, Message] | LanewayError]
+        self._inbox = queues.SimpleQueue()
+        # Celery's event loop, and a pair of sockets that wakes it.
+        self._hub: tuple[Any, socket.socket, socket.socket] | None = None
+
+    @property
+    def default_connection_params(self) -> dict[str, object]:
+        return {}
+
+    @property
+    def session(self) -> Session:
+        return Session.of(self.address)
+
+    @property
+    def has_hub(self) -> bool:
+        return self._hub is not None
+
+    def establish_connection(self) -> Any:
+        self.session.run(self.session.check())
+        return super().establish_connection()
+
+    def close_connection(self, connection: object) -> None:
+        super().close_connection(connection)
+        if self._hub:
+            (hub, reader, writer), self._hub = self._hub, None
+            hub.remove(reader)
+            reader.close()
+            writer.close()
+
+    def register_with_event_loop(self, connection: object, hub: Any) -> None:
+        if not self._hub:
+            self._hub = hub, *socket.socketpair()
+            self._hub[2].setblocking(False)
+        hub.add_reader(self._hub[1], self._on_readable, self._hub[1])
+        self._wake()
+
+    def enqueue(
+        self, channel: Channel, consumer: Consumer, messages: Sequence[Message] | LanewayError
+    ) -> None:
+        if isinstance(messages, LanewayError):
+            self._inbox.put(messages)
+        else:
+            for message in messages:
+                self._inbox.put((channel, consumer, message))
+        if messages:
+            self._wake()
+
+    def _wake(self) -> None:
+        if hub := self._hub:
+            # The socket is closed, or already full of such bytes.
+            with contextlib.suppress(OSError):
+                hub[2].send(b"\0")
+
+    def _on_readable(self, reader: socket.socket) -> None:
+        reader.recv(4096)
+        try:
+            with contextlib.suppress(queues.Empty):
+                for _ in range(self._inbox.qsize()):
+                    self._dispatch(0)
+        except BaseException:
+            # The hub survives most errors of a callback, and must come back for the other messages.
+            self._wake()
+            raise
+
+    def drain_events(self, connection: object, timeout: float | None = None) -> None:
+        deadline = None if timeout is None else monotonic() + timeout
+        try:
+            while not self._dispatch(deadline and max(0, deadline - monotonic())):
+                pass
+        except queues.Empty:
+            raise TimeoutError from None
+
+    def _dispatch(self, seconds: float | None) -> bool:
+        entry = self._inbox.get(timeout=seconds)
+        if isinstance(entry, LanewayError):
+            raise entry
+        return entry[0].dispatch(entry[1], entry[2])
+
+
+def _url_of(client: Any) -> str:
+    """The URL that kombu has taken apart, without its password."""
+    host = client.hostname or ""
+    host = f"[{host}]" if ":" in host else host
+    port = f":{client.port}" if client.port else ""
+    scheme = "laneways" if client.transport_cls == "laneways" else "laneway"
+    return f"{scheme}://{host}{port}/{quote(client.virtual_host or '')}"
+
+
+def _seconds(milliseconds: float, least: int) -> int:
+    return math.ceil(min(max(milliseconds / 1000, least), RETENTION_MAX))
+
+
+def _count_restart(task: Any, op: str, **fields: object) -> None:
+    if message_id := (task.request.properties or {}).get(_REDELIVERED):
+        with task.app.connection_for_read() as connection:
+            session = connection.transport.session
+        session.run(session.operate([operation(op, restarts_key(session, message_id), **fields)]))
+
+
+@signals.task_prerun.connect  # type: ignore[misc]
+def _on_start(task: Any, **_: object) -> None:
+    _count_restart(task, "incr", delta=1, **lasting(RETENTION_MAX))
+
+
+@signals.task_postrun.connect  # type: ignore[misc]
+def _on_end(task: Any, **_: object) -> None:
+    _count_restart(task, "delete")

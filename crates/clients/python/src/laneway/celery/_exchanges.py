@@ -1,0 +1,208 @@
+"""Queues, bindings and publishing. The broker has no exchanges, so bindings are KV entries.
+
+The binding of a temporary queue is removed by the first publisher that finds the queue gone. It also expires
+unless a consumer renews it, which ends the sends to a queue that cannot expire.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+import re
+import sys
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+from xxhash import xxh3_64_hexdigest
+
+from .._errors import LanewayError, NotFoundError, TransactionError
+from .._kv import Entry
+from .._producer import Buffer, MessageProducer
+from .._transport import escape
+from ._session import DAY, Operation, Session, lasting, operation
+
+_log = logging.getLogger("laneway")
+
+BINDING_SECONDS = 600
+RETENTION_MAX = 14 * DAY
+_MESSAGE_BYTES_MAX = 4 << 20
+# Events beyond these are dropped, oldest first, while the broker cannot be reached.
+_UNSENT_MAX = 10_000
+
+Item = dict[str, Any]
+
+
+@dataclass(eq=False)
+class Queue:
+    """A queue that this process has declared."""
+
+    name: str
+    """The broker's name."""
+    expires_after: int | None = None
+    """Only a temporary queue has it. Every other has a dead-letter queue."""
+    retention: int = RETENTION_MAX
+    is_exclusive: bool = False
+    bindings: dict[str, dict[str, str]] = field(default_factory=dict)
+
+    @property
+    def path(self) -> str:
+        return f"/v1/queues/name:{self.name}"
+
+
+class Exchanges:
+    def __init__(self, session: Session) -> None:
+        self._session, self._buffer = session, Buffer()
+        # By the broker's name.
+        self.queues: dict[str, Queue] = {}
+        self._producers: dict[str, MessageProducer] = {}
+        self._unsent: deque[tuple[str, str, Item]] = deque(maxlen=_UNSENT_MAX)
+        self._publisher: asyncio.Task[None] | None = None
+        session.closers.append(self._flush)
+
+    async def declare(self, queue: Queue) -> None:
+        """Creates the queue unless it exists, and restores its bindings."""
+        settings = {"retention": queue.retention, "maxMessageBytes": _MESSAGE_BYTES_MAX}
+        if queue.expires_after:
+            await self._session.create_temporary_queue(queue.name, queue.expires_after, **settings)
+        elif not (info := await self.describe(queue)) or not info["redrive"]:
+            dead = f"{queue.name}-dead"
+            await self._session.create_queue({"name": dead, **settings, "retention": RETENTION_MAX})
+            # A receive does not show that a task has started, so consumers count the crashes themselves.
+            redrive = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": 1000}
+            policy = {"redrive": redrive, "deadLetterOnExpiry": True}
+            if info:
+                await self._session.transport.call("PATCH", queue.path, policy)
+            else:
+                await self._session.create_queue({"name": queue.name, **settings, **policy})
+        await self.write_bindings(queue)
+        self.queues[queue.name] = queue
+
+    async def describe(self, queue: Queue) -> Any:
+        try:
+            return await self._session.transport.call("GET", queue.path)
+        except NotFoundError:
+            return None
+
+    async def delete(self, queue: Queue) -> None:
+        await self.unbind(queue, list(queue.bindings))
+        self.queues.pop(queue.name, None)
+        with contextlib.suppress(NotFoundError):
+            await self._session.transport.call("DELETE", queue.path)
+
+    def binding_key(self, queue: Queue, exchange: str, routing_key: str) -> str:
+        return f"{self._prefix(exchange)}{queue.name}/{xxh3_64_hexdigest(routing_key.encode())}"
+
+    async def bind(self, queue: Queue, exchange: str, kind: str, routing_key: str) -> None:
+        binding = {"queue": queue.name, "type": kind, "routingKey": routing_key}
+        queue.bindings[self.binding_key(queue, exchange, routing_key)] = binding
+        await self.write_bindings(queue)
+
+    async def write_bindings(self, queue: Queue) -> None:
+        expiry = lasting(queue.expires_after and max(queue.expires_after, BINDING_SECONDS))
+        await self._session.operate(
+            [operation("put", key, value=binding, **expiry) for key, binding in queue.bindings.items()]
+        )
+
+    async def unbind(self, queue: Queue, keys: Sequence[str]) -> None:
+        for key in keys:
+            queue.bindings.pop(key, None)
+        await self._session.operate([operation("delete", key) for key in keys])
+
+    async def publish(self, exchange: str, routing_key: str, item: Item, once: str | None) -> None:
+        """Returns when every queue has the message. With `once`, a repeat under that name sends nothing."""
+        if not exchange:
+            name = self._session.queue_name(routing_key)
+            if name not in self.queues and "attributes" in item:
+                # A task must not be lost because its queue has `no_declare`.
+                await self.declare(Queue(name))
+            await self._send(name, [item], once)
+            return
+        bindings = await self._bindings(exchange)
+        routes = _routes(bindings, routing_key)
+        if not routes and "attributes" in item:
+            _log.warning("dropped a task: no queue is bound to %r with the key %r", exchange, routing_key)
+        await asyncio.gather(*(self._send_bound(binding, [item], once) for binding in routes))
+
+    def publish_soon(self, exchange: str, routing_key: str, item: Item) -> None:
+        """For transient messages, such as events. Those of one moment share a look-up and a request."""
+        self._unsent.append((exchange, routing_key, item))
+        if not self._publisher or self._publisher.done():
+            self._publisher = self._session.transport.spawn(self._publish_unsent())
+
+    async def _publish_unsent(self) -> None:
+        while self._unsent:
+            unsent = [self._unsent.popleft() for _ in range(len(self._unsent))]
+            try:
+                bindings = {name: await self._bindings(name) for name in {each[0] for each in unsent}}
+                batches: dict[str, tuple[Entry, list[Item]]] = {}
+                for exchange, routing_key, item in unsent:
+                    for binding in _routes(bindings[exchange], routing_key):
+                        batches.setdefault(binding.key, (binding, []))[1].append(item)
+                await asyncio.gather(*(self._send_bound(*batch, None) for batch in batches.values()))
+            except LanewayError as error:
+                _log.warning("dropped up to %d events and replies: %s", len(unsent), error)
+
+    async def _flush(self) -> None:
+        if self._publisher:
+            await self._publisher
+
+    def _prefix(self, exchange: str) -> str:
+        return self._session.key(f"binding/{escape(exchange)}/")
+
+    async def _bindings(self, exchange: str) -> list[Entry]:
+        return await self._session.kv.list(self._prefix(exchange), limit=sys.maxsize)
+
+    async def _send_bound(self, binding: Entry, items: list[Item], once: str | None) -> None:
+        if not await self._send(binding.value["queue"], items, once):
+            # A consumer that has created the queue again has also given the binding a new version.
+            await self._session.operate([operation("delete", binding.key, expect=binding.version)])
+
+    async def _send(self, name: str, items: list[Item], once: str | None) -> bool:
+        """Returns false if the queue is gone, and is not one of this process's."""
+        try:
+            await self._store(name, items, once)
+        except NotFoundError:
+            if name not in self.queues:
+                return False
+            await self.declare(self.queues[name])
+            await self._store(name, items, once)
+        return True
+
+    async def _store(self, name: str, items: list[Item], once: str | None) -> None:
+        if once:
+            key = self._session.key(f"sent/{once}/{name}")
+            guard = operation("putIfAbsent", key, value=True, required=True, **lasting(DAY))
+            sends: list[Operation] = [{"queue": name, "message": item} for item in items]
+            response = await self._session.commit([guard], sends)
+            if (reason := response.get("reason")) not in (None, "kv_precondition"):
+                kind = NotFoundError if reason == "queue_not_found" else TransactionError
+                raise kind(response["error"], reason)
+            return
+        producer = self._producers.get(name) or MessageProducer(self._session.transport, self._buffer, name)
+        if name in self.queues:
+            self._producers[name] = producer
+        sent = [await producer.submit(msgspec.json.encode(item), None, None) for item in items]
+        await (sent[0] if len(sent) == 1 else asyncio.gather(*sent))
+
+
+def _routes(bindings: Sequence[Entry], routing_key: str) -> list[Entry]:
+    """One matching binding for each queue."""
+
+    def matches(binding: dict[str, str]) -> bool:
+        if binding["type"] == "topic":
+            return bool(_pattern(binding["routingKey"]).fullmatch(f".{routing_key}"))
+        return binding["type"] == "fanout" or binding["routingKey"] == routing_key
+
+    return list({entry.value["queue"]: entry for entry in bindings if matches(entry.value)}.values())
+
+
+@functools.lru_cache(1024)
+def _pattern(binding_key: str) -> re.Pattern[str]:
+    """As in AMQP, `*` stands for one word, and `#` for any number of them."""
+    wildcards = {"*": r"\.[^.]+", "#": r"(?:\..*)?"}
+    return re.compile("".join(wildcards.get(word, re.escape(f".{word}")) for word in binding_key.split(".")))

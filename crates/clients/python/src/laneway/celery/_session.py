@@ -1,0 +1,237 @@
+"""What all of a process's Celery connections to one cluster share: the event loop and the HTTP transport."""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextlib
+import os
+import re
+import threading
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+from urllib.parse import unquote, urlsplit
+
+from celery.exceptions import ImproperlyConfigured
+from xxhash import xxh3_64_hexdigest
+
+from .._errors import AuthError, InvalidRequestError, LanewayError, UnavailableError
+from .._kv import AsyncKv
+from .._threads import LoopThread
+from .._transport import Settings, Transport, new_id
+
+T = TypeVar("T")
+Operation = dict[str, Any]
+
+DAY = 86_400
+NAMESPACE = "celery"
+# The seconds of a long poll. A node that hangs holds up a consumer for this long, plus the timeout.
+WAIT = 10
+# The shortest life of an unused temporary queue. Celery asks for 10 s, which a failover could use up.
+EXPIRES_AFTER_MIN = 60
+
+_PORT_DEFAULT = 6632
+_OPERATIONS_MAX = 256
+# A queue's name may have 80 characters, and its dead-letter queue needs a suffix.
+_NAME_MAX = 75
+_URL_FORM = "laneway://[:TOKEN@]HOST[:PORT][/PREFIX], with semicolons between nodes"
+
+
+@dataclass(frozen=True)
+class Address:
+    """A cluster, and how to call it. Without `urls` or `token`, the library's variables apply."""
+
+    urls: tuple[str, ...]
+    token: str | None = field(repr=False)
+    prefix: str
+    needs_tls: bool
+    ca_file: str | None
+    timeout: float
+    delivery_timeout: float
+
+    @classmethod
+    def parse(
+        cls, texts: Sequence[str], options: Mapping[str, Any], tls: object = None, token: str | None = None
+    ) -> Address:
+        """`tls` is Celery's `broker_use_ssl`, and `token` applies unless a URL has one."""
+        try:
+            parts = [urlsplit(text.strip()) for text in texts if text.strip()]
+            ports = [part.port for part in parts]
+        except ValueError:
+            # The error is not shown, because it may quote the token.
+            parts = []
+        if not parts or any(
+            part.scheme not in ("laneway", "laneways") or part.query or part.fragment or "," in part.netloc
+            for part in parts
+        ):
+            raise ImproperlyConfigured(f"write Laneway's URL as {_URL_FORM}")
+        needs_tls = bool(tls) or any(part.scheme == "laneways" for part in parts)
+        scheme = "https://" if needs_tls else ""
+        hosts = [part.netloc.rpartition("@")[2] for part in parts]
+        return cls(
+            tuple(
+                scheme + (host if port else f"{host}:{_PORT_DEFAULT}")
+                for host, port in zip(hosts, ports, strict=True)
+                if host
+            ),
+            next((unquote(part.password) for part in parts if part.password), token),
+            next((unquote(part.path).strip("/") for part in parts if part.path.strip("/")), ""),
+            needs_tls,
+            options.get("ca_file") or (tls.get("ca_certs") if isinstance(tls, dict) else None),
+            options.get("timeout", 10),
+            options.get("delivery_timeout", 60),
+        )
+
+    def settings(self) -> Settings:
+        try:
+            settings = Settings(
+                self.urls or None, self.token, self.ca_file, self.timeout, self.delivery_timeout
+            )
+        except (ValueError, OSError) as error:
+            raise ImproperlyConfigured(f"cannot use the settings for Laneway: {error}") from None
+        if self.needs_tls and not all(url.startswith("https://") for url in settings.urls):
+            raise ImproperlyConfigured("laneways:// needs a host, or https:// URLs in LANEWAY_URL")
+        return settings
+
+
+# By process id, because a fork copies no threads. A child keeps its parent's entries, since freeing them
+# would close connections that the parent still uses.
+_sessions: dict[tuple[int, Address], Session] = {}
+_locks: dict[int, threading.RLock] = {}
+
+
+class Session:
+    """Its coroutines run on its own thread, so leases are renewed whatever the worker's threads do."""
+
+    def __init__(self, address: Address) -> None:
+        self.transport = Transport(address.settings())
+        self.pid, self.id = os.getpid(), new_id()[:12]
+        self.kv = AsyncKv(self.transport, NAMESPACE)
+        # Awaited when the process exits.
+        self.closers: list[Callable[[], Awaitable[None]]] = []
+        self._address, self._parts = address, dict[object, Any]()
+        self._queues_to_delete: set[str] = set()
+        self._thread = LoopThread()
+        self.run = self._thread.run
+        atexit.register(self.close)
+
+    @classmethod
+    def of(cls, address: Address) -> Session:
+        key = os.getpid(), address
+        if key not in _sessions:
+            with _locks.setdefault(key[0], threading.RLock()):
+                if key not in _sessions:
+                    _sessions[key] = cls(address)
+        return _sessions[key]
+
+    def part(self, kind: Callable[[Session], T]) -> T:
+        """The session's one instance of `kind`."""
+        if kind not in self._parts:
+            with _locks[self.pid]:
+                if kind not in self._parts:
+                    self._parts[kind] = kind(self)
+        part: T = self._parts[kind]
+        return part
+
+    @property
+    def is_usable(self) -> bool:
+        """False after a fork, and once the process is exiting."""
+        return _sessions.get((os.getpid(), self._address)) is self
+
+    def soon(self, call: Callable[..., object], *args: object) -> None:
+        """Makes a call on the session's thread, without waiting for it."""
+        if self.is_usable:
+            self._thread.loop.call_soon_threadsafe(call, *args)
+
+    def queue_name(self, name: str) -> str:
+        """The broker's name for one of Celery's queues."""
+        name = f"{self._address.prefix}.{name}" if self._address.prefix else name
+        valid = re.sub(r"[^\w.-]", "-", name, flags=re.ASCII)
+        if valid == name and len(name) <= _NAME_MAX:
+            return name
+        return f"{valid[: _NAME_MAX - 17]}.{xxh3_64_hexdigest(name.encode())}"
+
+    def key(self, name: str) -> str:
+        return f"{self._address.prefix}/{name}" if self._address.prefix else name
+
+    async def check(self) -> None:
+        """Raises `ImproperlyConfigured` for what no retry can fix, and `UnavailableError` for an outage."""
+        problems = []
+        for node in sorted(self.transport.nodes, key=lambda node: node.avoid_until):
+            try:
+                await self.transport.request("GET", "/v1/routing", node=node)
+                return
+            except UnavailableError as error:
+                problems.append(str(error))
+            except AuthError as error:
+                remedy = "give a key with the role read-write, as laneway://:TOKEN@HOST or in LANEWAY_TOKEN"
+                raise ImproperlyConfigured(f"{node.url} refused the token ({error}): {remedy}") from None
+            except LanewayError as error:
+                remedy = "set LANEWAY_CA_FILE" if error.code == "certificate" else "use Laneway's HTTP port"
+                raise ImproperlyConfigured(f"cannot use {node.url} ({error}): {remedy}") from None
+        remedy = "check that Laneway runs there, and that the URL begins with laneways:// only if it has TLS"
+        raise UnavailableError(f"{'; '.join(problems)}: {remedy}", "connect", None, True)
+
+    async def create_temporary_queue(self, name: str, expires_after: int, **settings: object) -> None:
+        body = {"name": name, **settings}
+        try:
+            await self.create_queue({**body, "expiresAfter": expires_after})
+        except LanewayError as error:
+            # An older release does not know the field, and an upgrade that is not finalized refuses it.
+            is_refused = isinstance(error, InvalidRequestError) or error.status == 409
+            if not is_refused or "expiresAfter" not in str(error):
+                raise
+            await self.create_queue(body)
+            self._queues_to_delete.add(name)
+
+    async def create_queue(self, settings: Mapping[str, object]) -> None:
+        """A queue that exists keeps its settings."""
+        try:
+            await self.transport.call("POST", "/v1/queues", settings)
+        except LanewayError as error:
+            if error.code != "queue_exists":
+                raise
+
+    async def operate(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
+        """Applies KV operations that are safe to repeat, in as many calls as they need."""
+        results = []
+        for start in range(0, len(operations), _OPERATIONS_MAX):
+            results += (await self.commit(operations[start : start + _OPERATIONS_MAX]))["results"]
+        return results
+
+    async def commit(self, operations: Sequence[Operation], sends: Sequence[Operation] = ()) -> Any:
+        """Applies all or nothing. If nothing, the response has a `reason`. It must be safe to repeat."""
+        if not sends:
+            body: object = {"operations": operations}
+            return await self.transport.call("POST", "/api/v1/kv", body, takes_turn=False)
+        body = {"operations": [{"type": "sendMessage", **send} for send in sends], "kv": operations}
+        return await self.transport.call("POST", "/api/v1/transaction", body, takes_turn=False)
+
+    def close(self) -> None:
+        if self.is_usable:
+            del _sessions[self.pid, self._address]
+            self.run(self._close())
+            self._thread.close()
+
+    async def _close(self) -> None:
+        async def finish() -> None:
+            await asyncio.gather(*(close() for close in self.closers), return_exceptions=True)
+            for name in self._queues_to_delete:
+                with contextlib.suppress(LanewayError):
+                    await self.transport.request("DELETE", f"/v1/queues/name:{name}")
+
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(finish(), self._address.timeout)
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+        await self.transport.close()
+
+
+def operation(op: str, key: str, **fields: object) -> Operation:
+    return {"op": op, "ns": NAMESPACE, "key": key, **fields}
+
+
+def lasting(seconds: float | None) -> dict[str, Any]:
+    """The fields of a write that expires after `seconds`, or never."""
+    return {"ttlSeconds": max(1, round(seconds))} if seconds else {"forever": True}
