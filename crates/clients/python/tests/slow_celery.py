@@ -154,7 +154,7 @@ def test_a_task_that_kills_its_child_process_is_dead_lettered(site):
 
 def test_a_task_without_acks_late_is_not_repeated_after_a_crash(site):
     site.task("crash_after_ack").delay("crash")
-    assert site.worker("a", "solo", waits=False).wait(WAIT) == -signal.SIGKILL
+    assert site.worker("a", "gevent", waits=False).wait(WAIT) == -signal.SIGKILL
     assert (site.counts()["visible"], site.counts()["inFlight"]) == (0, 0)
 
 

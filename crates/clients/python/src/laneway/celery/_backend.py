@@ -22,8 +22,9 @@ from kombu.utils.url import maybe_sanitize_url
 from .._errors import LanewayError, UnavailableError
 from ._channel import WATCHER, next_watcher, sending_once
 from ._chords import Chord, Parts
-from ._results import Results, Watcher, inline
+from ._results import Results, inline
 from ._session import Address, Session
+from ._watcher import Watcher
 
 _log = logging.getLogger("laneway")
 
@@ -76,7 +77,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return self.session.run(self.session.part(Results).get([self._key(key) for key in keys]))
 
     def set(self, key: bytes, value: str | bytes) -> None:
-        self.session.run(self.session.part(Results).put(self._key(key), ensure_bytes(value), self.expires))
+        self.session.part(Results).put(self._key(key), ensure_bytes(value), self.expires)
 
     def delete(self, key: bytes) -> None:
         self.session.part(Watcher).forget(self._key(key))
@@ -90,7 +91,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         key, session = self._key(self.get_key_for_task(task_id)), self.session
         seconds = self._failure_expires if state == states.FAILURE else self.expires
         watcher = (getattr(request, "properties", None) or {}).get(WATCHER)
-        session.run(session.part(Results).put(key, self._payload(meta), seconds, state, watcher))
+        session.part(Results).put(key, self._payload(meta), seconds, state, watcher)
         return result
 
     def on_task_call(self, producer: object, task_id: str) -> None:
@@ -161,19 +162,19 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         if not isinstance(header_result_args[1], _regen):
             header = self.app.GroupResult(*header_result_args)
             if any(isinstance(result, GroupResult) for result in header.results):
-                self.session.run(self._chord(header.id).set_header(self._payload(header.as_tuple())))
+                self._chord(header.id).set_header(self._payload(header.as_tuple()))
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        self.session.run(self._chord(group_id).set_size(chord_size))
+        self._chord(group_id).set_size(chord_size)
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
-        self.session.run(self._chord(chord_id).add(result.id))
+        self._chord(chord_id).add(result.id)
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: object) -> None:
         if not request.group or not request.id:
             return
         chord, payload = self._chord(request.group), [request.id, state, self.encode_result(result, state)]
-        parts = self.session.run(chord.report(request.id, request.group_index, self._payload(payload)))
+        parts = chord.report(request.id, request.group_index, self._payload(payload))
         if not parts:
             return
         callback = maybe_signature(request.chord, app=self.app)
@@ -188,7 +189,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             _log.exception("the chord %r has failed", request.group)
             with sending_once(f"{request.group}/error"):
                 self.chord_error_from_stack(callback, error)
-        self.session.run(chord.finish())
+        chord.finish()
 
     def _join(self, parts: Parts) -> list[Any]:
         """The callback's argument. Raises `ChordError` if a member has failed."""

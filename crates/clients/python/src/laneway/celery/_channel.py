@@ -141,10 +141,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         route = {"exchange": exchange, "routing_key": routing_key}
         item, session = _envelope.encode({**message, "delivery_info": route}), self._session
         exchanges, is_task = session.part(Exchanges), "attributes" in item
-        if exchange and not is_task and properties.get("delivery_mode") == _TRANSIENT:
+        once = next(names) if is_task and (names := _once.get()) else None
+        if not exchange and not once:
+            exchanges.send(routing_key, item)
+        elif not is_task and properties.get("delivery_mode") == _TRANSIENT:
             session.soon(exchanges.publish_soon, exchange, routing_key, item)
         else:
-            once = next(names) if is_task and (names := _once.get()) else None
             session.run(exchanges.publish(exchange, routing_key, item, once))
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: object, **__: object) -> None:
@@ -220,7 +222,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 if self._transport.has_hub:
                     consumer.session.soon(consumer.ack_soon, message)
                 else:
-                    # The task runs in this process next. Without `acks_late`, a crash must not repeat it.
+                    # Under gevent the task runs next. Without `acks_late`, a crash must not repeat it.
                     consumer.session.run(consumer.ack(message))
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
@@ -323,15 +325,13 @@ class Transport(virtual.Transport):  # type: ignore[misc]
                 hub[2].send(b"\0")
 
     def _on_readable(self, reader: socket.socket) -> None:
-        reader.recv(4096)
-        try:
-            with contextlib.suppress(queues.Empty):
-                for _ in range(self._inbox.qsize()):
-                    self._dispatch(0)
-        except BaseException:
-            # The hub survives most errors of a callback, and must come back for the other messages.
-            self._wake()
-            raise
+        # One message at a time: the pool `solo` runs it here, and its ack waits for the hub's next turn.
+        if self._inbox.qsize() <= 1:
+            reader.recv(4096)
+            if self._inbox.qsize() > 1:
+                self._wake()
+        with contextlib.suppress(queues.Empty):
+            self._dispatch(0)
 
     def drain_events(self, connection: object, timeout: float | None = None) -> None:
         deadline = None if timeout is None else monotonic() + timeout

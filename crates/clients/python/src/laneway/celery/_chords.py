@@ -5,13 +5,18 @@ from __future__ import annotations
 import math
 import sys
 from dataclasses import dataclass
+from typing import Any
 
 from .._transport import escape
 from ._results import Results
-from ._session import DAY, Operation, Session, lasting, operation
+from ._session import DAY, Session, commit_request, lasting, operation
 
 # Parts cannot be renewed together, so they must outlast the slowest member. A finished chord deletes them.
 _SECONDS_MIN = 30 * DAY
+# One counter holds a chord's whole progress, so that members contend for one key. Each adds 1, and the size,
+# which may be known only later, adds the rest up to `_COMPLETE`.
+_COMPLETE = 10**12
+_FINISHED = 2 * _COMPLETE
 
 
 @dataclass(frozen=True)
@@ -22,49 +27,54 @@ class Parts:
 
 
 class Chord:
+    """Its methods block."""
+
     def __init__(self, session: Session, group_id: str, seconds: float | None) -> None:
         self._session, self._results = session, session.part(Results)
         self._prefix = session.key(f"chord/{escape(group_id)}/")
-        self._done = session.key(f"chord-done/{group_id}")
+        self._counter = session.key(f"chord-count/{group_id}")
         self._seconds = seconds and max(seconds, _SECONDS_MIN)
 
-    def _write(self, op: str, name: str, **fields: object) -> Operation:
-        return operation(op, self._prefix + name, **fields, **lasting(self._seconds))
+    def _commit(self, name: str, value: object, delta: int, version: int = 0) -> Any:
+        """Writes a part if it has this version, and adds to the counter, unless the chord is finished."""
+        conditions = {"required": True, **lasting(self._seconds)}
+        count = operation("incr", self._counter, delta=delta, max=(_COMPLETE + _FINISHED) // 2, **conditions)
+        write = operation("put", self._prefix + name, value=value, expect=version, **conditions)
+        return self._session.post(*commit_request([count, write], ()))
 
-    def _unless_done(self) -> Operation:
-        return operation("check", self._done, expect=0, required=True)
+    def set_size(self, size: int) -> None:
+        response = self._commit("size", size, _COMPLETE - size)
+        while response.get("failedIndex") == 1 and (old := response["value"]) != size:
+            response = self._commit("size", size, (old or _COMPLETE) - size, response["version"] or 0)
 
-    async def set_size(self, size: int) -> None:
-        await self._session.commit([self._unless_done(), self._write("put", "size", value=size)])
+    def set_header(self, payload: bytes) -> None:
+        self._commit("header", self._results.pack(payload, self._seconds), 0)
 
-    async def set_header(self, payload: bytes) -> None:
-        record = await self._results.pack(payload, self._seconds)
-        await self._session.commit([self._unless_done(), self._write("put", "header", value=record)])
-
-    async def add(self, task_id: str) -> None:
+    def add(self, task_id: str) -> None:
         """Waits for one more member."""
-        once = self._write("putIfAbsent", f"added/{task_id}", value={}, required=True)
-        await self._session.commit([self._unless_done(), once, self._write("incr", "count", delta=-1)])
+        self._commit(f"added/{task_id}", {}, -1)
 
-    async def report(self, task_id: str, index: int | None, payload: bytes) -> Parts | None:
+    def report(self, task_id: str, index: int | None, payload: bytes) -> Parts | None:
         """Returns the parts if the chord is complete, also to a repeat: the first may have died with them."""
-        record = {**await self._results.pack(payload, self._seconds), "index": index}
+        record = {**self._results.pack(payload, self._seconds), "index": index}
         # A frozen signature can be in a header twice, with one id.
-        once = self._write("putIfAbsent", f"member/{task_id}/{index}", value=record, required=True)
-        size = operation("get", f"{self._prefix}size")
-        count = self._write("incr", "count", delta=1)
-        response = await self._session.commit([self._unless_done(), once, count, size])
-        if "reason" not in response:
-            counted, wanted = response["results"][2:]
-        else:
-            if response["value"] != record:
-                await self._results.discard([record])
-            counted, wanted = await self._session.operate([operation("get", f"{self._prefix}count"), size])
-        if wanted.get("value") is None or counted.get("value") != wanted["value"]:
+        response = self._commit(f"member/{task_id}/{index}", record, 1)
+        if "reason" in response and response["value"] != record:
+            self._session.run(self._results.discard([record]))
+        if "reason" not in response and response["results"][0]["value"] != _COMPLETE:
             return None
-        return await self._read()
+        return self._session.run(self._read())
+
+    def finish(self) -> None:
+        self._session.run(self._finish())
+
+    async def _is_complete(self) -> bool:
+        counter = await self._session.kv.get(self._counter)
+        return counter is not None and counter.value == _COMPLETE
 
     async def _read(self) -> Parts | None:
+        if not await self._is_complete():
+            return None
         entries = await self._session.kv.list(self._prefix, limit=sys.maxsize)
         records = {entry.key.removeprefix(self._prefix): entry.value for entry in entries}
         members = [record for name, record in records.items() if name.startswith("member/")]
@@ -72,10 +82,10 @@ class Chord:
         payloads = [await self._results.unpack(record) or b"" for record in members]
         header = await self._results.unpack(records.get("header", {}))
         # Another worker may have finished the chord, and deleted parts during this read.
-        return None if await self._session.kv.get(self._done) else Parts(header, payloads)
+        return Parts(header, payloads) if await self._is_complete() else None
 
-    async def finish(self) -> None:
-        await self._session.operate([operation("put", self._done, value=True, **lasting(DAY))])
+    async def _finish(self) -> None:
+        await self._session.operate([operation("put", self._counter, value=_FINISHED, **lasting(DAY))])
         entries = await self._session.kv.list(self._prefix, limit=sys.maxsize)
         await self._results.discard([entry.value for entry in entries if isinstance(entry.value, dict)])
         await self._session.operate([operation("delete", entry.key) for entry in entries])

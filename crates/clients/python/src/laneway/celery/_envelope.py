@@ -8,12 +8,14 @@ from collections.abc import Mapping
 from datetime import datetime, timezone
 from typing import Any
 
+import amqp
 from celery.utils.time import maybe_iso8601, maybe_make_aware
 from kombu.utils import json
 
 from ._exchanges import Item
 
 _PRIORITY_MAX = 9
+_AMQP_PROPERTIES = {name for name, _ in amqp.Message.PROPERTIES}
 
 
 def encode(message: Mapping[str, Any]) -> Item:
@@ -22,7 +24,13 @@ def encode(message: Mapping[str, Any]) -> Item:
     body = envelope.pop("body") or ""
     if not isinstance(body, str):
         body, envelope["base64"] = b64encode(body).decode(), True
-    item: Item = {"body": f"{json.dumps(envelope)}\n{body}"}
+    try:
+        head = json.dumps(envelope)
+    except TypeError:
+        # Celery passes unknown options on as properties, and RabbitMQ ignores them.
+        known = {name: value for name, value in message["properties"].items() if name in _AMQP_PROPERTIES}
+        head = json.dumps({**envelope, "properties": known})
+    item: Item = {"body": f"{head}\n{body}"}
     headers = message["headers"]
     if task := headers.get("task"):
         item["attributes"] = {"task": str(task), "id": str(headers.get("id"))}

@@ -20,10 +20,10 @@ from typing import Any
 import msgspec
 from xxhash import xxh3_64_hexdigest
 
-from .._errors import LanewayError, NotFoundError, TransactionError
+from .._errors import LanewayError, NotFoundError, TransactionError, of_detail
 from .._kv import Entry
 from .._producer import Buffer, MessageProducer
-from .._transport import escape
+from .._transport import escape, new_id
 from ._session import DAY, Operation, Session, lasting, operation
 
 _log = logging.getLogger("laneway")
@@ -59,7 +59,6 @@ class Exchanges:
         self._session, self._buffer = session, Buffer()
         # By the broker's name.
         self.queues: dict[str, Queue] = {}
-        self._producers: dict[str, MessageProducer] = {}
         self._unsent: deque[tuple[str, str, Item]] = deque(maxlen=_UNSENT_MAX)
         self._publisher: asyncio.Task[None] | None = None
         session.closers.append(self._flush)
@@ -112,6 +111,17 @@ class Exchanges:
         for key in keys:
             queue.bindings.pop(key, None)
         await self._session.operate([operation("delete", key) for key in keys])
+
+    def send(self, queue: str, item: Item) -> None:
+        """Blocks until a queue has the message. It is a faster `publish` without an exchange."""
+        path = f"/v1/queues/{self._session.queue_name(queue)}/messages"
+        try:
+            response = self._session.post(path, {"messages": [item]}, {"Idempotency-Key": new_id()})
+        except NotFoundError:
+            self._session.run(self.publish("", queue, item, None))
+        else:
+            if error := response["messages"][0].get("error"):
+                raise of_detail(error)
 
     async def publish(self, exchange: str, routing_key: str, item: Item, once: str | None) -> None:
         """Returns when every queue has the message. With `once`, a repeat under that name sends nothing."""
@@ -183,11 +193,10 @@ class Exchanges:
                 kind = NotFoundError if reason == "queue_not_found" else TransactionError
                 raise kind(response["error"], reason)
             return
-        producer = self._producers.get(name) or MessageProducer(self._session.transport, self._buffer, name)
-        if name in self.queues:
-            self._producers[name] = producer
-        sent = [await producer.submit(msgspec.json.encode(item), None, None) for item in items]
-        await (sent[0] if len(sent) == 1 else asyncio.gather(*sent))
+        producer = MessageProducer(self._session.transport, self._buffer, name)
+        await asyncio.gather(
+            *[await producer.submit(msgspec.json.encode(item), None, None) for item in items]
+        )
 
 
 def _routes(bindings: Sequence[Entry], routing_key: str) -> list[Entry]:

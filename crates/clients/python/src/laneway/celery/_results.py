@@ -1,4 +1,4 @@
-"""Results in KV, and waiting for them.
+"""Results in KV.
 
 A result's entry is a record: its payload or the name of its chunks, and the queues of the processes that wait
 for it. One transaction writes the record and sends it to those queues, so no waiter can miss it.
@@ -6,60 +6,38 @@ for it. One transaction writes the record and sends it to those queues, so no wa
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import json
-import logging
-import queue as queues
-import threading
 from base64 import b64decode, b64encode
-from collections import OrderedDict
-from collections.abc import Collection, Iterator, Sequence
-from time import monotonic
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import msgspec
 from celery import states
 
-from .._errors import LanewayError, NotFoundError, TransactionError
-from .._sources import MessageSource, Settlement
-from .._transport import backoff, new_id
-from ._session import DAY, EXPIRES_AFTER_MIN, WAIT, Session, lasting, operation
-
-_log = logging.getLogger("laneway")
+from .._errors import TransactionError
+from .._transport import escape, new_id
+from ._session import DAY, Session, commit_request, lasting, operation
 
 Record = dict[str, Any]
-# Each record comes with its key. `None` says that all keys have been read once.
-Inbox = queues.SimpleQueue[tuple[str, Record] | LanewayError | None]
 
 # In base64, and with the watchers, it fits into a value of 64 KiB.
 _CHUNK_BYTES = 40_000
 _CHUNKS_PER_CALL = 50
 _KEYS_PER_READ = 4096
 _WATCHERS_MAX = 100
-# A larger record is announced without its payload.
-_PUSHED_CHARS_MAX = 4096
-_EXPECTED_MAX = 10_000
-# A result that is pushed sooner than this needs no request of its waiter.
-_PUSH_PATIENCE = 0.25
-# Repairs what removes a watcher, such as `forget` in another process.
-_RECHECK_SECONDS = 60
-_LEASE_SECONDS = 60
-_ACKS_PER_REQUEST = 50
+# A larger record is announced without its payload, and is not kept for a later `get`.
+_SMALL_CHARS_MAX = 4096
 
 
 class Results:
     def __init__(self, session: Session) -> None:
         self._session = session
 
-    async def pack(self, payload: bytes, seconds: float | None) -> Record:
+    def pack(self, payload: bytes, seconds: float | None) -> Record:
+        """Blocks while it stores the chunks of a large payload."""
         if len(payload) <= _CHUNK_BYTES:
-            with contextlib.suppress(UnicodeDecodeError):
-                text = payload.decode()
-                # Escapes can make text several times as long.
-                if len(msgspec.json.encode(text)) <= _CHUNK_BYTES:
-                    return {"text": text}
-            return {"base64": b64encode(payload).decode()}
+            return _inline_record(payload)
         record = {"chunks": new_id(), "count": -(-len(payload) // _CHUNK_BYTES)}
         # They are written before their record, and must not expire before it.
         expiry = lasting(seconds and seconds + 2 * self._session.transport.settings.delivery_timeout)
@@ -68,7 +46,7 @@ class Results:
             for key, at in zip(self._chunks(record), range(0, len(payload), _CHUNK_BYTES), strict=True)
         ]
         for start in range(0, len(writes), _CHUNKS_PER_CALL):
-            await self._session.operate(writes[start : start + _CHUNKS_PER_CALL])
+            self._session.run(self._session.operate(writes[start : start + _CHUNKS_PER_CALL]))
         return record
 
     async def unpack(self, record: Record) -> bytes | None:
@@ -104,23 +82,25 @@ class Results:
             payloads.append(payload)
         return payloads
 
-    async def put(
-        self, key: str, payload: bytes, seconds: float | None, state: str = "", watcher: str | None = None
+    def put(
+        self, key: str, payload: bytes, seconds: float | None, state: str = "", sender: str | None = None
     ) -> None:
-        """A success is never replaced, so a repeated task cannot change a result that may have been read."""
-        new, gone = await self.pack(payload, seconds), set[str]()
+        """Blocks. A success is never replaced, so a repeated task cannot change what may have been read.
+
+        The queue `sender` gets one attempt at a notice. If none arrives, its process becomes a watcher.
+        """
+        new, gone = self.pack(payload, seconds), set[str]()
         old: Record = {}
         version = 0
         while old.get("state") != states.SUCCESS:
-            watchers = sorted({*old.get("watchers", ()), *filter(None, [watcher])} - gone)
+            watchers = [name for name in old.get("watchers", ()) if name not in gone]
             record = {**new, "state": state, "number": old.get("number", 0) + 1}
-            is_small = len(new.get("text") or new.get("base64") or "") <= _PUSHED_CHARS_MAX
-            message = {"body": json.dumps([key, record if is_small else None])}
-            if state not in states.READY_STATES:
-                record["watchers"] = watchers[:_WATCHERS_MAX]
+            notice = {"body": json.dumps([key, record if is_small(record) else None])}
+            if watchers and state not in states.READY_STATES:
+                record["watchers"] = watchers
             write = operation("put", key, value=record, expect=version, required=True, **lasting(seconds))
-            sends = [{"queue": name, "message": message} for name in watchers]
-            response = await self._session.commit([write], sends)
+            sends = [{"queue": name, "message": notice} for name in watchers]
+            response = self._session.post(*commit_request([write], sends))
             if (reason := response.get("reason")) == "kv_precondition":
                 old, version = response["value"] or {}, response["version"] or 0
             elif reason == "queue_not_found":
@@ -128,11 +108,14 @@ class Results:
             elif reason:
                 raise TransactionError(response["error"], reason)
             else:
+                if sender and sender not in watchers and state in states.READY_STATES:
+                    body = msgspec.json.encode({"messages": [notice]})
+                    self._session.shortcut.post(f"/v1/queues/{escape(sender)}/messages", body, {})
                 new, old = old, new
                 break
-        # After a lost response, both are this call's.
-        if new.get("chunks") != old.get("chunks"):
-            await self.discard([new])
+        # `new` is now the record that is not stored. After a lost response, both are this call's.
+        if new.get("chunks") not in (None, old.get("chunks")):
+            self._session.run(self.discard([new]))
 
     async def delete(self, key: str) -> None:
         old, _ = await self._session.operate([operation("get", key), operation("delete", key)])
@@ -156,138 +139,21 @@ class Results:
         return records
 
 
+def _inline_record(payload: bytes) -> Record:
+    with contextlib.suppress(UnicodeDecodeError):
+        text = payload.decode()
+        # Escapes can make text several times as long.
+        if len(msgspec.json.encode(text)) <= _CHUNK_BYTES:
+            return {"text": text}
+    return {"base64": b64encode(payload).decode()}
+
+
+def is_small(record: Record) -> bool:
+    return len(record.get("text") or record.get("base64") or "") <= _SMALL_CHARS_MAX
+
+
 def inline(record: Record) -> bytes | None:
     """The payload, if it is in the record itself."""
     if "text" in record:
         return str(record["text"]).encode()
     return b64decode(record["base64"]) if "base64" in record else None
-
-
-class Watcher:
-    """Receives the records that this process waits for. It stops after a long poll in which nobody waited."""
-
-    def __init__(self, session: Session) -> None:
-        self._session, self._results = session, session.part(Results)
-        self._queue = session.queue_name(f"celery-results.{session.id}")
-        self._source = MessageSource(session.transport, self._queue)
-        self._receiver: asyncio.Task[None] | None = None
-        self._has_queue, self._waited = False, 0.0
-        self._lock = threading.Lock()
-        self._inboxes: dict[str, list[Inbox]] = {}
-        # The tasks that were sent with the queue's name, each with its latest record if one has come.
-        self._expected: OrderedDict[str, Record | None] = OrderedDict()
-
-    def expect(self, key: str) -> str | None:
-        """The queue to push a new task's result to. A process that has not waited lately has none."""
-        if not self._has_queue or monotonic() - self._waited > WAIT:
-            return None
-        with self._lock:
-            self._expected[key] = None
-            if len(self._expected) > _EXPECTED_MAX:
-                self._expected.popitem(last=False)
-        return self._queue
-
-    def forget(self, key: str) -> None:
-        with self._lock:
-            self._expected.pop(key, None)
-
-    @contextlib.contextmanager
-    def watching(self, keys: Collection[str], seconds: float | None) -> Iterator[Inbox]:
-        """Yields an inbox that gets the keys' records, possibly repeated and out of order."""
-        inbox: Inbox = queues.SimpleQueue()
-        self._waited = monotonic()
-        with self._lock:
-            patience = _PUSH_PATIENCE if self._has_queue and all(key in self._expected for key in keys) else 0
-            pending = []
-            for key in keys:
-                self._inboxes.setdefault(key, []).append(inbox)
-                if record := self._expected.pop(key, None):
-                    inbox.put((key, record))
-                if not record or record["state"] not in states.READY_STATES:
-                    pending.append(key)
-        tasks: list[asyncio.Task[None]] = []
-        if pending:
-            spawn = self._session.transport.spawn
-            self._session.soon(lambda: tasks.append(spawn(self._register(pending, seconds, patience, inbox))))
-        try:
-            yield inbox
-        finally:
-            self._waited = monotonic()
-            with self._lock:
-                for key in keys:
-                    self._inboxes[key].remove(inbox)
-                    if not self._inboxes[key]:
-                        del self._inboxes[key]
-            if pending:
-                self._session.soon(lambda: tasks[0].cancel())
-
-    async def _register(self, keys: list[str], seconds: float | None, patience: float, inbox: Inbox) -> None:
-        await asyncio.sleep(patience)
-        failures = 0
-        while keys:
-            try:
-                # Results that are ready need no queue.
-                records = {key: record for key, (record, _) in (await self._results.read(keys)).items()}
-                keys = _report(keys, records, inbox)
-                if keys:
-                    await self._start()
-                    keys = _report(keys, await self._results.watch(keys, self._queue, seconds), inbox)
-                failures = 0
-            except LanewayError as error:
-                if not error.retryable:
-                    inbox.put(error)
-                    return
-                failures += 1
-            await asyncio.sleep(backoff(failures) if failures else _RECHECK_SECONDS)
-
-    async def _start(self) -> None:
-        if not self._has_queue:
-            await self._session.create_temporary_queue(self._queue, EXPIRES_AFTER_MIN, retention=60)
-            self._has_queue = True
-        if not self._receiver or self._receiver.done():
-            self._receiver = self._session.transport.spawn(self._receive())
-
-    async def _receive(self) -> None:
-        failures, acks = 0, list[Settlement]()
-        while self._inboxes or monotonic() - self._waited < WAIT:
-            try:
-                # Notices may have been lost with a response, or with the queue.
-                if failures:
-                    await self._start()
-                    await self._publish(await self._results.watch([*self._inboxes], self._queue, DAY))
-                # Acks cannot wait in a long poll, so they are collected.
-                batch, acks = (acks[:100], acks[100:]) if len(acks) >= _ACKS_PER_REQUEST else ([], acks)
-                _, messages = await self._source.exchange(batch, 100, _LEASE_SECONDS, WAIT, False)
-                acks += [Settlement(message, "ack") for message in messages]
-                notices = [message.data for message in messages if message.attempt == 1]
-                for key, record in sorted(notices, key=lambda notice: (notice[1] or {}).get("number", 0)):
-                    await self._publish({key: record})
-                failures = 0
-            except LanewayError as error:
-                failures += 1
-                self._has_queue &= not isinstance(error, NotFoundError)
-                _log.debug("cannot receive results: %s", error)
-                await asyncio.sleep(backoff(failures))
-        self._has_queue = False
-
-    async def _publish(self, records: dict[str, Record]) -> None:
-        for key, record in records.items():
-            if not record and key in self._inboxes:
-                record = (await self._results.read([key])).get(key, ({}, 0))[0]
-            with self._lock:
-                for inbox in self._inboxes.get(key, ()):
-                    inbox.put((key, record))
-                if not record:
-                    self._expected.pop(key, None)
-                elif key in self._expected and record["number"] > (self._expected[key] or {}).get(
-                    "number", 0
-                ):
-                    self._expected[key] = record
-
-
-def _report(keys: list[str], records: dict[str, Record], inbox: Inbox) -> list[str]:
-    """Hands over the records, and returns the keys that have no final one."""
-    for item in records.items():
-        inbox.put(item)
-    inbox.put(None)
-    return [key for key in keys if records.get(key, {}).get("state") not in states.READY_STATES]

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from urllib.parse import unquote, urlsplit
 
+import msgspec
 from celery.exceptions import ImproperlyConfigured
 from xxhash import xxh3_64_hexdigest
 
@@ -20,6 +21,7 @@ from .._errors import AuthError, InvalidRequestError, LanewayError, UnavailableE
 from .._kv import AsyncKv
 from .._threads import LoopThread
 from .._transport import Settings, Transport, new_id
+from ._shortcut import Shortcut
 
 T = TypeVar("T")
 Operation = dict[str, Any]
@@ -112,7 +114,7 @@ class Session:
         self.closers: list[Callable[[], Awaitable[None]]] = []
         self._address, self._parts = address, dict[object, Any]()
         self._queues_to_delete: set[str] = set()
-        self._thread = LoopThread()
+        self._thread, self.shortcut = LoopThread(), Shortcut(self.transport)
         self.run = self._thread.run
         atexit.register(self.close)
 
@@ -202,17 +204,19 @@ class Session:
 
     async def commit(self, operations: Sequence[Operation], sends: Sequence[Operation] = ()) -> Any:
         """Applies all or nothing. If nothing, the response has a `reason`. It must be safe to repeat."""
-        if not sends:
-            body: object = {"operations": operations}
-            return await self.transport.call("POST", "/api/v1/kv", body, takes_turn=False)
-        body = {"operations": [{"type": "sendMessage", **send} for send in sends], "kv": operations}
-        return await self.transport.call("POST", "/api/v1/transaction", body, takes_turn=False)
+        return await self.transport.call("POST", *commit_request(operations, sends))
+
+    def post(self, path: str, body: object, headers: Mapping[str, str] | None = None) -> Any:
+        """Blocks for a request that is safe to repeat."""
+        response = self.shortcut.post(path, msgspec.json.encode(body), headers or {})
+        return response or self.run(self.transport.call("POST", path, body, headers=headers))
 
     def close(self) -> None:
         if self.is_usable:
             del _sessions[self.pid, self._address]
             self.run(self._close())
             self._thread.close()
+            self.shortcut.close()
 
     async def _close(self) -> None:
         async def finish() -> None:
@@ -230,6 +234,13 @@ class Session:
 
 def operation(op: str, key: str, **fields: object) -> Operation:
     return {"op": op, "ns": NAMESPACE, "key": key, **fields}
+
+
+def commit_request(operations: Sequence[Operation], sends: Sequence[Operation]) -> tuple[str, object]:
+    if not sends:
+        return "/api/v1/kv", {"operations": operations}
+    messages = [{"type": "sendMessage", **send} for send in sends]
+    return "/api/v1/transaction", {"operations": messages, "kv": operations}
 
 
 def lasting(seconds: float | None) -> dict[str, Any]:
