@@ -12,6 +12,7 @@ mod advisories;
 mod api;
 mod bench;
 mod broker;
+mod celery;
 mod chaos;
 mod ci;
 mod clients;
@@ -101,6 +102,10 @@ enum Task {
     ///
     /// Needs `python3` with `venv`. It takes about ten minutes, so it is not part of CI.
     QueenSuites(queen_suites::QueenSuitesArgs),
+    /// Runs Celery's own integration tests on Laneway, and our Celery tests that are too slow for CI.
+    ///
+    /// Needs `redis-server`, and `python3` with `venv`. Celery's tests are fetched into `target/`.
+    Celery(celery::CeleryArgs),
     /// Tests Laneway's own Rust, Python and TypeScript libraries: one list of scenarios on three nodes, then
     /// each package's linters and tests, and an example after installing it from its archive and from the
     /// last commit.
@@ -166,6 +171,7 @@ fn main() -> ExitCode {
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
         Task::QueenSuites(args) => queen_suites::run_all(args),
+        Task::Celery(args) => celery::run_all(args),
         Task::Libraries(args) => libraries::run_all(&args),
         Task::Console => console::run_all(),
         Task::Chaos(args) => chaos::run_all(&args),

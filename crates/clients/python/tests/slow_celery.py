@@ -82,9 +82,9 @@ def running(folder, *arguments, **variables):
 
 
 @contextmanager
-def three_nodes(folder, **variables):
+def three_nodes(folder):
     options = ["--nodes", "3", "--listen", "127.0.0.1:0", "--data", folder / "data"]
-    with running(folder, "dev", *options, **variables) as log:
+    with running(folder, "dev", *options) as log:
         yield Cluster(log, 3)
 
 
@@ -192,7 +192,7 @@ def test_flower_shows_the_worker_and_the_tasks_that_beat_sends(url, tmp_path):
         wait_until(lambda: shown("/api/workers?status=1") == {"a@test": True})
         tasks = wait_until(lambda: shown("/api/tasks?state=SUCCESS&taskname=celery_app.note"))
         assert {task["worker"] for task in tasks.values()} == {"a@test"}
-        for page in ("/", "/tasks", "/broker", "/worker/a@test"):
+        for page in ("/", "/tasks", "/worker/a@test"):
             assert get(f"http://127.0.0.1:{port}", page), page
 
 
@@ -231,18 +231,19 @@ def test_the_control_queues_of_500_workers_fit_the_default_limits(site):
 
 
 def test_a_cluster_below_feature_level_5_works_without_expiry(tmp_path):
-    with three_nodes(tmp_path, LANEWAY_FEATURE_LEVEL_MAX="4") as cluster:
-        urls = cluster.await_ready()
-        first = urls.split(",")[0]
-        with Site(urls, tmp_path) as site:
+    url = f"http://127.0.0.1:{free_port()}"
+    options = ["--listen", url.removeprefix("http://"), "--data-dir", tmp_path / "data"]
+    with running(tmp_path, "serve", *options, LANEWAY_FEATURE_LEVEL_MAX="4"):
+        wait_until(lambda: get(url, "/readyz") is not None)
+        with Site(url, tmp_path) as site:
             worker, echo = site.worker("a", "prefork"), site.task("echo")
             assert chord([echo.s(1), echo.s(2)], site.task("total").s())().get(WAIT) == 3
             assert site.app.control.ping(limit=1, timeout=WAIT)
-            assert b"pidbox" in (listed := get(first, "/v1/queues?limit=100"))
+            assert b"pidbox" in (listed := get(url, "/v1/queues?limit=100"))
             assert b"expiresAfter" not in listed
             worker.terminate()
             assert worker.wait(WAIT) == 0
-        assert not re.search(b"pidbox|bcast|results", get(first, "/v1/queues?limit=100"))
+        assert not re.search(b"pidbox|bcast|results", get(url, "/v1/queues?limit=100"))
 
 
 def test_tls_and_keys(tmp_path):

@@ -71,10 +71,10 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return payload
 
     def get(self, key: bytes) -> bytes | None:
-        return self.mget([key])[0]
+        return self.session.part(Results).get(self._key(key))
 
     def mget(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        return self.session.run(self.session.part(Results).get([self._key(key) for key in keys]))
+        return [self.get(key) for key in keys]
 
     def set(self, key: bytes, value: str | bytes) -> None:
         self.session.part(Results).put(self._key(key), ensure_bytes(value), self.expires)
@@ -125,8 +125,10 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         with self.session.part(Watcher).watching(ids, self.expires) as inbox:
             while numbers:
                 if on_interval and monotonic() >= tick:
+                    # Celery reads the state of every parent here, which for a large chord takes long.
+                    called = monotonic()
                     on_interval()
-                    tick = monotonic() + _INTERVAL
+                    tick = monotonic() + max(_INTERVAL, 10 * (monotonic() - called))
                 try:
                     entry = inbox.get(timeout=max(0, min(end - monotonic(), _INTERVAL)))
                 except queues.Empty:

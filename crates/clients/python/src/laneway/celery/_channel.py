@@ -261,13 +261,13 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]
-    Channel = Channel
     driver_type = driver_name = "laneway"
     implements = virtual.Transport.implements.extend(asynchronous=True, exchange_type=_EXCHANGE_TYPES)
     connection_errors = (*virtual.Transport.connection_errors, UnavailableError, OutcomeUnknownError)
 
     def __init__(self, client: Any, **options: object) -> None:
         super().__init__(client, **options)
+        self.Channel = Channel
         given = client.transport_options
         self.address = Address.parse(client.alt or [_url_of(client)], given, client.ssl, client.password)
         self.options = Options(**{name: given[name] for name in Options.__annotations__ if name in given})

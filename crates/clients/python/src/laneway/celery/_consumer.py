@@ -33,8 +33,8 @@ class Options:
     def __post_init__(self) -> None:
         if not isinstance(self.lease_seconds, int) or not 1 <= self.lease_seconds <= 43_200:
             raise ValueError("the transport option lease_seconds must be a whole number from 1 to 43200")
-        if not isinstance(self.max_restarts, int) or not 0 <= self.max_restarts <= 900:
-            raise ValueError("the transport option max_restarts must be a whole number from 0 to 900")
+        if not isinstance(self.max_restarts, int) or not 1 <= self.max_restarts <= 900:
+            raise ValueError("the transport option max_restarts must be a whole number from 1 to 900")
 
 
 class Window:

@@ -66,21 +66,23 @@ class Results:
 
     async def read(self, keys: Sequence[str]) -> dict[str, tuple[Record, int]]:
         """Those that exist, each with its version."""
-        found = {}
+        found: dict[str, tuple[Record, int]] = {}
         for start in range(0, len(keys), _KEYS_PER_READ):
             entries = await self._session.kv.get_many(keys[start : start + _KEYS_PER_READ])
             found |= {key: (entry.value, entry.version) for key, entry in entries.items()}
         return found
 
-    async def get(self, keys: Sequence[str]) -> list[bytes | None]:
-        found, payloads = await self.read(keys), []
-        for key in keys:
-            record = found.get(key, ({}, 0))[0]
-            if (payload := await self.unpack(record)) is None and "chunks" in record:
-                # A later state has replaced it.
-                payload = await self.unpack((await self.read([key])).get(key, ({}, 0))[0])
-            payloads.append(payload)
-        return payloads
+    def get(self, key: str) -> bytes | None:
+        """Blocks. It reads again if a later state replaces the chunks meanwhile."""
+        replaced = None
+        while True:
+            response = self._session.post(*commit_request([operation("get", key)], ()))
+            record = response["results"][0].get("value") or {}
+            if "chunks" not in record or record == replaced:
+                return inline(record)
+            if payload := self._session.run(self.unpack(record)):
+                return payload
+            replaced = record
 
     def put(
         self, key: str, payload: bytes, seconds: float | None, state: str = "", sender: str | None = None
