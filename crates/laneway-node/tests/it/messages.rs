@@ -6,6 +6,8 @@ mod controls;
 mod delivery;
 mod growth;
 #[cfg(test)]
+mod queue_expiry;
+#[cfg(test)]
 mod recovery;
 mod redrive;
 mod tasks;

@@ -1,0 +1,91 @@
+"""The state of chords. A member is counted in the commit that stores it, and so only once."""
+
+from __future__ import annotations
+
+import math
+import sys
+from dataclasses import dataclass
+from typing import Any
+
+from .._transport import escape
+from ._results import Results
+from ._session import DAY, Session, commit_request, lasting, operation
+
+# Parts cannot be renewed together, so they must outlast the slowest member. A finished chord deletes them.
+_SECONDS_MIN = 30 * DAY
+# One counter holds a chord's whole progress, so that members contend for one key. Each adds 1, and the size,
+# which may be known only later, adds the rest up to `_COMPLETE`.
+_COMPLETE = 10**12
+_FINISHED = 2 * _COMPLETE
+
+
+@dataclass(frozen=True)
+class Parts:
+    header: bytes | None
+    """Only a header with nested groups is stored."""
+    members: list[bytes]
+
+
+class Chord:
+    """Its methods block."""
+
+    def __init__(self, session: Session, group_id: str, seconds: float | None) -> None:
+        self._session, self._results = session, session.part(Results)
+        self._prefix = session.key(f"chord/{escape(group_id)}/")
+        self._counter = session.key(f"chord-count/{group_id}")
+        self._seconds = seconds and max(seconds, _SECONDS_MIN)
+
+    def _commit(self, name: str, value: object, delta: int, version: int = 0) -> Any:
+        """Writes a part if it has this version, and adds to the counter, unless the chord is finished."""
+        conditions = {"required": True, **lasting(self._seconds)}
+        count = operation("incr", self._counter, delta=delta, max=(_COMPLETE + _FINISHED) // 2, **conditions)
+        write = operation("put", self._prefix + name, value=value, expect=version, **conditions)
+        return self._session.post(*commit_request([count, write], ()))
+
+    def set_size(self, size: int) -> None:
+        response = self._commit("size", size, _COMPLETE - size)
+        while response.get("failedIndex") == 1 and (old := response["value"]) != size:
+            response = self._commit("size", size, (old or _COMPLETE) - size, response["version"] or 0)
+
+    def set_header(self, payload: bytes) -> None:
+        self._commit("header", self._results.pack(payload, self._seconds), 0)
+
+    def add(self, task_id: str) -> None:
+        """Waits for one more member."""
+        self._commit(f"added/{task_id}", {}, -1)
+
+    def report(self, task_id: str, index: int | None, payload: bytes) -> Parts | None:
+        """Returns the parts if the chord is complete, also to a repeat: the first may have died with them."""
+        record = {**self._results.pack(payload, self._seconds), "index": index}
+        # A frozen signature can be in a header twice, with one id.
+        response = self._commit(f"member/{task_id}/{index}", record, 1)
+        if "reason" in response and response["value"] != record:
+            self._session.run(self._results.discard([record]))
+        if "reason" not in response and response["results"][0]["value"] != _COMPLETE:
+            return None
+        return self._session.run(self._read())
+
+    def finish(self) -> None:
+        self._session.run(self._finish())
+
+    async def _is_complete(self) -> bool:
+        counter = await self._session.kv.get(self._counter)
+        return counter is not None and counter.value == _COMPLETE
+
+    async def _read(self) -> Parts | None:
+        if not await self._is_complete():
+            return None
+        entries = await self._session.kv.list(self._prefix, limit=sys.maxsize)
+        records = {entry.key.removeprefix(self._prefix): entry.value for entry in entries}
+        members = [record for name, record in records.items() if name.startswith("member/")]
+        members.sort(key=lambda record: math.inf if record["index"] is None else record["index"])
+        payloads = [await self._results.unpack(record) or b"" for record in members]
+        header = await self._results.unpack(records.get("header", {}))
+        # Another worker may have finished the chord, and deleted parts during this read.
+        return Parts(header, payloads) if await self._is_complete() else None
+
+    async def _finish(self) -> None:
+        await self._session.operate([operation("put", self._counter, value=_FINISHED, **lasting(DAY))])
+        entries = await self._session.kv.list(self._prefix, limit=sys.maxsize)
+        await self._results.discard([entry.value for entry in entries if isinstance(entry.value, dict)])
+        await self._session.operate([operation("delete", entry.key) for entry in entries])
