@@ -1,6 +1,13 @@
-//! Job controls: priorities, unique keys, later delivery, and limits on rate and concurrency.
+//! Jobs, which are messages with a record: describing, reading, awaiting, listing, counting, cancelling and
+//! deleting them.
 
-pub(crate) mod dispatch;
-pub(crate) mod job;
-pub(crate) mod scheduled;
-pub(crate) mod status;
+pub(crate) mod context;
+pub(crate) mod delete;
+pub(super) mod errors;
+pub(crate) mod find;
+pub(crate) mod list;
+pub(crate) mod names;
+mod packs;
+pub(crate) mod records;
+pub(crate) mod request;
+mod wait;

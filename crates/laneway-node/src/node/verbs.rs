@@ -86,11 +86,18 @@ verbs! {
         36: routing::memory::ReplicaFull => replicas,
         37: state::leader::MessageTransact => state,
         38: routing::memory::ReplicaOverfull => replicas,
+        39: messages::jobs::records::ReadFullJob => replicas,
+        40: messages::workflows::read::ReadFullStep => replicas,
+        41: messages::jobs::list::ListJobs => replicas,
         42: messages::lookup::LookUp => replicas,
         43: crate::inspect::lookup::lanes::LookUp => replicas,
+        44: messages::jobs::find::FindChosen => replicas,
+        45: messages::jobs::find::ReadLabel => replicas,
+        46: messages::lease::LeaseBy => replicas,
         47: access::keys::ListKeys => replicas,
         48: access::audit::ListEvents => replicas,
         49: access::owner::FindOwners => replicas,
+        53: messages::controls::dispatch::DispatchBy => messages,
         60: messages::leader::Apply => replicas,
         61: messages::lease::Lease => replicas,
         62: messages::lease::Probe => replicas,
@@ -100,13 +107,13 @@ verbs! {
         66: messages::redrive::Estimate => replicas,
         67: messages::redrive::Progress => replicas,
         68: messages::redrive::step::Step => messages,
-        69: messages::jobs::dispatch::Dispatch => messages,
-        70: messages::jobs::dispatch::Survey => replicas,
+        69: messages::controls::dispatch::Dispatch => messages,
+        70: messages::controls::dispatch::Survey => replicas,
         71: messages::lease::GrantedLease => replicas,
         72: messages::find::FindTag => replicas,
-        73: messages::jobs::scheduled::ChangeMessage => replicas,
-        74: messages::jobs::status::CountJobs => replicas,
-        75: messages::jobs::status::ExplainJobs => replicas,
+        73: messages::controls::scheduled::ChangeMessage => replicas,
+        74: messages::controls::status::CountControls => replicas,
+        75: messages::controls::status::ExplainControls => replicas,
         80: registry::Revision => replicas,
         82: dead_letters::failures::DescribeFailure => dead_letters,
         83: dead_letters::failures::Subject => dead_letters,
@@ -122,14 +129,14 @@ verbs! {
         112: lanes::controls::purge::PurgeLanes => replicas,
         113: dead_letters::step::CountV1 => dead_letters,
         114: dead_letters::step::StepV1 => dead_letters,
-        120: messages::records::ReadJob => replicas,
-        121: messages::records::HasJob => replicas,
+        120: messages::jobs::records::ReadJob => replicas,
+        121: messages::jobs::records::HasJob => replicas,
         122: messages::workflows::change::ChangeWorkflow => replicas,
         123: messages::workflows::read::ReadWorkflow => replicas,
         124: messages::workflows::read::ReadStep => replicas,
         125: messages::workflows::list::ListWorkflows => replicas,
-        126: messages::workflows::delete::FindFinished => replicas,
-        127: messages::workflows::delete::DeleteFinished => replicas,
+        126: messages::jobs::delete::FindFinished => replicas,
+        127: messages::jobs::delete::DeleteFinished => replicas,
         130: routing::catalog::AwaitCatalog => replicas,
         131: waiting::Subscribe => waiters,
         132: cluster::placement::ChangeLayout => cluster,
@@ -188,6 +195,7 @@ verbs! {
         50: encryption::KeyIds => keyring.exchange,
         51: crate::inspect::workers::ListWorkers => inspector.send_workers,
         52: routing::memory::FullMemory => inspector.report_full_memory,
+        54: messages::jobs::names::ReadNames => messages.send_job_names,
         81: relay::Relay => relay.serve,
         106: crate::inspect::NodeUsage => inspector.report_usage,
         140: waiting::ReadyUpdates => waiters.receive_updates,
@@ -236,7 +244,8 @@ impl GroupVerb for routing::memory::ReplicaFull {}
 impl GroupVerb for routing::memory::ReplicaOverfull {}
 
 // These use only the memory of the leader's node.
-impl GroupVerb for messages::jobs::dispatch::Dispatch {}
+impl GroupVerb for messages::controls::dispatch::Dispatch {}
+impl GroupVerb for messages::controls::dispatch::DispatchBy {}
 impl GroupVerb for messages::peek::AdmitPeek {}
 impl GroupVerb for messages::redrive::coordinator::WaitingFor {}
 impl GroupVerb for messages::subscriptions::retry::EndPause {}
@@ -246,6 +255,7 @@ impl GroupVerb for messages::subscriptions::status::ReadStatuses {}
 impl GroupVerb for lanes::plain::PlainCommand {}
 impl GroupVerb for lanes::pop::Claim {}
 impl GroupVerb for messages::lease::Lease {}
+impl GroupVerb for messages::lease::LeaseBy {}
 impl GroupVerb for waiting::Probe {}
 impl GroupVerb for waiting::Subscribe {}
 

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::MessageTables;
 use crate::memory::{Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes};
-use crate::messages::jobs::{JobItem, JobOperation};
+use crate::messages::controls::{ControlItem, ControlOp};
+use crate::messages::jobs::{Keep, PACKED_JOB_BYTES};
 use crate::messages::workflows::WorkflowCommand;
 use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch, SendItem, SendLane};
 use crate::parking::MessageAction;
@@ -24,17 +25,24 @@ const MOVED_INDEX_BYTES: u64 = 48;
 
 const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
 
-/// A job's row and its three index entries.
-const JOB_BYTES: u64 = 384;
+/// A row of controls and its three index entries.
+const CONTROLS_BYTES: u64 = 384;
 
 /// A job's record with its index entries and two short names.
-const RECORD_BYTES: u64 = 480;
+const RECORD_BYTES: u64 = 528;
+
+/// A record's details, without their texts.
+const DETAILS_BYTES: u64 = 160;
+const ATTEMPT_BYTES: u64 = 64;
+
+/// A pack with its index entries, without its jobs.
+const PACK_BYTES: u64 = 384;
 
 /// The further index entries of a job in a workflow.
 const MEMBER_BYTES: u64 = 256;
 
 /// The most that a message with a record adds.
-const KEPT_BYTES: u64 = DELIVERY_BYTES + JOB_BYTES + RECORD_BYTES + ROW_BYTES;
+const KEPT_BYTES: u64 = DELIVERY_BYTES + CONTROLS_BYTES + RECORD_BYTES + 2 * DETAILS_BYTES + ROW_BYTES;
 
 /// A step's counters and index entries.
 const STEP_BYTES: u64 = 256;
@@ -42,12 +50,14 @@ const STEP_BYTES: u64 = 256;
 impl WeighedKey for MessageKey {
     fn row_kind(self) -> RowKind {
         match self {
-            Self::LaneCounter | Self::Queue(_) | Self::JobQueue(_) | Self::Source(_) => RowKind::Definitions,
+            Self::LaneCounter | Self::Queue(_) | Self::ControlState(_) | Self::Source(_) => {
+                RowKind::Definitions
+            }
             Self::Lane(_) | Self::KeyRate(_) => RowKind::Lanes,
-            Self::Page(_) | Self::Job(_) => RowKind::Messages,
+            Self::Page(_) | Self::Controls(_) => RowKind::Messages,
             Self::Acks(_) | Self::Reply(_) => RowKind::KeptResponses,
             Self::Parking(_) => RowKind::Failures,
-            Self::JobRecord(_) | Self::Workflow(_) => RowKind::Jobs,
+            Self::JobRecord(_) | Self::Workflow(_) | Self::JobPack(_) => RowKind::Jobs,
         }
     }
 }
@@ -77,17 +87,25 @@ impl MessageTables {
             MessageKey::Acks(key) => row_bytes(self.acks.rows().get(&key)),
             MessageKey::Reply(key) => row_bytes(self.replies.rows().get(&key)),
             MessageKey::Parking(id) => row_bytes(self.parking.get(&id)),
-            MessageKey::Job(key) => self.jobs.get(&key).map_or(0, |_| JOB_BYTES),
-            MessageKey::JobQueue(key) => row_bytes(self.job_queues.get(&key)),
+            MessageKey::Controls(key) => self.controls.get(&key).map_or(0, |_| CONTROLS_BYTES),
+            MessageKey::ControlState(key) => row_bytes(self.control_states.get(&key)),
             MessageKey::KeyRate(key) => row_bytes(self.key_rates.get(&key)),
             MessageKey::Source(key) => row_bytes(self.sources.get(&key)),
             MessageKey::JobRecord(id) => self.records.get(&id).map_or(0, |record| {
                 let names = count(record.project.len() + record.queue_name.len());
+                let details = record.details.as_ref().map_or(0, |details| {
+                    DETAILS_BYTES + ATTEMPT_BYTES * count(details.attempts.len()) + content_bytes(details)
+                });
                 RECORD_BYTES
                     + names
+                    + details
                     + content_bytes(&record.error)
                     + record.member.map_or(0, |_| MEMBER_BYTES)
             }),
+            MessageKey::JobPack(number) => {
+                let pack = self.packs.get(&number);
+                pack.map_or(0, |pack| PACK_BYTES + PACKED_JOB_BYTES * count(pack.jobs.len()))
+            }
             MessageKey::Workflow(id) => self.workflows.get(&id).map_or(0, |workflow| {
                 2 * ROW_BYTES + row_bytes(Some(workflow)) + STEP_BYTES * count(workflow.steps.len())
             }),
@@ -104,17 +122,17 @@ impl MessageTables {
         let is_new = |lane: &SendLane| !lane.group.is_empty() && !index.names.contains_key(&lane.name());
         let is_delayed =
             |item: &SendItem| item.delay_seconds.unwrap_or(state.queue.settings.delay_seconds) > 0;
-        let has_controls = |job: &JobItem| {
-            let plain = JobItem {
-                seed: job.seed,
-                ..JobItem::default()
+        let has_controls = |item: &ControlItem| {
+            let plain = ControlItem {
+                seed: item.seed,
+                ..ControlItem::default()
             };
-            *job != plain
+            *item != plain
         };
         part.send.lanes.iter().any(is_new)
             || part.items().any(is_delayed)
-            || part.jobs.iter().any(has_controls)
-            || part.keeps.iter().any(Option::is_some)
+            || part.controls.iter().any(has_controls)
+            || part.keeps.iter().any(Keep::is_job)
     }
 
     pub(in crate::partition) fn has_kept_replies(&self) -> bool {
@@ -130,14 +148,18 @@ impl MessageCommand {
     /// Every operation is listed, so that a new one has to say whether it adds.
     pub(in crate::partition) fn growth(&self) -> Growth {
         let operation = match self {
-            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) => return Growth::None,
+            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) | Self::PackJobs(_) => {
+                return Growth::None;
+            }
             Self::Workflow(command) => return workflow_growth(command),
             Self::Queue { operation, .. } => operation,
         };
         match operation {
             Operation::Send(send) => send_growth(send, DELIVERY_BYTES),
-            Operation::Job(JobOperation::Send(send, _)) => send_growth(send, DELIVERY_BYTES + JOB_BYTES),
-            Operation::Job(JobOperation::SendKept(send, ..)) => send_growth(send, KEPT_BYTES),
+            Operation::Control(ControlOp::Send(send, _)) => {
+                send_growth(send, DELIVERY_BYTES + CONTROLS_BYTES)
+            }
+            Operation::Control(ControlOp::SendKept(send, ..)) => send_growth(send, KEPT_BYTES),
             Operation::Intervene(actions) => {
                 let growths = actions.iter().map(|(_, action)| match action {
                     MessageAction::Resume(Some(correction)) => Growth::Urgent(count(correction.len())),
@@ -161,19 +183,20 @@ impl MessageCommand {
             | Operation::ImportUnexpired(_)
             | Operation::FinishBatch(_)
             | Operation::Transfer(_)
-            | Operation::Job(
-                JobOperation::Receive(..)
-                | JobOperation::Fence(_)
-                | JobOperation::Requeue(_)
-                | JobOperation::Cancel(_)
-                | JobOperation::Expire
-                | JobOperation::Supersede
-                | JobOperation::Report(..)
-                | JobOperation::SettleExpired(_)
-                | JobOperation::Retention(_)
-                | JobOperation::Import(..)
-                | JobOperation::Transfer(..)
-                | JobOperation::ForgetSource(_),
+            | Operation::Control(
+                ControlOp::Receive(..)
+                | ControlOp::ReceiveBy(..)
+                | ControlOp::Fence(_)
+                | ControlOp::Requeue(_)
+                | ControlOp::Cancel(_)
+                | ControlOp::Expire
+                | ControlOp::Supersede
+                | ControlOp::Report(..)
+                | ControlOp::SettleExpired(_)
+                | ControlOp::Retention(_)
+                | ControlOp::Import(..)
+                | ControlOp::Transfer(..)
+                | ControlOp::ForgetSource(_),
             ) => Growth::None,
         }
     }
@@ -182,13 +205,13 @@ impl MessageCommand {
 impl MessagePart {
     /// What its sends may add to the machine.
     pub fn growth(&self) -> Growth {
-        let has_jobs = self.keeps.iter().any(Option::is_some);
+        let has_jobs = self.keeps.iter().any(Keep::is_job);
         send_growth(
             &self.send,
             if has_jobs {
                 KEPT_BYTES
             } else {
-                DELIVERY_BYTES + JOB_BYTES
+                DELIVERY_BYTES + CONTROLS_BYTES
             },
         )
     }
@@ -197,8 +220,10 @@ impl MessagePart {
 /// Assumes that each queue and priority needs a new lane, and one for waiting jobs.
 fn workflow_growth(command: &WorkflowCommand) -> Growth {
     let (plan, new) = match command {
-        WorkflowCommand::Create(new) => (Some(&new.plan), &new.jobs),
-        WorkflowCommand::Add(_, _, new) => (None, new),
+        WorkflowCommand::Create(new) | WorkflowCommand::CreateDetailed(new, _) => {
+            (Some(&new.plan), &new.jobs)
+        }
+        WorkflowCommand::Add(_, _, new) | WorkflowCommand::AddDetailed(_, _, new, _) => (None, new),
         WorkflowCommand::Cancel(_) | WorkflowCommand::CancelJob(_) => return Growth::None,
     };
     let lanes: BTreeSet<_> = new.jobs.iter().map(|job| (job.queue, job.priority)).collect();

@@ -1,19 +1,17 @@
-//! Reading a job, a workflow, or the jobs of a step. All reads are linearizable.
+//! Reading a workflow or the jobs of a step. All reads are linearizable.
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::workflows::{
-    JobId, JobState, JobView, StepCounts, Workflow, WorkflowId, WorkflowState,
-};
-use laneway_raft::FeatureLevel;
+use laneway_core::internal::jobs::{JobState, JobView};
+use laneway_core::internal::workflows::{StepCounts, Workflow, WorkflowId, WorkflowState};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::errors::{failed, job_not_found, step_not_found, workflow_not_found};
 use crate::api::RequestError;
 use crate::budget;
+use crate::messages::jobs::errors::{failed, step_not_found, workflow_not_found};
+use crate::messages::jobs::records::{FullJob, JobStatus, RECORD_BYTES, Response};
 use crate::messages::leader::Leader;
-use crate::messages::records::{JOB_BYTES, JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, ReadJob};
 use crate::messages::{Messages, Page, PageRequest, validate};
 use crate::routing::AtLeader;
 
@@ -22,11 +20,6 @@ pub(super) const SCAN_MAX: usize = 2_048;
 
 /// A page ends with the item that reaches this size.
 pub(super) const PAGE_BYTES_MAX: u64 = 4 << 20;
-
-/// Room for one job or one workflow.
-const RECORD_BYTES: u64 = (JOB_BYTES + RESULT_BYTES_MAX + PROGRESS_BYTES_MAX) as u64;
-
-pub(super) type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkflowStatus {
@@ -62,26 +55,24 @@ pub(super) fn step_index(workflow: &Workflow, name: &str) -> Option<u8> {
 
 #[doc(hidden)]
 impl Messages {
-    /// Reads a job, once it has ended or the wait is over.
-    pub fn job<'a>(
-        &'a self,
-        project: &'a str,
-        id: JobId,
-        wait_seconds: u32,
-        stop: impl Future<Output = ()> + Send + 'a,
-    ) -> Response<'a, JobStatus> {
-        self.await_job(project, id, wait_seconds, Box::pin(stop))
-    }
-
     /// Reads a workflow, once it is no longer running or the wait is over.
     pub fn workflow<'a>(
         &'a self,
         project: &'a str,
         id: WorkflowId,
         wait_seconds: u32,
-        stop: impl Future<Output = ()> + Send + 'a,
+        stop: BoxFuture<'a, ()>,
     ) -> Response<'a, WorkflowStatus> {
-        self.await_workflow(project, id, wait_seconds, Box::pin(stop))
+        let read = move || -> Response<'a, (WorkflowStatus, bool)> {
+            Box::pin(async move {
+                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
+                let status = self.read_workflow(project, id).await?;
+                let has_ended = status.workflow.state != WorkflowState::Running;
+                grant.keep(if has_ended { status.bytes() } else { 0 });
+                Ok((status, has_ended))
+            })
+        };
+        Box::pin(self.until_ended((id.slot(), id.0), wait_seconds, stop, read))
     }
 
     /// A step's jobs in the order added. A page may be short or empty and still have a cursor.
@@ -106,7 +97,14 @@ impl Messages {
                 limit: page.limit,
                 bytes_max: grant.bytes(),
             };
-            let found = self.router.at_slot(id.slot(), read).await?;
+            let found = if self.has_details() {
+                self.router
+                    .at_slot(id.slot(), ReadFullStep(read))
+                    .await?
+                    .map(convert)
+            } else {
+                self.router.at_slot(id.slot(), read).await?
+            };
             let (workflow, mut items, next) = found.ok_or_else(workflow_not_found)?;
             step_index(&workflow, step).ok_or_else(step_not_found)?;
             items.iter_mut().try_for_each(|job| self.open_values(job))?;
@@ -118,63 +116,6 @@ impl Messages {
 }
 
 impl Messages {
-    fn await_job<'a>(
-        &'a self,
-        project: &'a str,
-        id: JobId,
-        wait_seconds: u32,
-        stop: BoxFuture<'a, ()>,
-    ) -> Response<'a, JobStatus> {
-        let read = move || -> Response<'a, (JobStatus, bool)> {
-            Box::pin(async move {
-                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
-                let status = self.read_job(project, id).await?;
-                let has_ended = status.job.record.end.is_some();
-                grant.keep(if has_ended { status.bytes() } else { 0 });
-                Ok((status, has_ended))
-            })
-        };
-        Box::pin(self.until_ended((id.slot(), id.0), wait_seconds, stop, read))
-    }
-
-    fn await_workflow<'a>(
-        &'a self,
-        project: &'a str,
-        id: WorkflowId,
-        wait_seconds: u32,
-        stop: BoxFuture<'a, ()>,
-    ) -> Response<'a, WorkflowStatus> {
-        let read = move || -> Response<'a, (WorkflowStatus, bool)> {
-            Box::pin(async move {
-                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
-                let status = self.read_workflow(project, id).await?;
-                let has_ended = status.workflow.state != WorkflowState::Running;
-                grant.keep(if has_ended { status.bytes() } else { 0 });
-                Ok((status, has_ended))
-            })
-        };
-        Box::pin(self.until_ended((id.slot(), id.0), wait_seconds, stop, read))
-    }
-
-    pub(super) async fn require_records(&self) -> Result<(), RequestError> {
-        Box::pin(
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_4, "a job or workflow"),
-        )
-        .await
-    }
-
-    pub(super) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {
-        self.require_records().await?;
-        let found = self
-            .router
-            .at_slot(id.slot(), ReadJob(project.to_owned(), id))
-            .await?;
-        let mut status = found.ok_or_else(job_not_found)?;
-        self.open_values(&mut status)?;
-        Ok(status)
-    }
-
     pub(super) async fn read_workflow(
         &self,
         project: &str,
@@ -186,11 +127,6 @@ impl Messages {
             .at_slot(id.slot(), ReadWorkflow(project.to_owned(), id))
             .await?;
         found.ok_or_else(workflow_not_found)
-    }
-
-    fn open_values(&self, job: &mut JobStatus) -> Result<(), RequestError> {
-        let mut values = job.progress.iter_mut().chain(&mut job.result);
-        values.try_for_each(|value| self.keyring.open_body(value))
     }
 }
 
@@ -235,8 +171,7 @@ pub(crate) struct ReadStep {
 
 impl AtLeader for ReadStep {
     const WRITES: bool = false;
-    /// With the `from` of the next page. An unknown step has no jobs.
-    type Answer = Option<(Workflow, Vec<JobStatus>, Option<u32>)>;
+    type Answer = Option<StepPage<JobStatus>>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let number = |job: &JobView| job.record.member.map(|member| member.number);
@@ -252,12 +187,13 @@ impl AtLeader for ReadStep {
                 .into_iter()
                 .flat_map(|step| tables.step_jobs(self.id, step, self.from, now.wall));
             let (mut jobs, mut next) = (Vec::new(), None);
-            for (scanned, job) in all.enumerate() {
+            for (scanned, mut job) in all.enumerate() {
                 let matches = self.state.is_none_or(|state| state == job.state);
                 if scanned == SCAN_MAX || matches && jobs.len() == self.limit as usize {
                     next = number(&job);
                     break;
                 }
+                job.wait = tables.job_wait(&job, now);
                 jobs.extend(matches.then_some(job));
             }
             Some((workflow.clone(), jobs, next))
@@ -266,8 +202,28 @@ impl AtLeader for ReadStep {
             return Ok(None);
         };
         let numbers: Vec<u32> = jobs.iter().filter_map(number).collect();
-        let jobs = leader.with_values(jobs, bytes_max).await?;
+        let jobs = leader.with_values(jobs, bytes_max, false).await?;
         let next = numbers.get(jobs.len()).copied().or(next);
         Ok(Some((workflow, jobs, next)))
+    }
+}
+
+/// With the `from` of the next page. An unknown step has no jobs.
+type StepPage<T> = (Workflow, Vec<T>, Option<u32>);
+
+fn convert<A, B: From<A>>((workflow, jobs, next): StepPage<A>) -> StepPage<B> {
+    (workflow, jobs.into_iter().map(B::from).collect(), next)
+}
+
+/// Needs feature level 5.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadFullStep(ReadStep);
+
+impl AtLeader for ReadFullStep {
+    const WRITES: bool = false;
+    type Answer = Option<StepPage<FullJob>>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        Ok(self.0.run(replicas, group).await?.map(convert))
     }
 }
