@@ -87,7 +87,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
         messages: u32,
     },
-    /// The memory of finished jobs, and the time of a page of their listing at a hundredth of them and at all.
+    /// The memory of finished jobs, and the time of a page of their listing at a hundredth of them and at
+    /// all.
     Records {
         #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=20_000_000))]
         jobs: u32,

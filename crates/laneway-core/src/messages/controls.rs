@@ -15,8 +15,8 @@ use crate::time::{LeaseTime, WallTime};
 
 pub const PRIORITY_MAX: u8 = 9;
 
-/// Delivery records and [`Controls`] rows per queue and partition at which sends with job controls are rejected.
-/// It is below the limit of records, so that such a queue still delivers.
+/// Delivery records and [`Controls`] rows per queue and partition at which sends with job controls are
+/// rejected. It is below the limit of records, so that such a queue still delivers.
 pub const CONTROLLED_MAX: u64 = 1_500_000;
 
 /// The last error of a message that is dead-lettered because it expired.

@@ -26,7 +26,7 @@ pub(super) fn ended(page: &mut Page, messages: &Messages) {
             let help = "Jobs that ended in the partitions that this node led.";
             page.add("jobs_total", help, &labels, Value::Int(count));
         }
-        let help = "How long the last attempt of those jobs ran.";
+        let help = "How long the last attempt of a job ran.";
         page.add(
             "job_duration_seconds",
             help,

@@ -176,7 +176,8 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
     Ok(json::response(StatusCode::OK, &body))
 }
 
-/// Replays one dead letter of any kind, by its own id, its message's or its job's, perhaps with a new payload.
+/// Replays one dead letter of any kind, by its own id, its message's or its job's, perhaps with a new
+/// payload.
 pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let id = Segments::of(request.uri().path()).get(3);
     let call = Call::read(gateway, request, &["kind", "queue"]).await?;

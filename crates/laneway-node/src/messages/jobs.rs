@@ -7,7 +7,7 @@ pub(super) mod errors;
 pub(crate) mod find;
 pub(crate) mod list;
 pub(crate) mod names;
-mod packs;
+pub(crate) mod packs;
 pub(crate) mod records;
 pub(crate) mod request;
 mod wait;

@@ -1,8 +1,8 @@
 //! Job controls in a partition: due times, unique keys, expiry and per-key limits.
 //!
 //! **Invariants.** Every message of a scheduled lane has a record in the state `SCHEDULED`, and no other
-//! message has. A [`Controls`] row exists only as long as its message. At most two messages have one unique key,
-//! and then exactly one `follows`.
+//! message has. A [`Controls`] row exists only as long as its message. At most two messages have one unique
+//! key, and then exactly one `follows`.
 
 mod expiry;
 pub(super) mod index;

@@ -1,8 +1,8 @@
 //! The records of jobs in a partition.
 //!
 //! **Invariants.** A record shares its slot with its message. A job that has not ended has a message.
-//! [`Engine::edit_record`] is the only way to change what an index sees. An id is in the records or in a pack, never
-//! in both.
+//! [`Engine::edit_record`] is the only way to change what an index sees. An id is in the records or in a
+//! pack, never in both.
 
 pub(super) mod attempts;
 mod delete;

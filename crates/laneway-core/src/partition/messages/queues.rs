@@ -47,7 +47,9 @@ impl Engine<'_> {
         if old.parks() != queue.parks() {
             self.switch_parking(&queue);
         }
-        if old.settings.dead_letter != queue.settings.dead_letter {
+        // Without either, a job that has used its own attempts ends at the next receive.
+        let has_lost_its_place = old.parks() && !queue.parks() && queue.settings.dead_letter.is_none();
+        if old.settings.dead_letter != queue.settings.dead_letter || has_lost_its_place {
             self.revive_exhausted(&queue);
         }
         self.notify(id);

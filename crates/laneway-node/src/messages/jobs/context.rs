@@ -45,7 +45,8 @@ impl JobContext {
 /// The type of an attribute that also has the fields of feature level 5, which no job has before.
 const DETAILED: &str = "5";
 
-/// Peers of 0.4 know only the message, so its encoding carries the job as a last attribute with a reserved name.
+/// Peers of 0.4 know only the message, so its encoding carries the job as a last attribute with a reserved
+/// name.
 impl Serialize for Delivered {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Some(job) = &self.job else {

@@ -19,6 +19,9 @@ use crate::routing::unreadable;
 /// A pack ends with the job that reaches this size, since reading one job reads them all.
 const FRAME_BYTES_MAX: u64 = 256 << 10;
 
+/// Tells a pack from other payloads.
+const MARK: &[u8] = b"pack";
+
 const PACKS_PER_COMMAND_MAX: usize = 8;
 const COMMANDS_PER_PASS_MAX: usize = 16;
 
@@ -66,7 +69,7 @@ impl Leader<'_> {
         for ((lane, at), ids) in frames {
             let frame = self.on_disk(move |store| store.read(lane, at, at.plus(1), u64::MAX));
             let Some(frame) = frame.await?.pop() else { continue };
-            for status in unpack(&frame.payload, &ids).map_err(|error| unreadable(&error))? {
+            for status in unpack(&frame.payload, |id| ids.contains(id)).map_err(|error| unreadable(&error))? {
                 let status = if with_values {
                     status
                 } else {
@@ -86,14 +89,76 @@ fn pack(jobs: Vec<JobStatus>, blob: &mut Vec<u8>) -> NewPack {
     let frame = codec::encode(&jobs.into_iter().map(encode).collect::<Vec<_>>());
     NewPack {
         jobs: keys,
-        block: write_block(blob, |blob| codec::push_frame(blob, "", None, None, &frame)),
+        block: write_block(blob, |blob| {
+            codec::push_frame(blob, "", None, None, &[MARK, &frame].concat())
+        }),
     }
 }
 
-fn unpack(frame: &[u8], ids: &BTreeSet<JobId>) -> Result<Vec<JobStatus>, DecodeError> {
-    let all: Vec<(JobId, Bytes)> = codec::decode(frame)?;
-    let wanted = all.iter().filter(|(id, _)| ids.contains(id));
+fn unpack(frame: &[u8], is_wanted: impl Fn(&JobId) -> bool) -> Result<Vec<JobStatus>, DecodeError> {
+    let all: Vec<(JobId, Bytes)> = codec::decode(frame.strip_prefix(MARK).unwrap_or_default())?;
+    let wanted = all.iter().filter(|(id, _)| is_wanted(id));
     wanted
         .map(|(_, job)| codec::decode::<FullJob>(job).map(Into::into))
         .collect()
+}
+
+/// The values in a stored payload, if it is a pack. Each may be encrypted.
+pub(crate) fn packed_values(payload: &[u8]) -> impl Iterator<Item = Bytes> {
+    let jobs = unpack(payload, |_| true).unwrap_or_default().into_iter();
+    jobs.flat_map(|job| [job.progress, job.result, job.arguments])
+        .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use laneway_core::ids::{MessageId, QueueId};
+    use laneway_core::internal::jobs::{JobEnd, JobRecord, JobState};
+    use laneway_core::time::WallTime;
+
+    use super::*;
+
+    /// The details are golden as part of their row.
+    #[test]
+    fn stored_form_of_a_pack_never_changes() {
+        let record = JobRecord {
+            queue: QueueId(2),
+            project: "p".into(),
+            queue_name: "q".into(),
+            message: MessageId(3),
+            sent: WallTime(4),
+            keep_seconds: 5,
+            position: None,
+            end: Some((WallTime(6), JobEnd::Succeeded)),
+            attempts: 7,
+            error: None,
+            progress: None,
+            result: None,
+            value_bytes: [0, 8],
+            member: None,
+            details: None,
+        };
+        let (id, state) = (JobId(9), JobState::Succeeded);
+        let status = JobStatus {
+            job: JobView {
+                id,
+                state,
+                record,
+                step: None,
+                wait: None,
+            },
+            progress: None,
+            result: Some("r".into()),
+            arguments: Some("a".into()),
+        };
+        let stored = b"pack\x01\x01\x09\x21\x01\x09\x03\x02\x01p\x01q\x03\x04\x05\0\x01\x06\0\x07\0\0\0\0\x08\0\0\0\x01\x01r\0\0\x01\x01a";
+        let mut blob = Vec::new();
+        pack(vec![status.clone()], &mut blob);
+        assert_eq!(
+            codec::frames(&blob.into()).next().unwrap().unwrap().payload,
+            stored[..]
+        );
+        assert_eq!(unpack(stored, |_| true).unwrap(), [status]);
+        assert!(packed_values(stored).eq(["r", "a"]));
+    }
 }

@@ -12,7 +12,7 @@ use laneway_storage::payload::StoredMessage;
 use serde::{Deserialize, Serialize};
 
 use super::errors::{done_but_unread, job_not_found, refused};
-use super::request::ARGUMENT_BYTES_MAX;
+use super::request::{ARGUMENT_BYTES_MAX, ARGUMENTS_MARK};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::budget;
 use crate::messages::Messages;
@@ -299,8 +299,10 @@ impl Messages {
 
     pub(crate) fn open_values(&self, job: &mut JobStatus) -> Result<(), RequestError> {
         // The state of a job stays readable without the key.
-        job.arguments
-            .take_if(|arguments| self.keyring.open_body(arguments).is_err());
+        job.arguments = job.arguments.take().and_then(|mut stored| {
+            self.keyring.open_body(&mut stored).ok()?;
+            Some(stored.slice_ref(stored.strip_prefix(ARGUMENTS_MARK)?))
+        });
         let mut values = job.progress.iter_mut().chain(&mut job.result);
         values.try_for_each(|value| self.keyring.open_body(value))
     }

@@ -16,6 +16,9 @@ pub const NAME_ATTRIBUTE: &str = "job";
 const NAME_BYTES_MAX: usize = 128;
 pub(super) const ARGUMENT_BYTES_MAX: usize = 4 << 10;
 
+/// Precedes the stored arguments, which could otherwise pass for an encrypted payload.
+pub(super) const ARGUMENTS_MARK: &[u8] = b" ";
+
 /// The fields that need feature level 5.
 pub(crate) const FIELDS: &str = "jobId, maxAttempts or backoff";
 
@@ -100,7 +103,8 @@ impl Messages {
         } = outgoing;
         let start = &message.body[..message.body.len().min(ARGUMENT_BYTES_MAX)];
         let encrypts = controls.encrypts || queue.is_encrypted();
-        let sealed = self.keyring.seal_body(&queue.name, start, encrypts)?;
+        let marked = [ARGUMENTS_MARK, start].concat();
+        let sealed = self.keyring.seal_body(&queue.name, &marked, encrypts)?;
         Ok(Described {
             spec: JobSpec {
                 name: name_in(&message.attributes).unwrap_or_default().into(),
@@ -108,7 +112,7 @@ impl Messages {
                 retry: job.retry,
                 is_truncated: start.len() < message.body.len(),
             },
-            arguments: sealed.unwrap_or_else(|| start.to_vec()),
+            arguments: sealed.unwrap_or(marked),
         })
     }
 }

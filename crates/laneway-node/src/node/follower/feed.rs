@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::blocking;
 use crate::backup::OfflineError;
 use crate::encryption::key_id_of;
+use crate::messages::jobs::packs::packed_values;
 use crate::messages::sealed_part;
 use crate::node::close_wal;
 use crate::node::start::{StartError, aside, open_wal, replica_error};
@@ -269,4 +270,5 @@ pub(super) fn add_key_of(payload: &Bytes, keys: &mut BTreeSet<u32>) {
     // A job's result or progress has no envelope, and its prefix would pass for a key id.
     let key = key_id_of(sealed_part(payload).unwrap_or(payload)).or_else(in_body);
     keys.extend(key.filter(|_| keys.len() < KEYS_MAX));
+    packed_values(payload).for_each(|value| add_key_of(&value, keys));
 }

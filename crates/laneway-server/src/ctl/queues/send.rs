@@ -33,7 +33,8 @@ pub(crate) struct SendArgs {
     /// Time after which a message expires, counted from when it is due.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     ttl: Option<u32>,
-    /// Make each message a job, whose record lasts this long after its end. Name it with --attribute job=NAME.
+    /// Make each message a job, whose record lasts this long after its end. Name it with --attribute
+    /// job=NAME.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     keep: Option<u32>,
     /// The job's id, for a single BODY. While its record lasts, a repeat is a duplicate.

@@ -21,7 +21,7 @@ fn retrying(attempts_max: u32, delay_seconds: Option<u32>) -> JobSpec {
 
 impl Driver {
     /// Returns the job's id, and whether it is a duplicate.
-    fn send_job(&mut self, chosen: u128, spec: JobSpec) -> (JobId, bool) {
+    fn send_chosen(&mut self, chosen: u128, spec: JobSpec) -> (JobId, bool) {
         let lane = SendLane {
             slot: SLOT,
             group: String::new(),
@@ -78,7 +78,7 @@ impl Driver {
         let name = |n| if n % 3 == 0 { "rare" } else { "usual" }.into();
         let ids = chosen
             .map(|n| {
-                self.send_job(
+                self.send_chosen(
                     n,
                     JobSpec {
                         name: name(n),
@@ -122,10 +122,10 @@ impl Driver {
 fn a_chosen_id_is_a_duplicate_for_as_long_as_its_record_lasts() {
     let mut driver = Driver::new(QueueType::Standard);
     let ids = driver.run_jobs(0..70);
-    assert_eq!(driver.send_job(3, JobSpec::default()), (ids[3], true));
+    assert_eq!(driver.send_chosen(3, JobSpec::default()), (ids[3], true));
     driver.pass(2);
     driver.pack(driver.next_pack().unwrap());
-    assert_eq!(driver.send_job(3, JobSpec::default()), (ids[3], true));
+    assert_eq!(driver.send_chosen(3, JobSpec::default()), (ids[3], true));
     assert_eq!(driver.counts(SOURCE), [0; 3]);
     let elsewhere = ids[3].in_slot(Slot(9));
     assert_eq!(
@@ -133,7 +133,7 @@ fn a_chosen_id_is_a_duplicate_for_as_long_as_its_record_lasts() {
         Some(ids[3])
     );
     driver.pass(KEEP.into());
-    assert_eq!(driver.send_job(3, JobSpec::default()), (ids[3], false));
+    assert_eq!(driver.send_chosen(3, JobSpec::default()), (ids[3], false));
     assert_eq!(
         (driver.tables().packed_jobs(), driver.counts(SOURCE)),
         (0, [1, 0, 0])
@@ -143,7 +143,7 @@ fn a_chosen_id_is_a_duplicate_for_as_long_as_its_record_lasts() {
 #[test]
 fn own_retries_replace_the_queues_and_count_an_expired_lease() {
     let mut driver = Driver::new(QueueType::Standard);
-    let (id, _) = driver.send_job(1, retrying(3, Some(60)));
+    let (id, _) = driver.send_chosen(1, retrying(3, Some(60)));
     let leased = driver.receive_as("released");
     driver.settle(&leased, SettleAction::Release).unwrap();
     for worker in ["first", "second"] {
@@ -186,7 +186,7 @@ fn a_job_without_attempts_left_ends_also_without_a_dead_letter_queue() {
     for kind in [QueueType::Standard, QueueType::Fifo] {
         let mut driver = Driver::new(kind);
         driver.change(SOURCE, |queue| queue.settings.dead_letter = None);
-        let [nacked, silent] = [1, 2].map(|chosen| driver.send_job(chosen, retrying(1, None)).0);
+        let [nacked, silent] = [1, 2].map(|chosen| driver.send_chosen(chosen, retrying(1, None)).0);
         let leased = driver.receive(SOURCE, 2);
         driver.settle(&leased[..1], NACK).unwrap();
         assert_eq!(
@@ -204,7 +204,7 @@ fn a_job_without_attempts_left_ends_also_without_a_dead_letter_queue() {
 fn packing_changes_no_listing_and_frees_everything_at_the_end() {
     let mut driver = Driver::new(QueueType::Standard);
     let ids = driver.run_jobs(0..210);
-    let (ready, _) = driver.send_job(999, JobSpec::default());
+    let (ready, _) = driver.send_chosen(999, JobSpec::default());
     let named = || JobFilter {
         name: Some("rare".into()),
         ..JobFilter::default()
