@@ -57,6 +57,9 @@ class ArchiveStatus(TypedDict):
     waitingFor: NotRequired[str | None]
 
 
+AttemptOutcome: TypeAlias = Literal["running", "succeeded", "failed", "leaseExpired", "interrupted"]
+
+
 AttentionReason: TypeAlias = Literal[
     "webhookFailing", "stuck", "deadLetters", "oldMessage", "paused", "unknown"
 ]
@@ -436,6 +439,7 @@ class GrowRequest(TypedDict):
 
 class HealthResponse(TypedDict):
     engine: str
+    featureLevel: NotRequired[int | None]
     status: str
     version: str
 
@@ -483,10 +487,22 @@ class JobAckRequest(TypedDict):
     receipts: list[str | JobAck]
 
 
-JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted"]
+class JobAttempt(TypedDict):
+    attempt: int
+    endedAt: NotRequired[str | None]
+    error: NotRequired[str | None]
+    outcome: AttemptOutcome
+    startedAt: str
+    worker: NotRequired[str | None]
+
+
+JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted", "exhausted"]
 
 
 JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
+
+
+JobWait: TypeAlias = Literal["time", "retry", "step", "uniqueKey"]
 
 
 class KeyDetails(TypedDict):
@@ -610,6 +626,8 @@ class Letter(TypedDict):
     failedAt: str
     failures: NotRequired[list[Failure]]
     id: str
+    jobId: NotRequired[str | None]
+    jobName: NotRequired[str | None]
     messageId: str
     orderingKey: NotRequired[str | None]
     origin: str
@@ -838,6 +856,11 @@ class ParkedGroups(TypedDict):
     parkedLanes: int
     total: int
     ungrouped: int
+
+
+class Percentiles(TypedDict):
+    median: float
+    p95: float
 
 
 class PlacementMove(TypedDict):
@@ -1152,7 +1175,9 @@ class ReceiveRequest(TypedDict):
 
 
 class ReceivedJob(TypedDict):
+    hasBackoff: NotRequired[bool]
     id: str
+    maxAttempts: NotRequired[int | None]
     progress: NotRequired[Any]
     step: NotRequired[str | None]
     workflow: NotRequired[str | None]
@@ -1280,8 +1305,11 @@ class Routing(TypedDict):
 
 class ScheduleMessage(TypedDict):
     attributes: NotRequired[dict[str, str]]
+    backoff: NotRequired[RetryPolicy | None]
     body: str
     groupId: NotRequired[str | None]
+    keep: NotRequired[int | None]
+    maxAttempts: NotRequired[int | None]
     priority: NotRequired[int | None]
     ttl: NotRequired[int | None]
     uniqueKey: NotRequired[str | None]
@@ -1289,6 +1317,7 @@ class ScheduleMessage(TypedDict):
 
 class ScheduleRun(TypedDict):
     duplicate: NotRequired[bool]
+    jobId: NotRequired[str | None]
     messageId: str
 
 
@@ -1336,12 +1365,15 @@ class SegmentPlace(TypedDict):
 
 class SendMessage(TypedDict):
     attributes: NotRequired[dict[str, str]]
+    backoff: NotRequired[RetryPolicy | None]
     body: str
     dedupId: NotRequired[str | None]
     delay: NotRequired[int | None]
     deliverAt: NotRequired[str | None]
     groupId: NotRequired[str | None]
+    jobId: NotRequired[str | None]
     keep: NotRequired[int | None]
+    maxAttempts: NotRequired[int | None]
     onDuplicate: NotRequired[OnDuplicate | None]
     priority: NotRequired[int | None]
     ttl: NotRequired[int | None]
@@ -1973,9 +2005,11 @@ class WorkerSummary(TypedDict):
 
 class WorkflowJob(TypedDict):
     attributes: NotRequired[dict[str, str]]
+    backoff: NotRequired[RetryPolicy | None]
     body: str
     delay: NotRequired[int | None]
     key: NotRequired[str | None]
+    maxAttempts: NotRequired[int | None]
     priority: NotRequired[int | None]
     queue: str
 
@@ -1987,6 +2021,7 @@ class WorkflowStep(TypedDict):
     after: list[str]
     counts: NotRequired[StepCounts | None]
     name: str
+    queuesWithoutWorker: NotRequired[list[str]]
     state: StepState
     when: When
 
@@ -2237,18 +2272,29 @@ class HeadResult(TypedDict):
 
 
 class Job(TypedDict):
+    arguments: NotRequired[str | None]
+    argumentsTruncated: NotRequired[bool]
     attempts: int
+    dueAt: NotRequired[str | None]
+    duration: NotRequired[float | None]
     endedAt: NotRequired[str | None]
     error: NotRequired[str | None]
+    hasDeadLetter: NotRequired[bool]
     id: str
+    maxAttempts: NotRequired[int | None]
     messageId: str
+    name: NotRequired[str | None]
     progress: NotRequired[Any]
     queue: str
     reason: NotRequired[JobFailure | None]
     result: NotRequired[Any]
     sentAt: str
+    startedAt: NotRequired[str | None]
     state: JobState
     step: NotRequired[str | None]
+    timeline: NotRequired[list[JobAttempt]]
+    waitingFor: NotRequired[JobWait | None]
+    worker: NotRequired[str | None]
     workflow: NotRequired[str | None]
 
 
@@ -2259,8 +2305,25 @@ class JobCounts(TypedDict):
     throttledBy: list[WaitingFor]
 
 
+class JobNameStats(TypedDict):
+    cancelled: int
+    failed: int
+    name: str
+    running: NotRequired[Percentiles | None]
+    skipped: int
+    succeeded: int
+    waiting: NotRequired[Percentiles | None]
+
+
+class JobNames(TypedDict):
+    missingNodes: list[int]
+    names: list[JobNameStats]
+    windowSeconds: int
+
+
 class JobPage(TypedDict):
     jobs: list[Job]
+    missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]
 
 
@@ -2450,6 +2513,7 @@ class PeekedMessage(TypedDict):
     state: MessageState
     uniqueKey: NotRequired[str | None]
     waitingFor: NotRequired[WaitingFor | None]
+    waitsForStep: NotRequired[bool]
 
 
 class ProjectQuotas(TypedDict):
@@ -2919,6 +2983,8 @@ class FoundMessage(TypedDict):
     dedupId: NotRequired[str | None]
     error: NotRequired[str | None]
     expiresAt: NotRequired[str | None]
+    jobId: NotRequired[str | None]
+    jobName: NotRequired[str | None]
     kind: str
     lane: NotRequired[str | None]
     messageId: str
@@ -2932,6 +2998,7 @@ class FoundMessage(TypedDict):
     state: str
     uniqueKey: NotRequired[str | None]
     waitingFor: NotRequired[WaitingFor | None]
+    waitsForStep: NotRequired[bool]
 
 
 GrowthResponse = TypedDict(

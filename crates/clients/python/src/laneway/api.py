@@ -1046,6 +1046,29 @@ def delete_v1_jobs(
     )
 
 
+def get_v1_jobs(
+    *,
+    queue: str | None = None,
+    name: str | None = None,
+    state: str | None = None,
+    since: str | None = None,
+    limit: int | None = None,
+    cursor: str | None = None,
+) -> Request[JobPage]:
+    """List jobs, newest first, without their values"""
+    return Request(
+        "GET",
+        "/v1/jobs",
+        [],
+        {"queue": queue, "name": name, "state": state, "since": since, "limit": limit, "cursor": cursor},
+    )
+
+
+def delete_v1_jobs_id(id: str) -> Request[None]:
+    """Delete a finished job that is in no workflow"""
+    return Request("DELETE", "/v1/jobs/{id}", [id], {})
+
+
 def get_v1_jobs_id(id: str, *, wait_time: int | None = None) -> Request[Job]:
     """Get a job, or wait for its end"""
     return Request("GET", "/v1/jobs/{id}", [id], {"waitTime": wait_time})
@@ -1464,6 +1487,11 @@ def post_v1_queues_id_dead_letter(id: str, *, body: DeadLetterRequest) -> Reques
     return Request("POST", "/v1/queues/{id}/dead-letter", [id], {}, body)
 
 
+def get_v1_queues_id_job_names(id: str) -> Request[JobNames]:
+    """Get the counts and times of the last hour's jobs, by name"""
+    return Request("GET", "/v1/queues/{id}/job-names", [id], {})
+
+
 def get_v1_queues_id_messages(
     id: str, *, limit: int | None = None, cursor: str | None = None, state: str | None = None
 ) -> Request[PeekPage]:
@@ -1720,9 +1748,11 @@ def post_v1_workflows(*, body: WorkflowRequest) -> Request[Workflow]:
     return Request("POST", "/v1/workflows", [], {}, body)
 
 
-def get_v1_workflows_id(id: str, *, wait_time: int | None = None) -> Request[Workflow]:
+def get_v1_workflows_id(
+    id: str, *, wait_time: int | None = None, workers: bool | None = None
+) -> Request[Workflow]:
     """Get a workflow, or wait until it ends or parks"""
-    return Request("GET", "/v1/workflows/{id}", [id], {"waitTime": wait_time})
+    return Request("GET", "/v1/workflows/{id}", [id], {"waitTime": wait_time, "workers": workers})
 
 
 def post_v1_workflows_id_cancel(id: str) -> Request[Workflow]:
