@@ -32,12 +32,9 @@ impl JobState {
 }
 
 words! {
-    /// Why a job failed. An `exhausted` one used its `maxAttempts` in a queue without a dead-letter queue.
+    /// Why a job failed.
     #[non_exhaustive]
-    JobFailure {
-        DeadLettered = "deadLettered", Expired = "expired", Purged = "purged", QueueDeleted = "queueDeleted",
-        Exhausted = "exhausted"
-    }
+    JobFailure { DeadLettered = "deadLettered", Expired = "expired", Purged = "purged", QueueDeleted = "queueDeleted" }
 }
 
 words! {
@@ -116,7 +113,7 @@ pub struct Job {
     pub progress: Option<Box<RawValue>>,
     /// What came with the ack.
     pub result: Option<Box<RawValue>>,
-    /// The error of the last failed attempt, also after a later success.
+    /// The error of the last failed attempt; null once the job has succeeded.
     pub error: Option<String>,
     /// Null unless it has failed.
     pub reason: Option<JobFailure>,
@@ -135,6 +132,8 @@ pub struct Job {
     /// Whether the body is longer than that.
     #[serde(default)]
     pub arguments_truncated: bool,
+    /// Like `error`, but it stays after a later success.
+    pub last_error: Option<String>,
     /// The worker of the latest attempt.
     pub worker: Option<String>,
     /// When the latest attempt began, RFC 3339.

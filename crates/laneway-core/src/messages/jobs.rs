@@ -287,8 +287,6 @@ pub enum JobEnd {
     QueueDeleted,
     Cancelled,
     Skipped,
-    /// It used its own attempts in a queue without a dead-letter queue. Needs feature level 5.
-    Exhausted,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -306,9 +304,7 @@ impl JobEnd {
     pub fn state(self) -> JobState {
         match self {
             Self::Succeeded => JobState::Succeeded,
-            Self::DeadLettered | Self::Expired | Self::Purged | Self::QueueDeleted | Self::Exhausted => {
-                JobState::Failed
-            }
+            Self::DeadLettered | Self::Expired | Self::Purged | Self::QueueDeleted => JobState::Failed,
             Self::Cancelled => JobState::Cancelled,
             Self::Skipped => JobState::Skipped,
         }

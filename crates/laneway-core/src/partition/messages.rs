@@ -143,11 +143,9 @@ impl PartitionMachine {
         let mut engine = self.message_engine();
         engine.pass_deadlines();
         engine.pass_key_deadlines();
-        engine.release_successors();
         engine.update_parking();
         engine.forget_old_replies();
-        // A deadline deletes a job that has no attempt left. The entry's first command reports that.
-        engine.state.changes.append(&mut engine.changes);
+        debug_assert!(engine.changes.is_empty(), "a deadline deletes no message");
         effects.append(&mut engine.effects);
     }
 

@@ -26,7 +26,11 @@ pub(super) fn job(status: JobStatus) -> wire::Job {
     let record = view.record;
     job.message_id = record.message.to_string();
     (job.queue, job.state) = (record.queue_name.into(), job_state(view.state));
-    (job.attempts, job.error) = (record.attempts, record.error.map(Into::into));
+    (job.attempts, job.last_error) = (record.attempts, record.error.map(Into::into));
+    job.error = job
+        .last_error
+        .clone()
+        .filter(|_| view.state != JobState::Succeeded);
     job.progress = status.progress.as_deref().and_then(json::raw);
     job.result = status.result.as_deref().and_then(json::raw);
     job.reason = record.end.and_then(|(_, end)| failure(end));
@@ -146,7 +150,6 @@ fn failure(end: JobEnd) -> Option<wire::JobFailure> {
         JobEnd::Expired => Some(wire::JobFailure::Expired),
         JobEnd::Purged => Some(wire::JobFailure::Purged),
         JobEnd::QueueDeleted => Some(wire::JobFailure::QueueDeleted),
-        JobEnd::Exhausted => Some(wire::JobFailure::Exhausted),
         JobEnd::Succeeded | JobEnd::Cancelled | JobEnd::Skipped => None,
     }
 }

@@ -191,10 +191,9 @@ impl MessageModel {
         if old.key_limit().rate != queue.key_limit().rate {
             self.buckets.retain(|key, _| key.0 != queue.queue_id());
         }
-        let has_lost_its_place = old.parks() && !queue.parks() && queue.settings.dead_letter.is_none();
         for message in &mut self.messages {
             if message.queue == queue.queue_id()
-                && (old.settings.dead_letter != queue.settings.dead_letter || has_lost_its_place)
+                && old.settings.dead_letter != queue.settings.dead_letter
                 && message.state == DeliveryState::Exhausted
                 && !message.is_spent(&queue, JobRetry::default())
             {

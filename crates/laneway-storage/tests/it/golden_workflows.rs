@@ -339,7 +339,7 @@ fn rows_of_detailed_jobs_are_golden() {
         project: "shop".into(),
         queue_name: "media".into(),
         keep_seconds: 57,
-        end: JobEnd::Exhausted,
+        end: JobEnd::Purged,
         frame: Offset(58),
         bytes_each: 59,
         first: (WallTime(60), JOB),

@@ -78,10 +78,10 @@ pub struct JobRetry {
 }
 
 impl JobRetry {
+    /// Without a dead-letter queue a job keeps retrying, because it would otherwise be lost.
     pub(crate) fn is_exhausted(self, queue: &Settings, receive_count: u32) -> bool {
-        let by_queue = || queue.is_exhausted(receive_count);
-        self.attempts_max
-            .map_or_else(by_queue, |max| receive_count >= max)
+        let policy = queue.dead_letter.as_ref();
+        policy.is_some_and(|policy| receive_count >= self.attempts_max.unwrap_or(policy.receives_max))
     }
 
     pub(crate) fn delay_after(self, queue: &Settings, receive_count: u32) -> u32 {

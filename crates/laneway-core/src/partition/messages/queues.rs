@@ -47,9 +47,7 @@ impl Engine<'_> {
         if old.parks() != queue.parks() {
             self.switch_parking(&queue);
         }
-        // Without either, a job that has used its own attempts ends at the next receive.
-        let has_lost_its_place = old.parks() && !queue.parks() && queue.settings.dead_letter.is_none();
-        if old.settings.dead_letter != queue.settings.dead_letter || has_lost_its_place {
+        if old.settings.dead_letter != queue.settings.dead_letter {
             self.revive_exhausted(&queue);
         }
         self.notify(id);

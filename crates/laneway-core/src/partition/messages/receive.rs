@@ -123,7 +123,6 @@ impl Engine<'_> {
                 first_received: record.first_received,
             });
         });
-        self.drop_exhausted(queue, &own);
     }
 }
 

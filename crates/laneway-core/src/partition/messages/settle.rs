@@ -61,7 +61,6 @@ impl Engine<'_> {
             }
             self.record_failures(id, failed);
             self.refresh(page.lane);
-            self.drop_exhausted(&queue, &own);
         }
         self.record_acks(id, settle, &mut results);
         MessageReply::Settled {
@@ -139,7 +138,6 @@ impl Engine<'_> {
             });
             self.record_failures(id, failed);
             self.refresh(page.lane);
-            self.drop_exhausted(&queue, &own);
         }
     }
 }

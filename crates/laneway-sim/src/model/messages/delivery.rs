@@ -18,14 +18,8 @@ const NONCE_STEP: u64 = 128;
 impl Message {
     /// Whether it has had all the receives that its job, or else the queue, allows.
     pub(super) fn is_spent(&self, queue: &Queue, own: JobRetry) -> bool {
-        let by_queue = queue
-            .settings
-            .dead_letter
-            .as_ref()
-            .map(|policy| policy.receives_max);
-        own.attempts_max
-            .or(by_queue)
-            .is_some_and(|max| self.receives >= max)
+        let limit = |by_queue| own.attempts_max.unwrap_or(by_queue);
+        matches!(&queue.settings.dead_letter, Some(policy) if self.receives >= limit(policy.receives_max))
     }
 
     fn fail(&mut self, queue: &Queue, own: JobRetry, at: LeaseTime, delay_seconds: Option<u32>) {
@@ -65,10 +59,6 @@ impl MessageModel {
                 message.state = Visible;
             }
         }
-        for queue in self.queues.clone().into_values() {
-            self.drop_exhausted(&queue);
-        }
-        self.release_successors();
         self.update_parking();
     }
 
@@ -117,7 +107,6 @@ impl MessageModel {
                 self.messages[at].state = Exhausted;
             }
         }
-        self.drop_exhausted(queue);
         let mut messages: Vec<Leased> = Vec::new();
         for positions in std::mem::take(&mut self.choices.received).chunk_by(|a, b| a.lane == b.lane) {
             if let Err(why) = self.lease(queue, positions, (receive.nonce, seconds), &mut messages) {
@@ -232,7 +221,6 @@ impl MessageModel {
     /// An ack ends a job with `end`.
     pub(super) fn settle(&mut self, queue: &Queue, settle: &Settle, end: JobEnd) -> MessageReply {
         let mut results = Vec::new();
-        // A receipt that is named again within its page still finds the message that it has exhausted.
         for page in settle
             .receipts
             .chunk_by(|a, b| a.0.position.page() == b.0.position.page())
@@ -255,7 +243,6 @@ impl MessageModel {
             for (position, error) in errors {
                 self.note_error(position, error);
             }
-            self.drop_exhausted(queue);
         }
         MessageReply::Settled {
             results,

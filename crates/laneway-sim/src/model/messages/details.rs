@@ -3,7 +3,7 @@
 
 use laneway_core::ids::Slot;
 use laneway_core::internal::jobs::{JobEnd, JobId, JobKey, JobRetry, Keep};
-use laneway_core::messages::{DeliveryState, Position, Queue};
+use laneway_core::messages::{Position, Queue};
 use laneway_core::time::WallTime;
 
 use super::records::Record;
@@ -42,15 +42,6 @@ impl MessageModel {
             .filter(|id| self.records[id].spec.is_some())
         {
             self.record_mut(id).row.error = Some(error.into());
-        }
-    }
-
-    /// Only a job's own limit exhausts a message in a queue that has no place for it.
-    pub(super) fn drop_exhausted(&mut self, queue: &Queue) {
-        if queue.settings.dead_letter.is_none() && !queue.parks() {
-            self.remove(queue.queue_id(), JobEnd::Exhausted, |it| {
-                it.state == DeliveryState::Exhausted
-            });
         }
     }
 

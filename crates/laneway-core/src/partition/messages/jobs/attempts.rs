@@ -7,7 +7,7 @@ use crate::messages::jobs::{
     ATTEMPT_ERROR_BYTES_MAX, ATTEMPTS_KEPT, Attempt, AttemptEnd, JobDetails, JobEnd, JobRetry, LEASE_EXPIRED,
     clipped,
 };
-use crate::messages::{DeliveryState, Leased, Position, Queue};
+use crate::messages::{Leased, Position};
 use crate::partition::history::Ending;
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;
@@ -132,18 +132,5 @@ impl Engine<'_> {
                 last.end = Some((now, end));
             }
         });
-    }
-
-    /// Deletes the jobs that have used their own attempts, if the queue has no place for them.
-    pub(crate) fn drop_exhausted(&mut self, queue: &Queue, own: &OwnRetries) {
-        if own.0.is_empty() || queue.settings.dead_letter.is_some() || queue.parks() {
-            return;
-        }
-        let is_exhausted =
-            |at: &Position| self.tables.state_at(queue.queue_id(), *at) == Some(DeliveryState::Exhausted);
-        let positions: Vec<_> = own.0.keys().copied().filter(is_exhausted).collect();
-        let job_end = std::mem::replace(&mut self.job_end, JobEnd::Exhausted);
-        self.edit_messages(&positions, |_, record| record.state = DeliveryState::Done);
-        self.job_end = job_end;
     }
 }

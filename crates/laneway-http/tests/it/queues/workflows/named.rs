@@ -104,8 +104,11 @@ async fn job_with_a_chosen_id_fails_by_its_own_limit_and_is_replayed_by_that_id(
     );
     ack(&broker, "q", &next(&broker, "q").await, json!(1)).await;
     assert_eq!(
-        fields(&read(&broker, &target).await, ["state", "attempts", "error"]),
-        json!(["succeeded", 3, "second"])
+        fields(
+            &read(&broker, &target).await,
+            ["state", "attempts", "error", "lastError"]
+        ),
+        json!(["succeeded", 3, null, "second"])
     );
     let names = get(&broker, "/q/job-names").await;
     assert_eq!(

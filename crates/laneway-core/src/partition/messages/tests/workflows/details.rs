@@ -182,21 +182,16 @@ fn own_retries_replace_the_queues_and_count_an_expired_lease() {
 }
 
 #[test]
-fn a_job_without_attempts_left_ends_also_without_a_dead_letter_queue() {
+fn a_job_without_attempts_left_keeps_retrying_without_a_dead_letter_queue() {
     for kind in [QueueType::Standard, QueueType::Fifo] {
         let mut driver = Driver::new(kind);
         driver.change(SOURCE, |queue| queue.settings.dead_letter = None);
         let [nacked, silent] = [1, 2].map(|chosen| driver.send_chosen(chosen, retrying(1, None)).0);
         let leased = driver.receive(SOURCE, 2);
         driver.settle(&leased[..1], NACK).unwrap();
-        assert_eq!(
-            [nacked, silent].map(|id| driver.end_of(id)),
-            [Some(JobEnd::Exhausted), None]
-        );
         driver.pass(3_600);
-        assert_eq!(driver.end_of(silent), Some(JobEnd::Exhausted));
-        assert!(driver.receive(SOURCE, 2).is_empty());
-        assert_eq!(driver.counts(SOURCE), [0; 3]);
+        assert_eq!([nacked, silent].map(|id| driver.end_of(id)), [None, None]);
+        assert_eq!(driver.receive(SOURCE, 2).len(), 2);
     }
 }
 
