@@ -49,7 +49,7 @@ export async function outages(cluster, tab) {
   await tab.scenario('every view names the missing partitions', async () => {
     const tabsOf = (/** @type {string} */ queue, /** @type {string[]} */ names) => names.map((name) => `queue?queue=${queue}&tab=${name}`);
     for (const view of [
-      'overview', 'queues', 'dead-letters', 'letters?kind=lane&queue=orders', 'letters?kind=message&queue=emails-dlq', 'queue?kind=realm&queue=default',
+      'overview', 'queues', 'jobs', 'jobs?tab=names', 'dead-letters', 'letters?kind=lane&queue=orders', 'letters?kind=message&queue=emails-dlq', 'queue?kind=realm&queue=default',
       ...tabsOf('orders', ['lanes', 'messages', 'stuck', 'groups', 'settings']),
       ...tabsOf('shipments', ['messages', 'stuck', 'jobs', 'settings']),
       ...tabsOf('notifications', ['webhooks']),

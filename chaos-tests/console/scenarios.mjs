@@ -7,6 +7,7 @@ import { Cluster, until } from './cluster.mjs';
 import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
 import { jobs } from './jobs.mjs';
 import { lookup } from './lookup.mjs';
+import { namedJobs } from './named-jobs.mjs';
 import { outages } from './outages.mjs';
 import { stateStore } from './state.mjs';
 import { collect, laneWorker, messageWorker, realmWorker } from './workers.mjs';
@@ -148,6 +149,7 @@ await stateStore(cluster, tab);
 await jobs(cluster, tab);
 await lookup(cluster, tab);
 await workflows(cluster, tab);
+await namedJobs(cluster, tab);
 
 await tab.scenario('a realm shows its charts and subscriptions', async () => {
   await tab.open('queue?kind=realm&queue=default');

@@ -7,8 +7,6 @@ import { setToken } from './session.mjs';
 
 const THEME_KEY = 'laneway.theme';
 const SEARCH_DELAY_MS = 200;
-/** The id of a job or workflow. A message's has hyphens. */
-const RECORD_ID = /^[\da-f]{32}$/i;
 
 const root = document.documentElement;
 let searchTimer = 0;
@@ -87,7 +85,7 @@ document.addEventListener('submit', (event) => {
     // A form's `id` property is its field of that name, if it has one.
     const id = String(new FormData(event.target).get('id')).trim();
     event.target.reset();
-    navigate(`${RECORD_ID.test(id) ? 'find' : 'message'}?id=${encodeURIComponent(id)}`);
+    navigate(`find?id=${encodeURIComponent(id)}`);
   }
 });
 

@@ -16,6 +16,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "assets/form.mjs",
     "assets/icon.svg",
     "assets/index.html",
+    "assets/jobs.css",
     "assets/layout.css",
     "assets/main.mjs",
     "assets/navigation.mjs",
@@ -33,6 +34,10 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/failures.html",
     "templates/find.html",
     "templates/job.html",
+    "templates/jobs.html",
+    "templates/jobs/list.html",
+    "templates/jobs/names.html",
+    "templates/jobs/timeline.html",
     "templates/layout.html",
     "templates/letters.html",
     "templates/message.html",
@@ -70,7 +75,9 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/ui.html",
     "templates/workflow.html",
     "templates/workflows.html",
+    "templates/workflows/graph.html",
     "templates/workflows/ui.html",
+    "templates/workflows/waits.html",
 ];
 
 pub(crate) fn read(path: &str) -> Option<Cow<'static, str>> {

@@ -9,6 +9,7 @@ pub(crate) fn register(environment: &mut Environment<'_>) {
     environment.add_filter("number", number);
     environment.add_filter("duration", duration);
     environment.add_filter("relative", relative);
+    environment.add_filter("seconds_since", seconds_since);
     environment.add_filter("pretty", pretty);
     environment.add_filter("fromjson", |text: &str| {
         serde_json::from_str::<Value>(text).unwrap_or_default()
@@ -77,6 +78,11 @@ fn relative(time: &str) -> String {
         1.. => format!("{span} ago"),
         _ => format!("in {span}"),
     }
+}
+
+fn seconds_since(end: &str, start: &str) -> Option<f64> {
+    let parse = |time| OffsetDateTime::parse(time, &Rfc3339).ok();
+    Some((parse(end)? - parse(start)?).as_seconds_f64())
 }
 
 /// Indents JSON, unless parsing it would change anything but white space.

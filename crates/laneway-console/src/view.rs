@@ -5,6 +5,7 @@
 //! - `try_api(target)`: the same, but a failure gives `none`.
 //! - `api_if_allowed(target)`: the same, but only a 403 gives `none`.
 //! - `api_if_found(target)`: the same, but only a 404 gives `none`.
+//! - `api_if_supported(target)`: the same, but only a 409 gives `none`, as below the route's feature level.
 //! - `missing_partitions()`: the partitions that the responses so far have left out.
 
 use std::error::Error as _;
@@ -15,7 +16,7 @@ use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value, context
 use crate::api::{Api, ApiResponse, Failure};
 use crate::{chart, files, format};
 
-const VIEWS: [&str; 17] = [
+const VIEWS: [&str; 18] = [
     "overview",
     "queues",
     "queue",
@@ -25,6 +26,7 @@ const VIEWS: [&str; 17] = [
     "workflows",
     "workflow",
     "step",
+    "jobs",
     "job",
     "find",
     "dead-letters",
@@ -73,7 +75,7 @@ impl View {
                 response => response.map(Some).map_err(abort),
             })
         };
-        let (api_if_allowed, api_if_found) = (none_on(403), none_on(404));
+        let [api_if_allowed, api_if_found, api_if_supported] = [403, 404, 409].map(none_on);
         let context = context! {
             view => self.0,
             query => Value::from_pairs(url::form_urlencoded::parse(query.as_bytes())),
@@ -82,6 +84,7 @@ impl View {
             try_api => Value::from_function(move |target: &str| optional.get(target).ok()),
             api_if_allowed,
             api_if_found,
+            api_if_supported,
             missing_partitions => Value::from_function(move || Value::from_iter(api.missing_partitions())),
         };
         let (page, failure) = match me.map(|_| render(self.0, context.clone())) {
@@ -150,6 +153,27 @@ mod tests {
             .filter_map(|(path, _)| path.strip_prefix("templates/"))
         {
             assert_eq!(ENVIRONMENT.get_template(name).unwrap().name(), name);
+        }
+    }
+
+    #[test]
+    fn jobs_view_says_what_it_lacks() {
+        for (permission, query, sentence) in [
+            ("peek", "", "needs feature level 5"),
+            ("send", "", "needs feature level 5"),
+            ("send", "tab=list", "needs the permission to peek"),
+        ] {
+            let html = View("jobs").render(query, move |target| {
+                let me = format!(r#"{{"permissions":["{permission}"]}}"#);
+                let (status, body) = match target.split('?').next() {
+                    Some("/v1/me") => (200, &*me),
+                    Some("/v1/overview/queues") => (200, r#"{"total":1,"queues":[{"name":"shop"}]}"#),
+                    _ => (409, "{}"),
+                };
+                let body = body.into();
+                Some(ApiResponse { status, body })
+            });
+            assert!(html.unwrap().contains(sentence), "{permission} {query}");
         }
     }
 
