@@ -8,6 +8,7 @@ mod nodes;
 pub(crate) mod queues;
 mod realms;
 pub(crate) mod stuck;
+pub(crate) mod throughput;
 mod timeline;
 pub(crate) mod workers;
 

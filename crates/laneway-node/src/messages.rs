@@ -37,7 +37,7 @@ mod spans;
 pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;
-mod traffic;
+pub(crate) mod traffic;
 pub(crate) mod transaction;
 mod transfer;
 mod types;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 pub use reports::{
     AttentionReason, FullNode, GroupReport, GroupReports, HistoryPoint, OverviewReport, QueueHistory,
-    QueueReport, QueueReports, RealmSubscription, RealmSubscriptions, StoredKind, Unsettled,
+    QueueRates, QueueReport, QueueReports, RealmSubscription, RealmSubscriptions, StoredKind, Unsettled,
 };
 pub use workers::{LiveWorker, QueueWorkers, UnattendedBacklog};
 

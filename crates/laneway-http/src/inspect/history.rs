@@ -18,7 +18,15 @@ pub(crate) async fn queue(gateway: Gateway, request: Request) -> Result<Response
         return Err(ApiError::bad_request("queue is required"));
     }
     let mut body = wire::QueueHistory::default();
-    for point in call.gateway.node.inspector().queue_history(scope).await? {
+    let inspector = call.gateway.node.inspector();
+    let points = inspector.queue_history(scope).await?;
+    let since = points.first().map(|point| point.at).unwrap_or_default();
+    for (at, sent, completed) in inspector.queue_throughput(scope, since).await? {
+        let mut row = wire::QueueRates::default();
+        (row.time_ms, row.sent_per_second, row.completed_per_second) = (at.0 / 1000, sent, completed);
+        body.throughput.push(row);
+    }
+    for point in points {
         let mut row = wire::HistoryPoint::default();
         row.time_ms = point.at.0 / 1000;
         row.load = load(point.figures.depth);

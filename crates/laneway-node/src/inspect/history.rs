@@ -287,7 +287,7 @@ impl Inspector {
         (traffic.sent.load(Relaxed), traffic.acknowledged.load(Relaxed))
     }
 
-    fn now(&self) -> WallTime {
+    pub(super) fn now(&self) -> WallTime {
         WallTime(self.router.replicas.clock.wall_us())
     }
 }

@@ -261,7 +261,7 @@ impl Messages {
                 Err(_) => false,
                 Ok(MessageReply::Rejected(rejection)) => *rejection == Rejection::KeyPending,
                 Ok(reply) => {
-                    self.traffic.record(&apply.operation, reply);
+                    self.count_reply(apply.queue, &apply.operation, reply);
                     return result;
                 }
             };

@@ -203,6 +203,7 @@ verbs! {
         211: cluster::replica_views::ReplicaView => cluster.send_replica_views,
         216: crate::inspect::history::ReadHistory => inspector.send_history,
         217: state::running::IsRunning => state.serve_is_running,
+        219: crate::inspect::throughput::ReadTraffic => inspector.send_traffic,
     }
 }
 

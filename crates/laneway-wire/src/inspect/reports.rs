@@ -170,6 +170,20 @@ pub struct GroupReports {
 pub struct QueueHistory {
     /// Oldest first, about 30 seconds apart. The last one is of now.
     pub points: Vec<HistoryPoint>,
+    /// Oldest first. Empty for a lane queue, and below feature level 5.
+    #[serde(default)]
+    pub throughput: Vec<QueueRates>,
+}
+
+/// A queue's rates since the previous point. They lack the share of a node that is down or has restarted.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct QueueRates {
+    /// Milliseconds since 1970.
+    pub time_ms: u64,
+    pub sent_per_second: f64,
+    pub completed_per_second: f64,
 }
 
 /// A queue's figures at one time.
