@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::jobs::{Job, JobQueue, KeyRate, SlotKey};
-use super::workflows::{JobId, JobRecord, Workflow, WorkflowId};
+use super::controls::{ControlState, Controls, KeyRate, SlotKey};
+use super::jobs::{JobDetails, JobId, JobPack, JobRecord};
+use super::workflows::{Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
 use crate::parking::Parking;
@@ -79,9 +80,9 @@ pub enum MessageKey {
     #[doc(hidden)]
     Parking(LaneId),
     #[doc(hidden)]
-    Job(Position),
+    Controls(Position),
     #[doc(hidden)]
-    JobQueue(QueueId),
+    ControlState(QueueId),
     #[doc(hidden)]
     KeyRate(SlotKey),
     /// The last sequence number of a source of messages, such as a schedule.
@@ -91,6 +92,8 @@ pub enum MessageKey {
     JobRecord(JobId),
     #[doc(hidden)]
     Workflow(WorkflowId),
+    #[doc(hidden)]
+    JobPack(u32),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -106,9 +109,9 @@ pub enum MessageRow {
     #[doc(hidden)]
     Parking(Box<Parking>),
     #[doc(hidden)]
-    Job(Box<Job>),
+    Controls(Box<Controls>),
     #[doc(hidden)]
-    JobQueue(JobQueue),
+    ControlState(ControlState),
     #[doc(hidden)]
     KeyRate(KeyRate),
     #[doc(hidden)]
@@ -117,6 +120,11 @@ pub enum MessageRow {
     JobRecord(Box<JobRecord>),
     #[doc(hidden)]
     Workflow(Box<Workflow>),
+    /// Under the key `JobRecord`, for a record that has details.
+    #[doc(hidden)]
+    DetailedJob(Box<JobRecord>, Box<JobDetails>),
+    #[doc(hidden)]
+    JobPack(Box<JobPack>),
 }
 
 /// A queue in one partition.

@@ -1,11 +1,11 @@
-//! The background work of a partition's leader: dead-lettering, retention, trimming, and the rounds of
-//! workflows.
+//! The background work of a partition's leader: dead-lettering, retention, trimming, the rounds of
+//! workflows, and packing the records of jobs.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, QueueId};
-use laneway_core::internal::jobs::{Flag, JobOperation};
+use laneway_core::internal::controls::{ControlOp, Flag};
 use laneway_core::messages::{Age, ExpiredPrefix, MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
@@ -13,7 +13,7 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::partition::PartitionHandle;
 
 use super::Messages;
-use super::jobs::status::Wait;
+use super::controls::status::Wait;
 use super::leader::Leader;
 use super::payloads::{first_in, skip_older};
 use crate::api::RequestError;
@@ -54,7 +54,7 @@ struct Work {
 impl Work {
     fn find(tables: &MessageTables, now: Stamps) -> Self {
         let mut work = Self {
-            trim: tables.needs_trim(),
+            trim: tables.needs_trim() || tables.has_expired_pack(now.wall),
             round: tables.needs_workflow_round(now.wall).then_some(now.wall),
             has_records: tables.has_records(),
             parked: tables.parked_workflows() as u64,
@@ -85,6 +85,7 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     let leader = Leader::new(&owner.replicas, partition)?;
     let work = leader.query(Work::find).await?;
     owner.parked.lock().insert(partition.id, work.parked);
+    owner.count_ends(partition);
     if work.queues == 0 && !work.trim && !work.has_records {
         return Ok(Next::on_change(catalog_version));
     }
@@ -93,18 +94,18 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     for &(queue, limit) in &work.throttled {
         owner.throttling.observe(queue, limit);
     }
-    for &queue in work.priorities.iter().filter(|_| owner.has_jobs()) {
+    for &queue in work.priorities.iter().filter(|_| owner.has_controls()) {
         owner.enable_priorities(queue).await;
     }
     if owner.router.feature_level() >= FeatureLevel::RELEASE_0_4 {
         for &queue in &work.superseded {
-            let supersede = leader.run(queue, Operation::Job(JobOperation::Supersede));
+            let supersede = leader.run(queue, Operation::Control(ControlOp::Supersede));
             error = supersede.await.err().or(error);
         }
     }
     for &(queue, cutoff) in &work.expiries {
         error = leader
-            .expire(queue, cutoff, owner.has_jobs())
+            .expire(queue, cutoff, owner.has_controls())
             .await
             .err()
             .or(error);
@@ -127,6 +128,9 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     }
     if let Some(now) = work.round {
         error = leader.run_rounds(now).await.err().or(error);
+    }
+    if work.has_records && owner.has_details() {
+        error = Box::pin(leader.pack_jobs()).await.err().or(error);
     }
     Ok(Next::after(PAUSE + PAUSE_PER_QUEUE * work.queues).despite(error))
 }
@@ -186,7 +190,7 @@ impl Leader<'_> {
         });
         let prefixes = prefixes.await?;
         let operation = if counts {
-            Operation::Job(JobOperation::Retention(prefixes))
+            Operation::Control(ControlOp::Retention(prefixes))
         } else {
             Operation::Expire(prefixes)
         };

@@ -19,12 +19,13 @@ impl MessageTables {
             MessageKey::Acks(key) => self.acks.rows().contains_key(&key),
             MessageKey::Reply(key) => self.replies.rows().contains_key(&key),
             MessageKey::Parking(id) => self.parking.contains_key(&id),
-            MessageKey::Job(key) => self.jobs.contains_key(&key),
-            MessageKey::JobQueue(key) => self.job_queues.contains_key(&key),
+            MessageKey::Controls(key) => self.controls.contains_key(&key),
+            MessageKey::ControlState(key) => self.control_states.contains_key(&key),
             MessageKey::KeyRate(key) => self.key_rates.contains_key(&key),
             MessageKey::Source(key) => self.sources.contains_key(&key),
             MessageKey::JobRecord(id) => self.records.contains_key(&id),
             MessageKey::Workflow(id) => self.workflows.contains_key(&id),
+            MessageKey::JobPack(number) => self.packs.contains_key(&number),
         }
     }
 
@@ -43,11 +44,18 @@ impl MessageTables {
                 MessageRow::Reply(expires, reply)
             }
             MessageKey::Parking(id) => MessageRow::Parking(Box::new(self.parking[&id].clone())),
-            MessageKey::Job(key) => MessageRow::Job(Box::new(self.jobs[&key])),
-            MessageKey::JobQueue(key) => MessageRow::JobQueue(self.job_queues[&key]),
+            MessageKey::Controls(key) => MessageRow::Controls(Box::new(self.controls[&key])),
+            MessageKey::ControlState(key) => MessageRow::ControlState(self.control_states[&key]),
             MessageKey::KeyRate(key) => MessageRow::KeyRate(self.key_rates[&key]),
             MessageKey::Source(key) => MessageRow::Source(self.sources[&key]),
-            MessageKey::JobRecord(id) => MessageRow::JobRecord(self.records[&id].clone()),
+            MessageKey::JobRecord(id) => {
+                let mut record = self.records[&id].clone();
+                match record.details.take() {
+                    Some(details) => MessageRow::DetailedJob(record, details),
+                    None => MessageRow::JobRecord(record),
+                }
+            }
+            MessageKey::JobPack(number) => MessageRow::JobPack(self.packs[&number].clone()),
             MessageKey::Workflow(id) => MessageRow::Workflow(Box::new(self.workflows[&id].clone())),
         })
     }
@@ -85,8 +93,10 @@ impl MessageTables {
                 self.replies.insert(key, expires, reply)
             }
             (MessageKey::Parking(id), MessageRow::Parking(parking)) => self.put_parking(id, Some(*parking)),
-            (MessageKey::Job(key), MessageRow::Job(job)) => _ = self.jobs.insert(key, *job),
-            (MessageKey::JobQueue(key), MessageRow::JobQueue(row)) => _ = self.job_queues.insert(key, row),
+            (MessageKey::Controls(key), MessageRow::Controls(job)) => _ = self.controls.insert(key, *job),
+            (MessageKey::ControlState(key), MessageRow::ControlState(row)) => {
+                _ = self.control_states.insert(key, row)
+            }
             (MessageKey::KeyRate(key), MessageRow::KeyRate(row)) if key.slot.0 < SLOTS => {
                 _ = self.key_rates.insert(key, row)
             }
@@ -94,6 +104,13 @@ impl MessageTables {
                 _ = self.sources.insert(key, row)
             }
             (MessageKey::JobRecord(id), MessageRow::JobRecord(row)) => _ = self.records.insert(id, row),
+            (MessageKey::JobRecord(id), MessageRow::DetailedJob(mut row, details)) => {
+                row.details = Some(details);
+                self.records.insert(id, row);
+            }
+            (MessageKey::JobPack(number), MessageRow::JobPack(row)) if row.is_sound() => {
+                self.packs.insert(number, row);
+            }
             (MessageKey::Workflow(id), MessageRow::Workflow(row))
                 if row.plan.is_sound() && row.steps.len() == row.plan.steps.len() =>
             {
@@ -113,12 +130,13 @@ impl MessageTables {
             MessageKey::Acks(key) => self.acks.remove(key),
             MessageKey::Reply(key) => self.replies.remove(key),
             MessageKey::Parking(id) => self.put_parking(id, None),
-            MessageKey::Job(key) => _ = self.jobs.remove(&key),
-            MessageKey::JobQueue(key) => _ = self.job_queues.remove(&key),
+            MessageKey::Controls(key) => _ = self.controls.remove(&key),
+            MessageKey::ControlState(key) => _ = self.control_states.remove(&key),
             MessageKey::KeyRate(key) => _ = self.key_rates.remove(&key),
             MessageKey::Source(key) => _ = self.sources.remove(&key),
             MessageKey::JobRecord(id) => _ = self.records.remove(&id),
             MessageKey::Workflow(id) => _ = self.workflows.remove(&id),
+            MessageKey::JobPack(number) => _ = self.packs.remove(&number),
         }
     }
 
@@ -149,12 +167,13 @@ impl MessageTables {
             .chain(keys!(self.acks.rows(), MessageKey::Acks))
             .chain(keys!(self.replies.rows(), MessageKey::Reply))
             .chain(keys!(&self.parking, MessageKey::Parking))
-            .chain(keys!(&self.jobs, MessageKey::Job))
-            .chain(keys!(&self.job_queues, MessageKey::JobQueue))
+            .chain(keys!(&self.controls, MessageKey::Controls))
+            .chain(keys!(&self.control_states, MessageKey::ControlState))
             .chain(keys!(&self.key_rates, MessageKey::KeyRate))
             .chain(keys!(&self.sources, MessageKey::Source))
             .chain(keys!(&self.records, MessageKey::JobRecord))
             .chain(keys!(&self.workflows, MessageKey::Workflow))
+            .chain(keys!(&self.packs, MessageKey::JobPack))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {
@@ -204,7 +223,7 @@ impl MessageTables {
                 return Err(LoadError::Lane { lane: id });
             }
         }
-        self.index_jobs()?;
+        self.index_controls()?;
         self.index_records()?;
         self.index_parking()
     }

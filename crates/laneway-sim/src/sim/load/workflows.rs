@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join3};
-use laneway_node::internal::Job;
+use laneway_node::internal::jobs::{JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus};
 use laneway_node::internal::workflows::{
-    JobContext, JobId, JobState, JobStatus, StepJob, StepRequest, StepState, When, WorkflowId,
-    WorkflowRequest, WorkflowState, WorkflowStatus,
+    StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
 };
+use laneway_node::internal::{Accepted, Delivered, Outgoing, ReceiveMode};
 use laneway_node::messages::{
     DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueueRef, ReceiveRequest,
     ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
 };
-use laneway_node::{ErrorClass, RequestError};
+use laneway_node::{ErrorClass, FeatureLevel, RequestError};
 
 use super::client::Client;
 use super::jobs::text;
@@ -194,14 +194,17 @@ fn judge_workflow(ended: &Ended, attempts: &[Attempt]) -> Checked {
 impl Run {
     /// Its body tells the worker what to do.
     fn step_job(&self, name: &'static str) -> StepJob {
+        let message = NewMessage {
+            body: name.into(),
+            ..NewMessage::default()
+        };
         StepJob {
             key: Some(name.to_owned()),
             queue: QueueRef::new(DEFAULT_PROJECT, &self.queue),
-            message: NewMessage {
-                body: name.into(),
-                ..NewMessage::default()
+            outgoing: Outgoing {
+                message,
+                ..Outgoing::default()
             },
-            job: Job::default(),
         }
     }
 
@@ -268,7 +271,7 @@ impl Run {
     /// Fails unless the workflow has ended.
     async fn poll(&self, client: &mut Client, id: WorkflowId) -> Checked<WorkflowStatus> {
         let status = client
-            .ask(async move |api| api.workflow(DEFAULT_PROJECT, id, 2, pending()).await)
+            .ask(async move |api| api.workflow(DEFAULT_PROJECT, id, 2, Box::pin(pending())).await)
             .await?;
         if status.workflow.state == WorkflowState::Parked {
             let queue = QueueRef::new(DEFAULT_PROJECT, &self.dead_letters);
@@ -292,22 +295,22 @@ impl Run {
 
     /// A job outside workflows, which may be cancelled while it runs.
     async fn run_job(&self, client: &mut Client) -> Checked<JobStatus> {
-        let key = client.request_id();
-        let (_, id) = until("sending a job", STEP_MAX, async || {
-            let job = Job {
-                keep_seconds: Some(86_400),
-                ..Job::default()
-            };
-            let batch = vec![(self.step_job("work").message, job)];
-            let sent = client
-                .broker
-                .on_queue(&self.queue, Some(&key), async |api, queue, key| {
-                    api.send_kept(queue, batch, key).await?.remove(0)
-                });
-            sent.await.map_err(text)
-        })
-        .await?;
-        let id = id.ok_or("a job was sent without an id")?;
+        let (key, mut job) = (client.request_id(), JobRequest::default());
+        let level = client
+            .broker
+            .call(async |node| Ok(node.feature_level()))
+            .await
+            .result;
+        if level.is_ok_and(|level| level >= FeatureLevel::RELEASE_0_5) && client.chance(60) {
+            job.chosen_id = Some(JobId::of_chosen(&key, 0).0);
+            job.retry.attempts_max = Some(1);
+        }
+        // A chosen id alone must keep a retry from running twice.
+        let key = job.chosen_id.is_none().then_some(&*key);
+        let accepted = self.send_job(client, job, key).await?;
+        let (Some(id), Some(reference)) = (accepted.job, accepted.job_ref()) else {
+            return Err("a job was sent without an id".to_owned());
+        };
         if client.chance(40) {
             client.pause(0..=200).await;
             drop(
@@ -316,14 +319,55 @@ impl Run {
                     .await,
             );
         }
-        until("the end of a job", STEP_MAX, async || {
+        let status = until("the end of a job", STEP_MAX, async || {
             let status = client
-                .ask(async move |api| api.job(DEFAULT_PROJECT, id, 2, pending()).await)
+                .ask(async move |api| api.job(DEFAULT_PROJECT, reference, 2, Box::pin(pending())).await)
                 .await?;
             match status.job.record.end {
                 Some(_) => Ok(status),
                 None => Err(format!("{status:?}")),
             }
+        })
+        .await?;
+        if let JobRef::Chosen(_) = reference {
+            let again = self.send_job(client, job, None).await?.sent;
+            let filter = JobFilter {
+                project: DEFAULT_PROJECT.to_owned(),
+                queue: Some(self.queue.clone()),
+                state: Some(status.job.state),
+                ..JobFilter::default()
+            };
+            let page = until("listing jobs", STEP_MAX, async || {
+                let filter = filter.clone();
+                client
+                    .ask(async move |api| api.jobs(filter, &PageRequest::default()).await)
+                    .await
+            })
+            .await?;
+            let is_listed = page.items.iter().any(|it| it.job.id == id);
+            if !(again.duplicate && again.id == accepted.sent.id && is_listed)
+                || status.job.record.attempts > 1
+            {
+                return Err(format!(
+                    "{status:?} was sent again as {again:?}, and listed: {is_listed}"
+                ));
+            }
+            client.broker.shared.count("job with a chosen id");
+        }
+        Ok(status)
+    }
+
+    async fn send_job(&self, client: &mut Client, job: JobRequest, key: Option<&str>) -> Checked<Accepted> {
+        until("sending a job", STEP_MAX, async || {
+            let batch = vec![Outgoing {
+                keep_seconds: Some(86_400),
+                job,
+                ..self.step_job("work").outgoing
+            }];
+            let sent = client.broker.on_queue(&self.queue, key, async |api, queue, key| {
+                api.send_outgoing(queue, batch, key).await?.remove(0)
+            });
+            sent.await.map_err(text)
         })
         .await
     }
@@ -340,10 +384,11 @@ impl Run {
             let receive = client
                 .broker
                 .on_queue(&self.queue, None, async move |api, queue, _| {
-                    api.receive_jobs(queue, request, None, pending()).await
+                    api.receive_delivered(queue, request, ReceiveMode::Key(None), Box::pin(pending()))
+                        .await
                 });
-            for (received, context) in receive.await.unwrap_or_default() {
-                let context = context.ok_or_else(|| format!("{received:?} is no job"))?;
+            for Delivered { received, job } in receive.await.unwrap_or_default() {
+                let context = job.ok_or_else(|| format!("{received:?} is no job"))?;
                 let value = Bytes::from(client.request_id());
                 let is_acked = self.handle(&mut client, &received, &context, &value).await;
                 self.attempts.borrow_mut().push(Attempt {

@@ -3,7 +3,8 @@ use bytes::Bytes;
 use super::*;
 use crate::command::{Bundle, FinishBundle, PrepareBundle, WithNacks};
 use crate::ids::BundleId;
-use crate::messages::jobs::{JobItem, OnDuplicate};
+use crate::messages::controls::{ControlItem, OnDuplicate};
+use crate::messages::jobs::Keep;
 use crate::parking::MessageAction;
 use crate::reply::BundleEnd;
 use crate::state::{
@@ -43,8 +44,8 @@ fn part(queue: QueueId, sends: usize) -> MessagePart {
             idempotency: None,
             lanes: vec![lane; sends],
         },
-        jobs: vec![JobItem::default(); sends],
-        keeps: vec![None; sends],
+        controls: vec![ControlItem::default(); sends],
+        keeps: vec![Keep::No; sends],
     }
 }
 
@@ -228,7 +229,7 @@ fn purge_and_deletion_do_not_change_the_decision() {
 fn send_takes_the_unique_key_of_the_message_that_it_acknowledges() {
     let mut driver = Driver::new(QueueType::Standard);
     let mut again = part(SOURCE, 1);
-    again.jobs[0].unique = Some(OnDuplicate::Ignore);
+    again.controls[0].unique = Some(OnDuplicate::Ignore);
     driver.transact(None, vec![again.clone()]).unwrap();
     again.acks = vec![driver.receive(SOURCE, 1)[0].receipt];
     driver.transact(None, vec![again]).unwrap();

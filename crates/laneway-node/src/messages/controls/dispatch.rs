@@ -1,0 +1,482 @@
+//! Receives from a queue that has limits or priorities, which no partition can apply alone.
+//!
+//! A dispatcher surveys the partitions, grants each receive a number of messages in one of them, and leases
+//! those. For limits, the leader of the queue's home partition is the only dispatcher, and its fence makes
+//! the partitions reject all others. While that partition is down, the next one stands in. For priorities
+//! alone, each gateway is its own.
+
+mod ledger;
+mod shares;
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::internal::controls::{ControlOp, FencingToken, Grant};
+use laneway_core::messages::{Operation, Rejection};
+use laneway_raft::FeatureLevel;
+use laneway_replica::Replicas;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use self::ledger::{Ledger, Question, Status, Verdict, Wanted};
+use super::status::Wait;
+use crate::api::{ErrorClass, RequestError};
+use crate::messages::jobs::context::Delivered;
+use crate::messages::leader::Leader;
+use crate::messages::lease::{GrantedLease, Lease, LeaseBy};
+use crate::messages::{Error, ErrorCode, Messages, Queue};
+use crate::routing::{AtLeader, Route, RouteTable};
+
+/// The longest that one call waits for a limit. A long poll then calls again.
+pub(in crate::messages) const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Well below the 100 ms after which a higher priority must be noticed.
+const SURVEY_AGE_MAX: Duration = Duration::from_millis(25);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A receive that waits for messages in flight to be settled surveys at doubling intervals.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Grants that may find nothing, or surveys that may be out of date, before a receive gives up.
+const ATTEMPTS_MAX: usize = 8;
+
+/// Throttled receives that one gateway sends to the dispatcher at a time. Each holds memory for its response.
+const WAITING_MAX: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    /// Another call could get more.
+    More,
+    Done,
+    Empty,
+    Throttled,
+}
+
+/// `None` if nothing was leased.
+pub(in crate::messages) type Dispatched = (Option<Vec<Delivered>>, Outcome);
+
+#[derive(Debug, Default)]
+pub(in crate::messages) struct Dispatchers(Mutex<BTreeMap<QueueId, Arc<Dispatcher>>>);
+
+/// This node's state for one queue.
+#[derive(Debug)]
+pub(in crate::messages) struct Dispatcher {
+    /// Held while a receive waits for its grant, so that receives get theirs in order and share surveys.
+    turn: tokio::sync::Mutex<()>,
+    /// The holder of the turn waits for a limit.
+    is_throttled: AtomicBool,
+    /// A task is giving raised shares back.
+    is_watched: AtomicBool,
+    /// A receive has arrived or a grant has ended, which may have made room.
+    poke: Notify,
+    ledger: Mutex<Option<Ledger>>,
+    pub(in crate::messages) waiting: Semaphore,
+    /// Held while the queue's first priority is recorded in the catalog.
+    pub(in crate::messages) enabling: tokio::sync::Mutex<()>,
+}
+
+impl Dispatcher {
+    fn ledger(&self) -> MutexGuard<'_, Option<Ledger>> {
+        self.ledger.lock()
+    }
+
+    /// The caller has the turn, and has made a ledger.
+    fn with_ledger<T>(&self, act: impl FnOnce(&mut Ledger) -> T) -> T {
+        act(self.ledger().as_mut().expect("a ledger is never removed"))
+    }
+}
+
+/// A grant that is under way. Unless its outcome is recorded, it counts as lost.
+struct Permit<'a> {
+    dispatcher: &'a Dispatcher,
+    owner: FencingToken,
+    route: Route,
+    count: u32,
+    grant: Grant,
+    leased: Option<u32>,
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        // A newer ledger has fenced this grant, or has seen its messages.
+        if let Some(ledger) = self
+            .dispatcher
+            .ledger()
+            .as_mut()
+            .filter(|ledger| ledger.token == self.owner)
+        {
+            ledger.complete(self.route.partition(), self.count, self.leased, Instant::now());
+        }
+        self.dispatcher.poke.notify_one();
+    }
+}
+
+fn retry(message: impl std::fmt::Display) -> Error {
+    Error::new(ErrorCode::NoLeader, message)
+}
+
+impl Messages {
+    pub(in crate::messages) fn dispatcher(&self, queue: QueueId) -> Arc<Dispatcher> {
+        let mut all = self.dispatchers.0.lock();
+        if !all.contains_key(&queue) {
+            self.catalog(|catalog| all.retain(|id, _| catalog.queue(*id).is_some()));
+        }
+        let new = || Dispatcher {
+            turn: tokio::sync::Mutex::default(),
+            is_throttled: AtomicBool::new(false),
+            is_watched: AtomicBool::new(false),
+            poke: Notify::new(),
+            ledger: Mutex::default(),
+            waiting: Semaphore::new(WAITING_MAX),
+            enabling: tokio::sync::Mutex::default(),
+        };
+        Arc::clone(all.entry(queue).or_insert_with(|| Arc::new(new())))
+    }
+
+    /// Leases through the queue's dispatcher, which waits up to `wait` while a limit is reached.
+    pub(in crate::messages) async fn dispatch(
+        &self,
+        queue: &Queue,
+        lease: Lease,
+        wait: Duration,
+        worker: Option<Box<str>>,
+    ) -> Result<Dispatched, Error> {
+        if !queue.limit().is_set() {
+            return self.dispatch_here(lease, wait, worker.as_deref()).await;
+        }
+        let (router, request) = (&self.router, Dispatch(lease, wait));
+        let (partition, deadline) = (
+            self.dispatching_partition(queue, &router.slots()),
+            router.leader_deadline(),
+        );
+        match worker {
+            Some(worker) => {
+                router
+                    .at_group_with(self, deadline, partition, DispatchBy(request, worker))
+                    .await?
+            }
+            None => router.at_group_with(self, deadline, partition, request).await?,
+        }
+    }
+
+    /// Whether the catalog records the queue's shares.
+    fn has_shares(&self, queue: &Queue) -> bool {
+        queue.limit().is_set() && self.router.feature_level() >= FeatureLevel::RELEASE_0_4
+    }
+
+    /// The partition whose leader dispatches a limited queue: the first from its home on that is up.
+    fn dispatching_partition(&self, queue: &Queue, table: &RouteTable) -> PartitionId {
+        let home = table.owner(queue.home_slot());
+        if !self.has_shares(queue) {
+            return home;
+        }
+        let mut in_turn = (home.0..table.count()).chain(0..home.0).map(PartitionId);
+        in_turn
+            .find(|id| self.router.why_unavailable(*id).is_none())
+            .unwrap_or(home)
+    }
+
+    fn may_dispatch(&self, queue: &Queue, table: &RouteTable) -> bool {
+        !queue.limit().is_set() || self.replicas.leads(self.dispatching_partition(queue, table))
+    }
+
+    fn is_current(&self, ledger: &Ledger, queue: &Queue, table: &RouteTable) -> bool {
+        (ledger.version, ledger.partitions(), ledger.has_shares)
+            == (queue.version, table.routes().len(), self.has_shares(queue))
+            && ledger.superseded_by.is_none()
+    }
+
+    fn new_ledger(&self, old: Option<&Ledger>, queue: &Queue, table: &RouteTable) -> Ledger {
+        let last = old.map_or(0, |old| old.superseded_by.unwrap_or(old.token.epoch));
+        let epoch = self.now().0.max(last + 1);
+        let mut ledger = Ledger::new(queue.version, queue.limit(), epoch, table.ids());
+        ledger.has_shares = self.has_shares(queue);
+        ledger
+    }
+
+    async fn dispatch_here(
+        &self,
+        mut lease: Lease,
+        wait: Duration,
+        worker: Option<&str>,
+    ) -> Result<Dispatched, Error> {
+        self.router.catalog_reaches(lease.version.0).await?;
+        let (dispatcher, deadline) = (self.dispatcher(lease.queue), Instant::now() + wait.min(WAIT_MAX));
+        let wanted = Wanted {
+            messages_max: lease.receive.messages_max,
+            in_one_grant: lease.replay_key.is_some(),
+        };
+        for _ in 0..ATTEMPTS_MAX {
+            let mut permit = match self
+                .await_grant(&dispatcher, lease.queue, wanted, deadline)
+                .await?
+            {
+                Ok(permit) => permit,
+                Err(outcome) => return Ok((None, outcome)),
+            };
+            (lease.receive.messages_max, lease.version) = (permit.count, permit.grant.version);
+            let (router, now, route, grant) = (&self.router, Instant::now(), permit.route, permit.grant);
+            let answer = match worker {
+                Some(name) => {
+                    Box::pin(router.at_route_by(now, route, LeaseBy(lease, Some(grant), name.into()))).await
+                }
+                None => Box::pin(router.at_route_by(now, route, GrantedLease(lease, grant))).await,
+            };
+            let (leased, messages) = match answer {
+                Ok(answer) => answer,
+                Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
+                Err(error) => return Err(error.into_error().into()),
+            };
+            permit.leased = Some(leased);
+            let is_short = leased < permit.count;
+            drop(permit);
+            match messages {
+                Ok(None) => {}
+                Err(error) if error.code == ErrorCode::NoLeader && leased == 0 => {}
+                messages => {
+                    let next = dispatcher
+                        .ledger()
+                        .as_ref()
+                        .map(|ledger| ledger.decide(Wanted::up_to(1), Instant::now()));
+                    let has_more = is_short || matches!(next, Some(Verdict::Grant(..) | Verdict::Borrow(..)));
+                    return Ok((messages?, if has_more { Outcome::More } else { Outcome::Done }));
+                }
+            }
+        }
+        Err(retry("the queue changed during the request; retry"))
+    }
+
+    async fn await_grant<'a>(
+        &self,
+        dispatcher: &'a Arc<Dispatcher>,
+        id: QueueId,
+        wanted: Wanted,
+        deadline: Instant,
+    ) -> Result<Result<Permit<'a>, Outcome>, Error> {
+        dispatcher.poke.notify_one();
+        let mut turn = pin!(dispatcher.turn.lock());
+        let _turn = loop {
+            match timeout_at(deadline.max(Instant::now() + PAUSE_MIN), &mut turn).await {
+                Ok(turn) => break turn,
+                Err(_) if dispatcher.is_throttled.load(Relaxed) => return Ok(Err(Outcome::Throttled)),
+                Err(_) if deadline.elapsed() > SURVEY_TIMEOUT => {
+                    return Err(retry("a partition of the queue is slow; retry"));
+                }
+                Err(_) => {}
+            }
+        };
+        let (mut pause, mut surveys) = (PAUSE_MIN, 0);
+        loop {
+            dispatcher.is_throttled.store(false, Relaxed);
+            let queue = self
+                .catalog(|catalog| catalog.queue(id).cloned())
+                .ok_or(Rejection::QueueGone)?;
+            let (table, now) = (self.router.slots(), Instant::now());
+            let (limit, wait) = match self.decide(dispatcher, &queue, &table, wanted, surveys > 0)? {
+                Ok(permit) => return Ok(Ok(permit)),
+                Err(Some(Verdict::Rate(wait))) => (Wait::Rate, wait.max(PAUSE_MIN)),
+                Err(Some(Verdict::InFlight)) if surveys > 0 => (Wait::MaxInFlight, pause),
+                Err(Some(Verdict::Empty)) if surveys > 0 => return Ok(Err(Outcome::Empty)),
+                Err(Some(Verdict::Borrow(shares))) if surveys > 0 => {
+                    Box::pin(self.set_shares(dispatcher, id, shares)).await?;
+                    self.watch_shares(dispatcher, id);
+                    continue;
+                }
+                Err(Some(Verdict::Unfenced(partition))) if surveys > 0 => {
+                    return Err(retry(format!(
+                        "the queue's limits cannot be kept while partition {partition} is unavailable"
+                    )));
+                }
+                Err(_) if surveys == ATTEMPTS_MAX => {
+                    return Err(retry("the queue's dispatcher is changing; retry"));
+                }
+                Err(_) => {
+                    surveys += 1;
+                    Box::pin(self.survey(dispatcher, &queue, &table)).await?;
+                    self.watch_shares(dispatcher, id);
+                    continue;
+                }
+            };
+            self.throttling.observe(id, limit);
+            if now >= deadline {
+                return Ok(Err(Outcome::Throttled));
+            }
+            dispatcher.is_throttled.store(true, Relaxed);
+            let _ = timeout_at(deadline.min(now + wait), dispatcher.poke.notified()).await;
+            self.throttling.observe(id, limit);
+            (pause, surveys) = (PAUSE_MAX.min(pause * 2), 0);
+        }
+    }
+
+    /// Makes a grant, or says why not. `Err(None)`: that takes a survey.
+    fn decide<'a>(
+        &self,
+        dispatcher: &'a Dispatcher,
+        queue: &Queue,
+        table: &RouteTable,
+        wanted: Wanted,
+        is_surveyed: bool,
+    ) -> Result<Result<Permit<'a>, Option<Verdict>>, Error> {
+        let (mut slot, now) = (dispatcher.ledger(), Instant::now());
+        let Some(ledger) = slot
+            .as_mut()
+            .filter(|ledger| self.is_current(ledger, queue, table))
+        else {
+            if !self.may_dispatch(queue, table) {
+                return Err(retry("another node dispatches the queue by now; retry"));
+            }
+            *slot = Some(self.new_ledger(slot.as_ref(), queue, table));
+            return Ok(Err(None));
+        };
+        let Some(surveyed) = ledger.surveyed.or_else(|| is_surveyed.then_some(now)) else {
+            return Ok(Err(None));
+        };
+        let is_stale = !is_surveyed && now - surveyed > SURVEY_AGE_MAX;
+        // A partition that is back may have used less than was assumed.
+        if is_stale && ledger.misses_partition() {
+            return Ok(Err(None));
+        }
+        let verdict = ledger.decide(wanted, now);
+        let Verdict::Grant(partition, count, grant) = verdict else {
+            return Ok(Err(Some(verdict)));
+        };
+        if is_stale {
+            return Ok(Err(None));
+        }
+        ledger.reserve(partition, count);
+        let route = table
+            .routes()
+            .nth(partition.0.into())
+            .expect("the ledger is for this table");
+        Ok(Ok(Permit {
+            dispatcher,
+            owner: ledger.token,
+            route,
+            count,
+            grant,
+            leased: None,
+        }))
+    }
+
+    /// Returns how many partitions responded. The caller has the turn, so the ledger stays the same one.
+    async fn survey(
+        &self,
+        dispatcher: &Dispatcher,
+        queue: &Queue,
+        table: &RouteTable,
+    ) -> Result<usize, Error> {
+        let (has_shares, is_claimed) =
+            dispatcher.with_ledger(|ledger| (ledger.has_shares, ledger.is_claimed));
+        if has_shares && !is_claimed {
+            Box::pin(self.claim_shares(dispatcher, queue.queue_id(), table)).await?;
+        }
+        let questions = dispatcher.with_ledger(|ledger| ledger.begin_survey(Instant::now()));
+        let ask = async |(route, question): (Route, Question)| {
+            if self.router.why_unavailable(route.partition()).is_some() {
+                return false;
+            }
+            let survey = Survey {
+                queue: queue.queue_id(),
+                version: queue.version,
+                fence: question.fence,
+            };
+            let status = timeout(
+                SURVEY_TIMEOUT,
+                self.router.at_route_by(Instant::now(), route, survey),
+            )
+            .await;
+            let Ok(Ok(status)) = status else { return false };
+            dispatcher.with_ledger(|ledger| ledger.report(question, status, Instant::now()));
+            true
+        };
+        let calls: Vec<_> = table.routes().zip(questions).map(ask).collect();
+        let responses = join_all(calls)
+            .await
+            .into_iter()
+            .filter(|responded| *responded)
+            .count();
+        // Shares bound what two dispatchers put in flight, but each would spend the whole rate.
+        if has_shares && queue.limit().rate.is_some() && responses < table.routes().len() {
+            let surveyed = dispatcher.with_ledger(|ledger| ledger.surveyed.take());
+            Box::pin(self.confirm_claim(dispatcher, queue.queue_id())).await?;
+            dispatcher.with_ledger(|ledger| ledger.surveyed = surveyed);
+        }
+        Ok(responses)
+    }
+}
+
+/// A receive, with how long it may wait for a limit.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Dispatch(Lease, Duration);
+
+impl AtLeader<Messages> for Dispatch {
+    /// It writes only through calls of its own. Counting it as a write would make a split wait for it, and
+    /// those calls for the split.
+    const WRITES: bool = false;
+    type Answer = Result<Dispatched, Error>;
+
+    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
+        Ok(Box::pin(owner.dispatch_here(self.0, self.1, None)).await)
+    }
+}
+
+/// A [`Dispatch`] for the worker with this name. Needs feature level 5.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DispatchBy(Dispatch, Box<str>);
+
+impl AtLeader<Messages> for DispatchBy {
+    const WRITES: bool = false;
+    type Answer = Result<Dispatched, Error>;
+
+    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
+        let Self(Dispatch(lease, wait), worker) = self;
+        Ok(Box::pin(owner.dispatch_here(lease, wait, Some(&worker))).await)
+    }
+}
+
+/// Asks a partition what it holds, after raising its fence if one is given. It is safe to repeat.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    queue: QueueId,
+    version: CatalogVersion,
+    fence: Option<FencingToken>,
+}
+
+impl AtLeader for Survey {
+    const WRITES: bool = false;
+    type Answer = Status;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Status, RequestError> {
+        let Self {
+            queue,
+            version,
+            fence,
+        } = self;
+        let leader = Leader::at_version(replicas, group, version).await?;
+        if let Some(token) = fence {
+            leader
+                .run(queue, Operation::Control(ControlOp::Fence(token)))
+                .await?;
+        }
+        let status = leader.partition.look_linear(move |running| {
+            let tables = running.machine.messages();
+            let (state, counts) = (tables.control_state(queue), tables.counts(queue));
+            Status {
+                fence: state.fence,
+                in_flight: counts.in_flight,
+                visible: counts.visible,
+                top_priority: tables.top_priority(queue),
+                debt_us: state.busy_until.0.saturating_sub(running.now().lease.0),
+            }
+        });
+        status.await
+    }
+}

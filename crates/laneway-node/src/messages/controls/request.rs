@@ -1,0 +1,159 @@
+//! The job controls of one message, as a sender asks for them.
+
+use laneway_core::ids::QueueId;
+use laneway_core::internal::controls::{ControlOp, Due, Flag, Once, PRIORITY_MAX};
+use laneway_core::messages::{AdminAction, Operation, QueueAction};
+use laneway_raft::FeatureLevel;
+use laneway_replica::clock::Clock;
+use serde::Serialize;
+use tokio::time::timeout_at;
+
+use crate::api::{ErrorClass, RequestError};
+use crate::messages::idempotency::hash64;
+use crate::messages::leader::Apply;
+use crate::messages::send::Outgoing;
+use crate::messages::{
+    Attribute, DeadLetterInfo, Error, Messages, Queue, QueuePatch, WallTime, jobs, validate,
+};
+
+/// How far ahead a message can be due.
+const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
+
+/// The job controls of a message to send. All need feature level 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Controls {
+    pub due: Option<Due>,
+    pub priority: u8,
+    pub unique: Option<Unique>,
+    /// Counted from when the message is due.
+    pub ttl_ms: Option<u64>,
+    /// Encrypts the body even if the queue does not.
+    pub encrypts: bool,
+    pub once: Option<Once>,
+    /// Attributes of the broker's own, which may have the reserved prefix and do not count towards the limit.
+    pub reserved: Vec<Attribute>,
+    /// Stores the message as a dead letter of another queue. Needs feature level 4, which the caller checks.
+    /// With the time 0 it failed when it is appended, so that each lane stays in the order of failures.
+    #[serde(skip)]
+    pub dead_letter: Option<Box<DeadLetterInfo>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Unique {
+    pub key: String,
+    pub replaces: bool,
+}
+
+/// Selects the one standard lane of a tenant. Per-key limits rely on there being only one.
+pub(in crate::messages) fn tenant_hash(tenant: &str) -> u64 {
+    hash64(&(tenant, 0_u64))
+}
+
+impl Messages {
+    /// Whether a send would accept the message.
+    #[doc(hidden)]
+    pub fn check_outgoing(&self, queue: &Queue, outgoing: &Outgoing) -> Result<(), Error> {
+        self.check_controls(queue, outgoing)?;
+        validate::message(queue, &outgoing.message, self.attribute_prefix())
+    }
+
+    pub(crate) fn check_controls(&self, queue: &Queue, outgoing: &Outgoing) -> Result<(), Error> {
+        let (message, controls) = (&outgoing.message, &outgoing.controls);
+        validate::range("priority", u32::from(controls.priority), 0..=PRIORITY_MAX.into())?;
+        let ttl_seconds = controls
+            .ttl_ms
+            .map(|ms| u32::try_from(ms.div_ceil(1000)).unwrap_or(u32::MAX));
+        validate::range("ttl", ttl_seconds, 1..=DELAY_SECONDS_MAX)?;
+        validate::range("keep", outgoing.keep_seconds, validate::KEEP_SECONDS)?;
+        jobs::request::check(outgoing)?;
+        controls.due.map_or(Ok(()), |due| self.check_due(due))?;
+        if queue.is_fifo() && controls.priority > 0 {
+            return Err(Error::invalid("priority applies only to standard queues"));
+        }
+        let Some(unique) = &controls.unique else {
+            return Ok(());
+        };
+        if queue.is_fifo() {
+            return Err(Error::invalid("uniqueKey applies only to standard queues"));
+        }
+        if message.dedup_id.is_some() {
+            return Err(Error::invalid("uniqueKey and dedupId cannot be combined"));
+        }
+        validate::text("uniqueKey", Some(&unique.key), validate::ID_CHARS_MAX)
+    }
+
+    pub(in crate::messages) fn check_due(&self, due: Due) -> Result<(), Error> {
+        match due {
+            Due::AfterSeconds(seconds) => validate::range("delay", seconds, 0..=DELAY_SECONDS_MAX),
+            Due::At(time) if time > self.now().plus_seconds(DELAY_SECONDS_MAX.into()) => {
+                Err(Error::invalid("deliverAt must be at most 366 days ahead"))
+            }
+            Due::At(_) => Ok(()),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn now(&self) -> WallTime {
+        WallTime(self.replicas.clock.wall_us())
+    }
+
+    /// Whether the cluster's feature level allows job controls.
+    #[doc(hidden)]
+    pub fn has_controls(&self) -> bool {
+        self.router.feature_level() >= FeatureLevel::RELEASE_0_3
+    }
+
+    /// Rejects job controls below feature level 3.
+    #[doc(hidden)]
+    pub async fn require_controls(&self, feature: &str) -> Result<(), RequestError> {
+        Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_3, feature)).await
+    }
+
+    /// [`Self::require_controls`] for the errors of message queues, which have no code for a conflict.
+    pub(in crate::messages) async fn check_level(&self, feature: &str) -> Result<(), Error> {
+        self.check_level_at(FeatureLevel::RELEASE_0_3, feature).await
+    }
+
+    pub(in crate::messages) async fn check_level_at(
+        &self,
+        level: FeatureLevel,
+        feature: &str,
+    ) -> Result<(), Error> {
+        Box::pin(self.router.require_level(level, feature))
+            .await
+            .map_err(|error| match error.class {
+                ErrorClass::Conflict => Error::invalid(error.message),
+                _ => error.into(),
+            })
+    }
+
+    /// Makes receives compare the priorities of all partitions. If this fails, the partitions' upkeep repeats
+    /// it.
+    pub(in crate::messages) async fn enable_priorities(&self, queue: QueueId) {
+        // Each change of the queue makes the sends that are under way start again.
+        let dispatcher = self.dispatcher(queue);
+        let turn = timeout_at(self.router.leader_deadline(), dispatcher.enabling.lock()).await;
+        if turn.is_err()
+            || self.catalog(|catalog| catalog.queue(queue).is_none_or(|row| row.has(Flag::Priorities)))
+        {
+            return;
+        }
+        let mut patch = QueuePatch::default();
+        patch.set_flag(Flag::Priorities, true);
+        let change = AdminAction::Change(queue, QueueAction::Update(patch));
+        if let Err(error) = Box::pin(self.administer(None, change)).await {
+            tracing::debug!(%queue, %error, "priorities are not enabled yet");
+        }
+    }
+
+    /// Removes the sequence numbers of a source that has ended. An error only leaves a small row behind.
+    #[doc(hidden)]
+    pub async fn forget_source(&self, queue: &Queue, source: u128) {
+        let forget = Apply::new(queue, None, Operation::Control(ControlOp::ForgetSource(source)));
+        Box::pin(
+            self.router
+                .on_each_partition(|route| self.apply(route, forget.clone())),
+        )
+        .await;
+    }
+}
