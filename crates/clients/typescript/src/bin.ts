@@ -3,59 +3,70 @@
 
 import { inspect, parseArgs } from 'node:util';
 
-import { log, logAttempt } from './command/log.js';
-import { flushSends, loadQueues } from './command/modules.js';
-import { Pool } from './command/pool.js';
+import { log, logAttempt, logWarning } from './command/log.js';
+import { type Declarations, flushSends, loadModules } from './command/modules.js';
+import { Pool, type PoolOptions } from './command/pool.js';
+import { isReloaded, runWithReload } from './command/reload.js';
 import { LanewayError, checkInteger, invalid, printable, textOf } from './errors.js';
-import type { JobQueue } from './job/queue.js';
 import { createJobWorker } from './job/worker.js';
 import { type WorkOptions, runUntilSignal } from './queue.js';
 import { detailsOf } from './worker/details.js';
 
 const USAGE = `Usage: laneway-worker MODULE... [OPTION]...
 
-Runs the jobs that the modules declare, until SIGTERM or Ctrl-C. A module is a file, ESM or CommonJS.
+Runs the jobs and handlers that the modules declare or import, until SIGTERM or Ctrl-C. A module is a file, ESM or CommonJS.
 
-  --queue NAME                serve only this queue; can be repeated
-  --concurrency N             jobs that run at once in each queue (default 8)
-  --processes N               instead, run them in up to N child processes for each queue
-  --timeout SECONDS           fail an attempt after this time (default: no limit)
-  --start-timeout SECONDS     fail an attempt whose new child process takes longer to load the modules (default 120)
-  --lease SECONDS             how long the jobs of a dead worker stay with it (default 30)
-  --shutdown-timeout SECONDS  how long a stop waits for running jobs (default 25)
+  --queue NAME                  serve only this queue; can be repeated
+  --concurrency N               jobs that run at once in each queue (default 8)
+  --processes N                 instead, run them in up to N child processes for each queue
+  --max-jobs-per-process N      replace a child process after this many jobs
+  --max-memory-per-process MIB  replace a child process that holds more memory after a job
+  --timeout SECONDS             fail an attempt after this time (default: no limit)
+  --start-timeout SECONDS       fail an attempt whose new child process takes longer to load the modules (default 120)
+  --lease SECONDS               how long the jobs of a dead worker stay with it (default 30)
+  --shutdown-timeout SECONDS    how long a stop waits for running jobs (default 25)
+  --prune-schedules             delete the schedules of the served queues that no job declares any more
+  --reload                      restart when a source file under the current folder changes
 `;
 
-const FLAGS = {
-  queue: { type: 'string', multiple: true },
+const NUMBER_FLAGS = {
   concurrency: { type: 'string' },
   processes: { type: 'string' },
+  'max-jobs-per-process': { type: 'string' },
+  'max-memory-per-process': { type: 'string' },
   timeout: { type: 'string' },
   'start-timeout': { type: 'string' },
   lease: { type: 'string' },
   'shutdown-timeout': { type: 'string' },
+} as const;
+
+const FLAGS = {
+  ...NUMBER_FLAGS,
+  queue: { type: 'string', multiple: true },
+  'prune-schedules': { type: 'boolean' },
+  reload: { type: 'boolean' },
   help: { type: 'boolean', short: 'h' },
 } as const;
 
-interface Plan {
+interface Settings {
   readonly modules: string[];
-  readonly queues: JobQueue[];
+  readonly queueNames: string[] | undefined;
   readonly options: WorkOptions;
-  readonly forks: boolean;
-  readonly startTimeoutMs: number;
+  /** Only with `--processes`. */
+  readonly pool: PoolOptions | undefined;
+  readonly prunesSchedules: boolean;
+  readonly reloads: boolean;
 }
 
 /** Returns nothing if the user asked for help. */
-async function plan(): Promise<Plan | undefined> {
+function parseFlags(): Settings | undefined {
   const { values, positionals: modules } = parseArgs({ options: FLAGS, allowPositionals: true });
   if (values.help) return undefined;
   if (modules.length === 0) throw invalid('name at least one module; see --help');
   if (values.concurrency && values.processes) throw invalid('use --concurrency or --processes, not both');
-  const number = (
-    flag: Exclude<keyof typeof FLAGS, 'queue' | 'help'>,
-    min: number,
-    max: number,
-    scale = 1,
-  ): number | undefined => {
+  if ((values['max-jobs-per-process'] ?? values['max-memory-per-process']) && !values.processes)
+    throw invalid('--max-jobs-per-process and --max-memory-per-process need --processes');
+  const number = (flag: keyof typeof NUMBER_FLAGS, min: number, max: number, scale = 1): number | undefined => {
     const text = values[flag];
     if (text === undefined) return undefined;
     if (!/^\d+(\.\d+)?$/.test(text) || Number(text) < min || Number(text) > max)
@@ -68,38 +79,60 @@ async function plan(): Promise<Plan | undefined> {
     leaseSeconds: number('lease', 1, 3_600),
     shutdownTimeoutMs: number('shutdown-timeout', 0, 86_400, 1000),
   };
-  const startTimeoutMs = number('start-timeout', 0.001, 86_400, 1000) ?? 120_000;
-  const declared = await loadQueues(modules);
-  if (declared.size === 0)
+  const pool = {
+    startTimeoutMs: number('start-timeout', 0.001, 86_400, 1000) ?? 120_000,
+    jobsMax: number('max-jobs-per-process', 1, 1e9) ?? Infinity,
+    memoryBytesMax: number('max-memory-per-process', 1, 1e9, 2 ** 20) ?? Infinity,
+  };
+  return {
+    modules,
+    queueNames: values.queue,
+    options,
+    pool: values.processes === undefined ? undefined : pool,
+    prunesSchedules: values['prune-schedules'] ?? false,
+    reloads: values.reload ?? false,
+  };
+}
+
+/** Loads the modules, and keeps what `--queue` selects. */
+async function choose({ modules, queueNames }: Settings): Promise<Declarations> {
+  const { queues, handlers } = await loadModules(modules);
+  const known = new Set([...queues.keys(), ...handlers.map(({ queue }) => queue)]);
+  if (known.size === 0)
     throw invalid(
-      'the modules declare no jobs; they must call queue.job() of the laneway package that has this command',
+      'the modules declare no jobs; they must call queue.job() or queue.handler() of the laneway package that has this command',
     );
-  const queues = [...new Set(values.queue ?? declared.keys())].map((name) => {
-    const queue = declared.get(name);
-    if (queue) return queue;
-    throw invalid(
-      `the modules have no jobs for the queue ${inspect(name)}, only for ${[...declared.keys()].join(', ')}`,
-    );
-  });
-  return { modules, queues, options, forks: values.processes !== undefined, startTimeoutMs };
+  const chosen = queueNames ?? [...known];
+  for (const name of chosen) {
+    if (!known.has(name))
+      throw invalid(`the modules have no jobs for the queue ${inspect(name)}, only for ${[...known].join(', ')}`);
+  }
+  return {
+    queues: new Map([...queues].filter(([name]) => chosen.includes(name))),
+    handlers: handlers.filter(({ queue }) => chosen.includes(queue)),
+  };
 }
 
 /** An error that ends one worker stops the others too. */
-async function serve({ modules, queues, options, forks, startTimeoutMs }: Plan): Promise<void> {
-  const pool = forks
-    ? new Pool(modules, startTimeoutMs, (error) => log('WARNING', 'postponing', { error }))
-    : undefined;
-  const workers = queues.map((queue) =>
-    createJobWorker(queue, options, { execute: pool?.execute, observe: logAttempt }),
-  );
+async function serve(settings: Settings, { queues, handlers }: Declarations): Promise<void> {
+  const { modules, options, prunesSchedules } = settings;
+  const pool = settings.pool && new Pool(modules, settings.pool);
+  const workers = [
+    ...[...queues.values()].map((queue) =>
+      createJobWorker(queue, options, { execute: pool?.execute, observe: logAttempt, prunesSchedules }),
+    ),
+    ...handlers.map((handler) => handler.worker(options)),
+  ];
   const stop = (): void => workers.forEach((worker) => worker.stop());
   const run = async (): Promise<void> => {
-    for (const { name, jobs } of queues) log('INFO', 'serving', { queue: name, jobs: [...jobs.keys()].join(' ') });
+    for (const [queue, { jobs }] of queues) log('INFO', 'serving', { queue, jobs: [...jobs.keys()].join(' ') });
+    for (const { queue, group } of handlers) log('INFO', 'serving', { queue, group });
     const ends = await Promise.allSettled(workers.map((worker) => worker.run().finally(stop)));
     await Promise.all([pool?.close(), flushSends()]);
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
   };
-  await runUntilSignal({ run, stop }, (text) => log('WARNING', text, {}));
+  onDisconnect = stop;
+  await runUntilSignal({ run, stop }, logWarning);
 }
 
 /** It does not wait for the event loop to empty, because a module may hold connections of its own. */
@@ -113,13 +146,19 @@ function exit(code: number, error?: unknown): void {
   process.stdout.write('', () => process.stderr.write(text, () => process.exit(code)));
 }
 
-plan().then(
-  (planned) => {
-    if (!planned) return void process.stdout.write(USAGE);
-    serve(planned).then(
-      () => exit(0),
-      (error) => exit(1, error),
-    );
-  },
-  (error) => exit(2, error),
-);
+/** Under `--reload`. While the modules load, there is nothing to wait for. */
+let onDisconnect = (): void => exit(0);
+
+async function main(): Promise<void> {
+  const settings = parseFlags();
+  if (!settings) return void process.stdout.write(USAGE);
+  if (isReloaded) process.once('disconnect', () => onDisconnect());
+  if (isReloaded && !process.connected) return onDisconnect();
+  const running = settings.reloads && !isReloaded ? runWithReload() : serve(settings, await choose(settings));
+  await running.then(
+    () => exit(0),
+    (error) => exit(1, error),
+  );
+}
+
+main().catch((error) => exit(2, error));

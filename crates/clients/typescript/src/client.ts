@@ -1,14 +1,16 @@
 import { Codec } from './codec.js';
-import { checkInteger, checkName, checkOptions, invalid, printable } from './errors.js';
+import { checkInteger, checkName, checkOptions, invalid } from './errors.js';
 import type { ScheduleInfo, TopicInfo } from './info.js';
-import { JobHandle, WorkflowHandle } from './job/handles.js';
+import { type JobFilter, JobHandle, type JobStatus, WorkflowHandle, listJobs } from './job/handles.js';
 import { Workflow, type WorkflowOptions } from './job/workflow.js';
 import { Kv } from './kv.js';
 import { LaneQueue } from './lane-queue.js';
 import { Lock } from './lock.js';
+import { Log, type Logger } from './logger.js';
 import { findMessage } from './lookup.js';
 import { MessageQueue } from './message-queue.js';
-import { type Context, listAll } from './queue.js';
+import type { Middleware } from './middleware.js';
+import { type Context, checkHandler, listAll } from './queue.js';
 import { Schedule } from './schedule.js';
 import { SendBuffer } from './send-buffer.js';
 import { Timers } from './timers.js';
@@ -34,8 +36,8 @@ export interface ClientOptions {
   bufferBytes?: number;
   /** Reads every integer beyond 2^53 as a `bigint` instead of rounding it, and lets you send a `bigint`. */
   bigints?: boolean;
-  /** Gets the library's warnings. The default is `console`. */
-  logger?: { warn(text: string): void };
+  /** The default is `console`. */
+  logger?: Logger;
 }
 
 /** The route's `path` parameters, `query` and `body`, as far as it has them. */
@@ -70,7 +72,8 @@ export class Client {
     const { env } = process;
     const { urls = env.LANEWAY_URL?.trim() || '127.0.0.1:6632', logger = console, bigints = false } = options;
     if (typeof bigints !== 'boolean') throw invalid('bigints must be true or false');
-    const warn = (text: string): void => logger.warn(`laneway: ${printable(text)}`);
+    const log = new Log(logger);
+    const { warn } = log;
     const buffer = new SendBuffer(
       checkInteger('bufferMessages', options.bufferMessages ?? 10_000, 1, Number.MAX_SAFE_INTEGER),
       checkInteger('bufferBytes', options.bufferBytes ?? 32 << 20, 1, Number.MAX_SAFE_INTEGER),
@@ -84,12 +87,24 @@ export class Client {
       codec: new Codec(bigints, warn),
       warn,
     });
-    this.#context = { transport, buffer, workers: new Map(), warn };
+    this.#context = { transport, buffer, workers: new Map(), warn, log, middleware: [] };
   }
 
   /** @internal */
   get codec(): Codec {
     return this.#context.transport.codec;
+  }
+
+  /** @internal */
+  get middleware(): readonly Middleware[] {
+    return this.#context.middleware;
+  }
+
+  /** Runs `middleware` around every handler and send of this client from now on. The first one is the outermost. */
+  use(middleware: Middleware): this {
+    checkHandler(middleware, 'a middleware');
+    this.#context.middleware.push(middleware);
+    return this;
   }
 
   /** `T` is the type of the payloads. It is not checked at run time. */
@@ -121,6 +136,11 @@ export class Client {
   /** The job with this id. `R` is the type of its result, and is not checked. It makes no request. */
   job<R = unknown>(id: string): JobHandle<R> {
     return new JobHandle(this.#context.transport, id);
+  }
+
+  /** The records of jobs, newest first, without their arguments, progress and results. */
+  jobs(filter: JobFilter = {}): AsyncGenerator<JobStatus> {
+    return listJobs(this.#context.transport, filter);
   }
 
   /** Begins the plan of a workflow. Add its steps, and then call `start`. */
@@ -160,7 +180,7 @@ export class Client {
   }
 
   transaction(): Transaction {
-    return new Transaction(this.#context.transport);
+    return new Transaction(this.#context);
   }
 
   /** Calls any route, such as `GET /v1/queues/{id}`. Any method but GET is retried only while nothing was applied. */

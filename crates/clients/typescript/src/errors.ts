@@ -120,6 +120,16 @@ export class DeadLetter extends Error {
   override readonly name = 'DeadLetter';
 }
 
+/**
+ * A worker's shutdown has interrupted a job that must not run twice.
+ * @internal
+ */
+export class Interrupted extends DeadLetter {
+  constructor() {
+    super('interrupted by shutdown');
+  }
+}
+
 /** The status that a code has as the error of a whole request. The result of one message has no status. */
 const ITEM_STATUS = new Map([
   ['no_leader', 503],

@@ -1,13 +1,25 @@
 /** Asks the broker for the cluster's feature level. */
 
 import { LanewayError, UnavailableError } from './errors.js';
+import { remember } from './remember.js';
 import type { Transport } from './transport.js';
 
+const NAMED_JOBS_LEVEL = 5;
+
+const checks = new WeakMap<Transport, () => Promise<boolean>>();
+
+/** Whether the broker takes a job's own attempts and backoff, and keeps records of scheduled jobs. It makes one attempt. */
+export function hasNamedJobs(transport: Transport): Promise<boolean> {
+  const check =
+    checks.get(transport) ?? remember(async () => ((await publicLevel(transport)) ?? 0) >= NAMED_JOBS_LEVEL, Boolean);
+  checks.set(transport, check);
+  return check();
+}
+
 /** The level that any key may read. A broker before 0.5 reports none, and a proxy may hide the route. */
-export async function publicLevel(transport: Transport): Promise<number | undefined> {
+async function publicLevel(transport: Transport): Promise<number | undefined> {
   try {
-    const health = await transport.attempt('GET /health', { allowsUnready: true });
-    return (health as { featureLevel?: number }).featureLevel;
+    return (await transport.attempt('GET /health', { allowsUnready: true })).featureLevel ?? undefined;
   } catch (error) {
     if (error instanceof UnavailableError && error.code !== 'bad_response') throw error;
     return undefined;

@@ -6,6 +6,7 @@ import { checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { LaneQueueInfo } from './info.js';
 import { type Rate, encodeRate, setLimits } from './jobs.js';
 import type { RawJson } from './json.js';
+import { aroundSend } from './middleware.js';
 import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
 import { Router } from './routing.js';
@@ -64,12 +65,15 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
   /** Resolves when the message is durable. The first send creates the queue and the lane. */
   async send(data: T | RawJson, options: LaneSendOptions = {}): Promise<Sent> {
     const item = pushItem(this.name, options);
-    return this.#producer.send({
-      json: withPayload(item, this.transport.codec.encode(data)),
-      lane: item.partition,
-      repeatable: Boolean(options.dedupId),
-      traceparent: activeTraceparent(),
-    });
+    const body = this.transport.codec.encode(data);
+    return aroundSend(this.context, { queue: this.name, body, attributes: undefined }, (headers) =>
+      this.#producer.send({
+        json: withPayload(headers ? { ...item, headers } : item, body),
+        lane: item.partition,
+        repeatable: Boolean(options.dedupId),
+        traceparent: activeTraceparent(),
+      }),
+    );
   }
 
   /** Creates the queue, or changes the given settings of an existing one. */
@@ -130,7 +134,8 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     if (!group) throw invalid('a worker of a lane queue needs a group');
     if (!['oldest', 'new'].includes(start)) throw invalid("start must be 'oldest' or 'new'");
     const retriesAtOnce = (): boolean => this.#retriesAtOnce && options.retryDelayMs === undefined;
-    return new LaneSource(this.transport, this.name, leaseSeconds, concurrency, { group, start, retriesAtOnce });
+    const settings = { group, start, retriesAtOnce, showsHeaders: () => this.context.middleware.length > 0 };
+    return new LaneSource(this.transport, this.name, leaseSeconds, concurrency, settings);
   }
 
   /** @internal */

@@ -1,26 +1,29 @@
 /** A queue of independent messages, which are deleted when they are acknowledged. */
 
 import type { Codec } from './codec.js';
+import { command } from './command/registry.js';
 import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { MessageQueueInfo } from './info.js';
 import type { JobName, JobResult } from './job/as-json.js';
 import type { Job } from './job/context.js';
-import { JobDefinition, type JobOptions, type StandardSchema } from './job/definition.js';
-import { JobQueue, command } from './job/queue.js';
+import { JobDefinition, type JobOptions } from './job/definition.js';
+import { JobQueue } from './job/queue.js';
+import { DECLARE_OPTIONS, type DeclareOptions, JobSender, type Send, type StandardSchema } from './job/sender.js';
 import { createJobWorker } from './job/worker.js';
 import { type Due, type Limits, encodeDue, encodeLimits, setLimits } from './jobs.js';
 import { type RawJson, toJson } from './json.js';
-import { Producer, type Sent, type Sink } from './producer.js';
+import { aroundSend } from './middleware.js';
+import { type Outgoing, Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, runUntilSignal, toSeconds } from './queue.js';
+import { type Retries, encodeRetries } from './retries.js';
 import { Router } from './routing.js';
-import type { MessageSendOptions } from './send-options.js';
-import { activeTraceparent } from './tracing.js';
+import { type MessageSendOptions, checkJobId } from './send-options.js';
+import { withTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
 import type { QueueRequest, SendMessage, SendResult } from './wire.js';
 import type { Worker } from './worker.js';
 import { MessageSource } from './worker/message-source.js';
 
-const ATTRIBUTES_MAX = 10;
 const RETENTION_SECONDS_MAX = 14 * 24 * 3600;
 
 export type { MessageSendOptions };
@@ -56,17 +59,14 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   constructor(context: Context, name: string) {
     super(context, 'message', name);
     const { transport, buffer } = context;
-    const sink = sendSink(transport, 'POST /v1/queues/{id}/messages', name);
+    const sink = sendSink(transport, 'POST /v1/queues/{id}/messages', name, () => this.#jobs.takesRetries());
     this.#producer = new Producer(transport, buffer, new Router(transport, 'message', name), sink);
     this.#jobs = new JobQueue(context, name);
   }
 
   /** Resolves when the message is durable. The queue must exist. */
   async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
-    const message = sendMessage(this.transport.codec, data, options);
-    // Sends with one unique key stay in order, so that the last one replaces the others.
-    const lane = message.uniqueKey ?? message.groupId ?? undefined;
-    return this.#producer.send({ json: toJson(message), lane, repeatable: options.dedupId !== undefined });
+    return this.#send(data, options);
   }
 
   /**
@@ -85,8 +85,15 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     options?: JobOptions & { schema?: undefined },
   ): JobDefinition<Args, JobResult<R>>;
   job(name: string, handler: (args: unknown, job: Job) => unknown, options: JobOptions = {}): JobDefinition {
-    const send = (json: RawJson, sendOptions: MessageSendOptions): Promise<Sent> => this.send(json, sendOptions);
-    return new JobDefinition(this.#jobs, send, name, handler, options);
+    return new JobDefinition(this.#jobs, this.#sendJob, name, handler, options);
+  }
+
+  /** Declares a job that another service runs, so that this one can send it with types. No worker here serves it. */
+  declare<Args = void, R = unknown>(name: string, options: DeclareOptions<Args> = {}): JobSender<Args, R> {
+    checkOptions('declare', options, DECLARE_OPTIONS);
+    const job = new JobSender<Args, R>(this.#jobs, this.#sendJob, name, options);
+    this.#jobs.declareForeign(name);
+    return job;
   }
 
   /** Runs the declared jobs until SIGTERM, SIGINT or `client.close()`. */
@@ -189,6 +196,26 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     return { queue: store.name, origin: name };
   }
 
+  /** `declared` are the attempts and backoff of a job's declaration, which the options override. */
+  #send(data: unknown, options: MessageSendOptions, declared?: Retries): Sent | Promise<Sent> {
+    const message = sendMessage(this.transport.codec, data, options);
+    const defaults = declared && {
+      maxAttempts: message.maxAttempts ? undefined : declared.maxAttempts,
+      backoff: message.backoff ? undefined : declared.backoff,
+    };
+    const retries = defaults && JSON.stringify(defaults).slice(1, -1);
+    // Sends with one unique key stay in order, so that the last one replaces the others.
+    const lane = message.uniqueKey ?? message.groupId ?? undefined;
+    const repeatable = (options.dedupId ?? options.jobId) !== undefined;
+    const outgoing = { queue: this.name, body: message.body, attributes: options.attributes };
+    return aroundSend(this.context, outgoing, (attributes) => {
+      if (this.context.middleware.length > 0) message.attributes = withTraceparent(attributes);
+      return this.#producer.send({ json: toJson(message), retries, lane, repeatable });
+    });
+  }
+
+  readonly #sendJob: Send = async (json, options, declared) => this.#send(json, options, declared);
+
   /** Returns false if a queue of this type exists with other settings. */
   async #createOrMatch(name: string, type: MessageQueueInfo['type'], settings: QueueRequest): Promise<boolean> {
     try {
@@ -214,9 +241,13 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
     'onDuplicate',
     'ttlMs',
     'keepMs',
+    'jobId',
+    'maxAttempts',
+    'backoff',
     'attributes',
   ]);
-  const { dedupId, priority, onDuplicate } = options;
+  const { dedupId, priority, onDuplicate, jobId } = options;
+  const { maxAttempts, backoff } = encodeRetries(options);
   const [groupId, uniqueKey] = [options.group?.toString(), options.uniqueKey?.toString()];
   const body = codec.encode(data);
   const { delay, deliverAt } = encodeDue(options);
@@ -231,6 +262,9 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
     onDuplicate,
     ttl: toSeconds('ttlMs', options.ttlMs),
     keep: toSeconds('keepMs', options.keepMs),
+    jobId: jobId === undefined ? undefined : checkJobId(jobId),
+    maxAttempts,
+    backoff,
     attributes: withTraceparent(options.attributes),
   };
 }
@@ -239,14 +273,6 @@ function checkType({ name, type }: MessageQueueInfo, wanted: MessageQueueInfo['t
   if (type === wanted) return;
   const text = `the queue ${JSON.stringify(name)} exists with fifo: ${type === 'fifo'}, which cannot change`;
   throw new LanewayError(text, { code: 'queue_exists' });
-}
-
-/** @internal */
-export function withTraceparent<V>(attributes: Record<string, V> | undefined): Record<string, V | string> | undefined {
-  const traceparent = activeTraceparent();
-  return traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX
-    ? { traceparent, ...attributes }
-    : attributes;
 }
 
 /**
@@ -258,13 +284,22 @@ export function sendSink(
   transport: Transport,
   route: 'POST /v1/queues/{id}/messages' | 'POST /v1/topics/{topic}/messages',
   name: string,
+  takesRetries?: () => Promise<boolean>,
 ): Sink {
+  /** An attempt repeats the first one exactly, even if the feature level has risen meanwhile. */
+  const decided = new WeakMap<readonly Outgoing[], boolean | undefined>();
   return {
     messagesMax: 100,
     async store(messages, requestId, node) {
+      if (!decided.has(messages) && messages.some(({ retries }) => retries))
+        decided.set(messages, await takesRetries?.());
+      const withRetries = decided.get(messages);
+      const items = messages.map(({ json, retries }) =>
+        retries && withRetries ? `${json.slice(0, -1)},${retries}}` : json,
+      );
       const response = await transport.attempt(route, {
         parameter: name,
-        body: `{"messages":[${messages.map((message) => message.json).join(',')}]}`,
+        body: `{"messages":[${items.join(',')}]}`,
         headers: { 'idempotency-key': requestId },
         node,
       });

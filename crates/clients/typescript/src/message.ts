@@ -14,7 +14,7 @@ export interface Message<T = unknown> {
   readonly body: string;
   /** 1 for a first delivery. On a lane it counts the deliveries of the batch that the message came in. */
   readonly attempt: number;
-  /** A message of a lane queue has at most `traceparent`. */
+  /** A message of a lane queue has at most `traceparent`, and its headers if the client has middleware. */
   readonly attributes: Readonly<Record<string, string>>;
   /** Aborts when the lease is lost or the handler's or the shutdown timeout passes. The handler should then stop, because the message comes again. */
   readonly signal: AbortSignal;
@@ -41,6 +41,10 @@ export class Delivery<R> implements Message {
   progress: string | undefined;
   /** Hears the broker's final response to this message's ack in a message queue. */
   onAck: ((isAccepted: boolean) => void) | undefined;
+  /** The delay after a failure that the job's declaration asks for. */
+  retryDelayMs: number | undefined;
+  /** After a failure, hears that it was the last, or may have been. */
+  onDeadLetter: ((isCertain: boolean) => void) | undefined;
   /** The state of a transaction that acknowledges this message. */
   transaction: 'committing' | 'committed' | undefined;
   /** The commit of that transaction, which is missing until the handler starts it. */

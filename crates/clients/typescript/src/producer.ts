@@ -27,6 +27,8 @@ export interface Sent {
 export interface Outgoing {
   /** The message's item in the request, as JSON text. */
   readonly json: string;
+  /** Further fields of the item, as JSON text without braces, which are sent only if the queue takes them. */
+  readonly retries?: string | undefined;
   /** The lane, group or unique key whose order it keeps. */
   readonly lane: string | undefined;
   /** Whether the caller chose a deduplication id, and can therefore send the message again. */
@@ -85,6 +87,7 @@ export class Producer {
       // After a spread, V8 would give each message a shape of its own, which makes every access slow.
       const pending: Pending = {
         json: message.json,
+        retries: message.retries,
         lane: message.lane,
         repeatable: message.repeatable,
         traceparent: message.traceparent,
@@ -244,9 +247,12 @@ function finishAttempt(messages: Pending[], results: (Sent | LanewayError)[], ou
   if (transient) throw transient;
 }
 
-/** One bad name, one large payload or one lane over a quota makes the broker reject a whole request. */
+/** One bad name, one large payload, one lane over a quota or one field above the feature level makes the broker reject a whole request. */
 function mayBlameOneMessage(error: unknown): boolean {
   // The broker never stores an invalid request, whatever happened to earlier attempts.
   if (error instanceof OutcomeUnknownError) return error.cause.status === 400;
-  return error instanceof InvalidRequestError || (error instanceof LanewayError && error.code === 'limit_reached');
+  return (
+    error instanceof InvalidRequestError ||
+    (error instanceof LanewayError && ['limit_reached', 'conflict'].includes(error.code))
+  );
 }

@@ -3,9 +3,12 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
+import { command } from './command/registry.js';
 import { LanewayError, checkInteger, checkName, checkOptions, invalid } from './errors.js';
+import type { Log } from './logger.js';
 import { findMessage } from './lookup.js';
-import type { Handler } from './message.js';
+import type { Handler, Message } from './message.js';
+import { type Middleware, around } from './middleware.js';
 import type { QueueKind } from './routing.js';
 import type { SendBuffer } from './send-buffer.js';
 import type { Transport } from './transport.js';
@@ -62,6 +65,9 @@ export interface FailedMessage {
   readonly isTruncated: boolean;
   /** The last five, oldest first. Absent if the broker kept none. */
   readonly failures?: readonly Failure[];
+  readonly jobName?: string;
+  /** Present while the job's record lasts. `replay` takes it too. */
+  readonly jobId?: string;
 }
 
 /** One failed attempt of a message. */
@@ -85,6 +91,8 @@ export interface Context {
   readonly transport: Transport;
   readonly buffer: SendBuffer;
   readonly warn: (text: string) => void;
+  readonly log: Log;
+  readonly middleware: Middleware[];
   /** The running workers, each with the promise of its `run`. */
   readonly workers: Map<Worker, Promise<void>>;
 }
@@ -118,7 +126,25 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
     checkHandler(handler);
     const source = (leaseSeconds: number, concurrency: number): Source<unknown> =>
       this.source(leaseSeconds, concurrency, options);
-    return createWorker(this.#context, source, handler as Handler, options);
+    const { middleware } = this.#context;
+    const handle = (message: Message): unknown => {
+      if (middleware.length === 0) return handler(message as Message<T>);
+      const { queue, data, attributes } = message;
+      const operation = { kind: 'message', queue, name: attributes.job, data, attributes, message } as const;
+      return around(middleware, operation, () => handler(message as Message<T>));
+    };
+    return createWorker(this.#context, source, handle, options);
+  }
+
+  /** Declares a handler for `laneway-worker` to run, and returns it. The options override the command's flags. */
+  handler(handler: Handler<T>, ...[options]: Options): Handler<T> {
+    const worker = (flags: WorkOptions): Worker =>
+      (this as Queue<T, [WorkOptions?]>).worker(handler, { ...flags, ...options });
+    // A mistake shows in every program that loads the module.
+    worker({});
+    const { group } = (options ?? {}) as { group?: string };
+    command.handlers?.push({ context: this.#context, queue: this.name, group, worker });
+    return handler;
   }
 
   /** Like the client's `findMessage`, in this queue and its dead letters. */
@@ -175,6 +201,11 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
   }
 
   /** @internal */
+  protected get context(): Context {
+    return this.#context;
+  }
+
+  /** @internal */
   protected get transport(): Transport {
     return this.#context.transport;
   }
@@ -190,9 +221,9 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
 }
 
 /** @internal */
-export function checkHandler(handler: unknown): void {
-  if (typeof handler !== 'function') throw invalid('the handler must be a function');
-  if (types.isGeneratorFunction(handler)) throw invalid('the handler must not be a generator, which would never run');
+export function checkHandler(handler: unknown, what = 'the handler'): void {
+  if (typeof handler !== 'function') throw invalid(`${what} must be a function`);
+  if (types.isGeneratorFunction(handler)) throw invalid(`${what} must not be a generator, which would never run`);
 }
 
 /** @internal */
@@ -203,7 +234,7 @@ export function createWorker(
   options: WorkOptions | undefined,
   observe?: Observer,
 ): Worker {
-  const { transport, warn, workers } = context;
+  const { transport, log, workers } = context;
   const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
   const prefetch = options?.prefetch === undefined ? undefined : checkInteger('prefetch', options.prefetch, 0, 10_000);
   const leaseSeconds = checkInteger('leaseSeconds', options?.leaseSeconds ?? 30, 1, 3_600);
@@ -212,12 +243,13 @@ export function createWorker(
     options?.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 1, 2 ** 31 - 1);
   const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
   const source = createSource(leaseSeconds, concurrency);
-  const settings = { concurrency, prefetch, retryDelayMs, timeoutMs, shutdownTimeoutMs, warn, observe };
+  const settings = { concurrency, prefetch, retryDelayMs, timeoutMs, shutdownTimeoutMs, log, observe };
   const worker = new QueueWorker(transport, source, handler, settings);
   let running: Promise<void> | undefined;
+  const end = (): Promise<unknown> => log.flush().then(() => workers.delete(worker));
   return {
     run: () => {
-      if (!running) workers.set(worker, (running = worker.run().finally(() => workers.delete(worker))));
+      if (!running) workers.set(worker, (running = worker.run().finally(end)));
       return running;
     },
     stop: () => worker.stop(),
@@ -251,6 +283,8 @@ function toFailedMessage({
   preview,
   payloadBytes,
   failures,
+  jobName,
+  jobId,
 }: Letter): FailedMessage {
   const isTruncated = Buffer.byteLength(preview) < payloadBytes;
   return {
@@ -262,6 +296,8 @@ function toFailedMessage({
     failedAt: new Date(failedAt),
     body: preview,
     isTruncated,
+    ...(jobName && { jobName }),
+    ...(jobId && { jobId }),
     failures: failures?.map((failure) => ({
       ...failure,
       at: new Date(failure.at),

@@ -3,10 +3,13 @@
 import type { Client } from './client.js';
 import { type Codec, defaultCodec } from './codec.js';
 import { checkOptions } from './errors.js';
+import { JobCall, type JobSendOptions } from './job/call.js';
+import type { JobHandle } from './job/handles.js';
 import { toJson } from './json.js';
 import type { LaneQueue } from './lane-queue.js';
 import type { MessageQueue, MessageSendOptions } from './message-queue.js';
 import { Delivery, type Message } from './message.js';
+import type { Middleware } from './middleware.js';
 import { Transaction } from './transaction.js';
 import type { Transport } from './transport.js';
 import type { KvOperation, TimerOperation, TransactionRequest } from './wire.js';
@@ -14,8 +17,8 @@ import type { KvOperation, TimerOperation, TransactionRequest } from './wire.js'
 /** What a transaction would have applied. */
 export interface Commit {
   readonly acked: Message[];
-  /** A send to a message queue object has its group or `''` as `lane`, and the `options` that it was given. */
-  readonly sent: { queue: string; lane: string; data: unknown; options?: MessageSendOptions }[];
+  /** A send to a message queue object has its group or `''` as `lane`, and the `options` that it was given. A job has its `name`. */
+  readonly sent: { queue: string; lane: string; data: unknown; options?: MessageSendOptions; name?: string }[];
   /** The KV operations of the HTTP API. */
   readonly writes: KvOperation[];
   /** The timer operations of the HTTP API, with the payload decoded. */
@@ -46,7 +49,7 @@ export function recordTransactions(client: Client, options: { error?: Error } = 
   checkOptions('recordTransactions', options, ['error']);
   const commits: Commit[] = [];
   client.transaction = () =>
-    new RecordedTransaction(client.codec ?? defaultCodec, (commit) => {
+    new RecordedTransaction(client.codec ?? defaultCodec, client.middleware ?? [], (commit) => {
       if (options.error) throw options.error;
       commits.push(commit);
     });
@@ -57,7 +60,7 @@ class RecordedTransaction extends Transaction {
   readonly #acked: Message[];
   readonly #sendOptions: MessageSendOptions[];
 
-  constructor(codec: Codec, record: (commit: Commit) => void) {
+  constructor(codec: Codec, middleware: readonly Middleware[], record: (commit: Commit) => void) {
     const acked: Message[] = [];
     const sendOptions: MessageSendOptions[] = [];
     const transport = {
@@ -68,7 +71,7 @@ class RecordedTransaction extends Transaction {
         return { success: true };
       },
     };
-    super(transport as unknown as Transport);
+    super({ transport: transport as unknown as Transport, middleware });
     this.#acked = acked;
     this.#sendOptions = sendOptions;
   }
@@ -79,10 +82,12 @@ class RecordedTransaction extends Transaction {
     return this;
   }
 
-  override send<T>(queue: LaneQueue<T> | MessageQueue<T> | string, data: T, options: MessageSendOptions = {}): this {
-    super.send(queue as MessageQueue<T>, data, options);
-    this.#sendOptions.push({ ...options });
-    return this;
+  override send<R>(call: JobCall<R>, options?: JobSendOptions): JobHandle<R>;
+  override send<T>(queue: LaneQueue<T> | MessageQueue<T> | string, data: T, options?: MessageSendOptions): this;
+  override send(target: unknown, data: unknown, options: MessageSendOptions = {}): this | JobHandle {
+    const result = super.send(target as MessageQueue, data, options);
+    this.#sendOptions.push({ ...(target instanceof JobCall ? (data as JobSendOptions) : options) });
+    return result;
   }
 
   override guard(): this {
@@ -104,6 +109,7 @@ function toCommit(
       ...(message
         ? { lane: message.groupId ?? '', data: codec.decode(message.body), options: sendOptions[index] }
         : { lane: partition ?? '', data: payload }),
+      ...(message?.jobId && { name: message.attributes?.job }),
     })),
     writes: kv,
     timers: timers.map(({ payload, ...timer }) =>

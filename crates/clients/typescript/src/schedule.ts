@@ -8,18 +8,25 @@ import type { ScheduleInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
 import type { Sent } from './producer.js';
 import { toSeconds } from './queue.js';
+import { encodeRetries } from './retries.js';
 import type { MessageSendOptions } from './send-options.js';
 import type { Transport } from './transport.js';
 import type { ScheduleSpec } from './wire.js';
 
 /** At this level no node is of release 0.3, which lacks the parameter `keepPaused`. */
 const KEEP_PAUSED_LEVEL = 4;
-const MESSAGE_OPTIONS = ['attributes', 'group', 'priority', 'ttlMs', 'uniqueKey'] as const;
+const MESSAGE_OPTIONS = [
+  'attributes',
+  'group',
+  'priority',
+  'ttlMs',
+  'uniqueKey',
+  'keepMs',
+  'maxAttempts',
+  'backoff',
+] as const;
 
-export interface ScheduleSettings extends Pick<
-  MessageSendOptions,
-  'attributes' | 'group' | 'priority' | 'ttlMs' | 'uniqueKey'
-> {
+export interface ScheduleSettings extends Pick<MessageSendOptions, (typeof MESSAGE_OPTIONS)[number]> {
   /** A message queue, or with `lane` a lane queue. It must exist. */
   queue: string;
   lane?: string;
@@ -50,9 +57,11 @@ export class Schedule<T = unknown> {
   async put(data: T | RawJson, settings: ScheduleSettings): Promise<ScheduleInfo> {
     const known = ['queue', 'lane', 'cron', 'everyMs', 'timeZone', 'missed', 'paused', ...MESSAGE_OPTIONS] as const;
     checkOptions("a schedule's put", settings, known);
-    const { attributes, group, priority, ttlMs, uniqueKey, everyMs, ...rest } = settings;
+    const { attributes, group, priority, ttlMs, uniqueKey, keepMs, maxAttempts, backoff, everyMs, ...rest } = settings;
     const ttl = toSeconds('ttlMs', ttlMs);
-    const message = { body: this.#transport.codec.encode(data), attributes, groupId: group, priority, ttl, uniqueKey };
+    const job = { keep: toSeconds('keepMs', keepMs), ...encodeRetries({ maxAttempts, backoff }) };
+    const body = this.#transport.codec.encode(data);
+    const message = { body, attributes, groupId: group, priority, ttl, uniqueKey, ...job };
     const every = toSeconds('everyMs', everyMs);
     const put = (paused?: boolean): Promise<ScheduleInfo> =>
       this.#transport.call('PUT /v1/schedules/{name}', {
@@ -76,10 +85,14 @@ export class Schedule<T = unknown> {
   /** Sends the message once more, now. */
   async run(): Promise<Sent> {
     const request = { parameter: this.name, headers: { 'idempotency-key': randomUUID() } };
-    const { messageId, duplicate = false } = await this.#transport.retry({ repeatable: false }, (node) =>
+    const {
+      messageId,
+      duplicate = false,
+      jobId,
+    } = await this.#transport.retry({ repeatable: false }, (node) =>
       this.#transport.attempt('POST /v1/schedules/{name}/run', { ...request, node }),
     );
-    return { id: messageId, duplicate };
+    return { id: messageId, duplicate, ...(jobId && { jobId }) };
   }
 
   async delete(): Promise<void> {

@@ -1,8 +1,13 @@
 /** The options of a send to a message queue. */
 
+import { invalid } from './errors.js';
 import type { Due } from './jobs.js';
+import type { RetryOptions } from './retries.js';
 
-export interface MessageSendOptions extends Due {
+const UUID = /^([\da-f]{8})-?([\da-f]{4})-?([\da-f]{4})-?([\da-f]{4})-?([\da-f]{12})$/;
+
+/** `jobId`, `maxAttempts` and `backoff` are for jobs, so a queue's own `send` needs `keepMs` with them. */
+export interface MessageSendOptions extends Due, RetryOptions {
   /** The FIFO group, which a FIFO queue requires. Its messages are handled in the order of the calls to `send`. Also the key of `limits`. */
   group?: string;
   /** The queue stores each id once within five minutes. */
@@ -17,6 +22,18 @@ export interface MessageSendOptions extends Due {
   ttlMs?: number;
   /** Makes the message a job, whose record lasts this long after its end: a minute to 30 days. */
   keepMs?: number;
+  /** A UUID as the job's id, instead of `dedupId` or `uniqueKey`. While its record lasts, a second send is a duplicate. */
+  jobId?: string;
   /** At most 10. */
   attributes?: Record<string, string>;
+}
+
+/**
+ * Returns the form that the broker's responses have.
+ * @internal
+ */
+export function checkJobId(id: string): string {
+  const parts = typeof id === 'string' && UUID.exec(id.toLowerCase());
+  if (!parts) throw invalid('jobId must be a UUID');
+  return parts.slice(1).join('-');
 }

@@ -12,9 +12,12 @@ import { request } from 'undici';
 
 import { Client, type ClientOptions } from './client.js';
 import { checkOptions, textOf } from './errors.js';
+import { redirect } from './testing/modes.js';
 
 export { type TestJob, type TestJobFields, testJob } from './job/testing.js';
 export { type Commit, recordTransactions, testMessage } from './recording.js';
+export { type InlineOptions, type TestMode, inline, record, redirect } from './testing/modes.js';
+export type { SentMessage } from './testing/store.js';
 
 const STOP_TIMEOUT_MS = 10_000;
 const LOG_TAIL_CHARS = 4_000;
@@ -25,6 +28,8 @@ export interface BrokerOptions {
   binary?: string;
   /** The longest wait until it is ready. The default is 60,000. */
   timeoutMs?: number;
+  /** Until `stop`, every client of this process uses this broker, whatever its own address. */
+  redirect?: boolean;
 }
 
 export interface Broker {
@@ -40,7 +45,7 @@ export interface TestBroker extends Broker {
 
 /** Starts `laneway dev` on a free port with a temporary directory, and waits until it is ready. It ends with this process at the latest. */
 export async function startBroker(options: BrokerOptions = {}): Promise<TestBroker> {
-  checkOptions('startBroker', options, ['binary', 'timeoutMs']);
+  checkOptions('startBroker', options, ['binary', 'timeoutMs', 'redirect']);
   const { binary, timeoutMs = 60_000 } = options;
   const { program, ifMissing } = findBinary(binary);
   const folder = await mkdtemp(join(tmpdir(), 'laneway-'));
@@ -64,12 +69,14 @@ export async function startBroker(options: BrokerOptions = {}): Promise<TestBrok
   await log.close();
 
   const clients: Client[] = [];
+  let endRedirect: (() => Promise<void>) | undefined;
   const cleanUp = (): void => {
     killGroup(child);
     rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
   };
   const stop = async (): Promise<void> => {
     await Promise.allSettled(clients.map((client) => client.close()));
+    await endRedirect?.();
     const timer = setTimeout(() => killGroup(child), STOP_TIMEOUT_MS);
     child.ref();
     child.kill('SIGTERM');
@@ -85,6 +92,7 @@ export async function startBroker(options: BrokerOptions = {}): Promise<TestBrok
   while (ended === undefined && performance.now() < deadline) {
     const url = listeningUrl(await readFile(logPath, 'utf8'));
     if (url && (await isReady(url))) {
+      if (options.redirect) endRedirect = redirect(url);
       const client: TestBroker['client'] = (clientOptions) => {
         const created = new Client({ token: '', caFile: '', ...clientOptions, urls: url });
         clients.push(created);

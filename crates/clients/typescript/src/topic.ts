@@ -4,9 +4,11 @@ import { LanewayError, checkName, checkOptions, invalid } from './errors.js';
 import type { SubscriptionInfo, TopicInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
 import { LaneQueue } from './lane-queue.js';
-import { sendSink, withTraceparent } from './message-queue.js';
+import { sendSink } from './message-queue.js';
+import { aroundSend } from './middleware.js';
 import { Producer, type Sent } from './producer.js';
 import { type Context, listAll } from './queue.js';
+import { withTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
 import type { PublishMessage } from './wire.js';
 
@@ -43,12 +45,15 @@ export interface SubscribeOptions {
 /** Copies each message to the queues and URLs that subscribe. A name that ends in `.fifo` keeps order. */
 export class Topic<T = unknown> {
   readonly name: string;
+  readonly #context: Context;
   readonly #transport: Transport;
   readonly #producer: Producer;
 
   /** @internal */
-  constructor({ transport, buffer }: Context, name: string) {
+  constructor(context: Context, name: string) {
+    const { transport, buffer } = context;
     this.name = checkName("a topic's name", name);
+    this.#context = context;
     this.#transport = transport;
     const sink = sendSink(transport, 'POST /v1/topics/{topic}/messages', name);
     this.#producer = new Producer(transport, buffer, undefined, sink);
@@ -83,12 +88,17 @@ export class Topic<T = unknown> {
     const { subject, dedupId } = options;
     const { codec } = this.#transport;
     const groupId = options.group?.toString();
-    const attributes = splitAttributes(withTraceparent(options.attributes));
-    const message: PublishMessage = { body: codec.encode(data), ...attributes, subject, groupId, dedupId };
-    return this.#producer.send({
-      json: toJson(message, { bigints: codec.bigints }),
-      lane: groupId,
-      repeatable: dedupId !== undefined,
+    const body = codec.encode(data);
+    const { attributes: texts, numberAttributes } = splitAttributes(options.attributes);
+    return aroundSend(this.#context, { queue: this.name, body, attributes: texts }, (given) => {
+      const all = given || numberAttributes ? { ...numberAttributes, ...given } : undefined;
+      const attributes = splitAttributes(withTraceparent<AttributeValue>(all));
+      const message: PublishMessage = { body, ...attributes, subject, groupId, dedupId };
+      return this.#producer.send({
+        json: toJson(message, { bigints: codec.bigints }),
+        lane: groupId,
+        repeatable: dedupId !== undefined,
+      });
     });
   }
 

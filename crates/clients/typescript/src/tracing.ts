@@ -7,6 +7,8 @@ import type * as OpenTelemetry from '@opentelemetry/api';
 import { textOf } from './errors.js';
 import type { Handler, Message } from './message.js';
 
+const ATTRIBUTES_MAX = 10;
+
 const api = load();
 
 function load(): typeof OpenTelemetry | undefined {
@@ -24,6 +26,14 @@ export function activeTraceparent(): string | undefined {
   return `00-${span.traceId}-${span.spanId}-01`;
 }
 
+/** Adds the context of the active span to a message's attributes, if they have room for it. */
+export function withTraceparent<V>(attributes: Record<string, V> | undefined): Record<string, V | string> | undefined {
+  const traceparent = activeTraceparent();
+  return traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX
+    ? { traceparent, ...attributes }
+    : attributes;
+}
+
 /** Calls the handler, in a span of the sender's trace if the message has one. */
 export function callTraced(handler: Handler, message: Message): unknown {
   const parent = api && parseTraceparent(message.attributes.traceparent);
@@ -33,6 +43,7 @@ export function callTraced(handler: Handler, message: Message): unknown {
     'messaging.operation.name': 'process',
     'messaging.destination.name': message.queue,
     'messaging.message.id': message.id,
+    'laneway.job.name': message.attributes.job,
   };
   const options = { kind: api.SpanKind.CONSUMER, attributes };
   const context = api.trace.setSpanContext(api.ROOT_CONTEXT, parent);

@@ -3,25 +3,32 @@
 import { randomUUID } from 'node:crypto';
 
 import { ConditionError, TransactionError, checkOptions, invalid } from './errors.js';
+import { JobCall, type JobSendOptions } from './job/call.js';
+import type { JobHandle } from './job/handles.js';
+import { type JobQueue, withQueues } from './job/queue.js';
 import { type RawJson, toJson } from './json.js';
 import { type Bounds, type Expect, type Expiry, writeJson } from './kv.js';
 import { LaneQueue, type LaneSendOptions, pushItem, withPayload } from './lane-queue.js';
 import { Permit } from './lock.js';
 import { MessageQueue, type MessageSendOptions, sendMessage } from './message-queue.js';
 import { Delivery, type Message } from './message.js';
+import { type Outbound, type Sender, aroundSend } from './middleware.js';
+import { testMode } from './testing/switches.js';
 import { type ScheduleOptions, scheduleOperation } from './timers.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
-import type { KvOperation, TimerOperation, TransactionOperation, TransactionResponse } from './wire.js';
+import type { KvOperation, SendMessage, TimerOperation, TransactionOperation, TransactionResponse } from './wire.js';
 import type { LaneReceipt } from './worker/lane-source.js';
 
 /** How often a commit is sent again because a renewal has overtaken its guard. */
 const GUARD_RETRIES_MAX = 3;
 
 export class Transaction {
+  readonly #sender: Sender;
   readonly #transport: Transport;
-  /** As JSON text, so that a later change to a payload has no effect. */
-  readonly #operations: string[] = [];
+  /** As JSON text, so that a later change to a payload has no effect. The commit calls a function for its text. */
+  readonly #operations: (string | (() => string | Promise<string>))[] = [];
+  readonly #jobs: { queue: JobQueue; id: string }[] = [];
   readonly #guards: Permit[] = [];
   readonly #writes: string[] = [];
   readonly #timers: TimerOperation[] = [];
@@ -31,8 +38,9 @@ export class Transaction {
   #commit: Promise<void> | undefined;
 
   /** @internal */
-  constructor(transport: Transport) {
-    this.#transport = transport;
+  constructor(sender: Sender) {
+    this.#sender = sender;
+    this.#transport = sender.transport;
   }
 
   /** Acknowledges the message that a handler is working on. After the commit, its worker does not settle it again. */
@@ -51,6 +59,8 @@ export class Transaction {
     return this;
   }
 
+  /** Sends a job. It returns the job's handle, so it does not continue the chain. */
+  send<R>(call: JobCall<R>, options?: JobSendOptions): JobHandle<R>;
   /**
    * Sends to a queue, with the options of its own `send`, and does not wait for earlier calls of that. If only a message
    * queue has the name, the message goes there, with `lane` as its group.
@@ -59,24 +69,29 @@ export class Transaction {
     queue: LaneQueue<T> | MessageQueue<T> | string,
     data: T | RawJson,
     // It has no overload for each kind of queue, because `Parameters` would read only the last.
+    options?: LaneSendOptions & MessageSendOptions,
+  ): this;
+  send(
+    queue: JobCall | LaneQueue | MessageQueue | string,
+    data: unknown,
     options: LaneSendOptions & MessageSendOptions = {},
-  ): this {
+  ): this | JobHandle {
+    if (queue instanceof JobCall) return this.#sendJob(queue, data ?? {});
     if (queue instanceof MessageQueue) {
       const message = sendMessage(this.#transport.codec, data, options);
-      if (message.uniqueKey === undefined) message.dedupId ??= randomUUID();
-      this.#add(
-        this.#operations,
-        toJson({ type: 'sendMessage', queue: queue.name, message } satisfies TransactionOperation),
+      if ((message.uniqueKey ?? message.jobId) === undefined) message.dedupId ??= randomUUID();
+      this.#addSend({ queue: queue.name, body: message.body, attributes: message.attributes }, (attributes) =>
+        sendOperation(queue.name, { ...message, attributes }),
       );
       this.#hasUniqueKeys ||= message.uniqueKey !== undefined;
     } else {
       const name = queue instanceof LaneQueue ? queue.name : queue;
       if (typeof name !== 'string')
-        throw invalid('a transaction can send only to a lane queue, a message queue or a name');
+        throw invalid("a transaction can send only to a lane queue, a message queue or a name, or a job's call()");
       checkOptions("a transaction's send without a message queue object", options, ['lane', 'dedupId']);
-      this.#add(
-        this.#operations,
-        withPayload({ type: 'push', ...pushItem(name, options) }, this.#transport.codec.encode(data)),
+      const [item, body] = [pushItem(name, options), this.#transport.codec.encode(data)];
+      this.#addSend({ queue: name, body, attributes: undefined }, (headers) =>
+        withPayload({ type: 'push', ...item, headers }, body),
       );
     }
     this.#hasOwnIds ||= Boolean(options.dedupId);
@@ -134,6 +149,21 @@ export class Transaction {
     return this;
   }
 
+  #addSend(message: Outbound, encode: (attributes: Outbound['attributes']) => string): void {
+    const hasMiddleware = this.#sender.middleware.length > 0;
+    this.#add(
+      this.#operations,
+      hasMiddleware ? () => aroundSend(this.#sender, message, encode) : encode(message.attributes),
+    );
+  }
+
+  #sendJob(call: JobCall, options: JobSendOptions): JobHandle {
+    const { handle, encode } = call.prepare(options);
+    this.#add(this.#operations, async () => sendOperation(call.queue.name, await encode()));
+    this.#jobs.push({ queue: call.queue, id: handle.id });
+    return handle;
+  }
+
   async #send(): Promise<void> {
     if (this.#operations.length + this.#guards.length + this.#writes.length + this.#timers.length === 0) return;
     const traceparent = activeTraceparent();
@@ -142,20 +172,36 @@ export class Transaction {
     let committed = false;
     for (const delivery of open) delivery.transaction = 'committing';
     try {
+      const texts: string[] = [];
+      for (const operation of this.#operations)
+        texts.push(typeof operation === 'string' ? operation : await operation());
       // The broker could apply KV writes, timers and sends without a dedup id twice.
       const atMostOnce = this.#writes.length + this.#timers.length > 0 || this.#hasUniqueKeys;
       const retry = { repeatable: false, atMostOnce };
-      await this.#transport.retry(retry, (node, unknown) => this.#attempt(node, headers, unknown));
+      const commit = (): Promise<void> =>
+        this.#transport.retry(retry, (node, unknown) => this.#attempt(texts.join(), node, headers, unknown));
+      await (this.#jobs.length > 0
+        ? withQueues(
+            this.#jobs.map(({ queue }) => queue),
+            commit,
+          )
+        : commit());
       committed = true;
     } finally {
       for (const delivery of open) delivery.transaction = committed ? 'committed' : undefined;
     }
+    if (testMode.standIn) await testMode.standIn.run(this.#jobs.map(({ id }) => id));
   }
 
-  async #attempt(node: number, headers: Record<string, string>, outcomeUnknown: boolean): Promise<void> {
+  async #attempt(
+    operations: string,
+    node: number,
+    headers: Record<string, string>,
+    outcomeUnknown: boolean,
+  ): Promise<void> {
     for (let overtaken = 0; ; overtaken++) {
       const kv = [...this.#guards.map((permit) => JSON.stringify(permit.guard)), ...this.#writes];
-      const body = `{"operations":[${this.#operations.join()}],"kv":[${kv.join()}],"timers":${JSON.stringify(this.#timers)}}`;
+      const body = `{"operations":[${operations}],"kv":[${kv.join()}],"timers":${JSON.stringify(this.#timers)}}`;
       const response = await this.#transport.attempt('POST /api/v1/transaction', { body, headers, node });
       const { success, reason, error } = response;
       // Only an earlier attempt can have stored the ids that were generated here.
@@ -179,4 +225,8 @@ export class Transaction {
     const details = { namespace: ns, key, reason, value, version };
     throw Object.assign(new ConditionError(text, { code: 'kv_precondition' }), details);
   }
+}
+
+function sendOperation(queue: string, message: SendMessage): string {
+  return toJson({ type: 'sendMessage', queue, message } satisfies TransactionOperation);
 }

@@ -18,6 +18,7 @@ import {
 } from './errors.js';
 import { Exchange, type Response } from './exchange.js';
 import { Semaphore } from './semaphore.js';
+import { testMode } from './testing/switches.js';
 import type { Routes } from './wire.js';
 
 const AVOID_FAILED_MS = 5_000;
@@ -186,6 +187,8 @@ export class Transport {
     defaultTimeoutMs: number = this.#timeoutMs,
   ): Promise<{ body: Routes[R]['response']; text: string }> {
     this.ensureOpen();
+    const local = testMode.standIn?.respond(route, request, this.codec);
+    if (local !== undefined) return { body: this.codec.decode(local) as Routes[R]['response'], text: local };
     const node = this.#node(request.node ?? this.pick());
     const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
@@ -280,11 +283,14 @@ export class Transport {
 
   async #fetch<R extends keyof Routes>(node: Node, route: R, request: Request<R>, limitMs: number): Promise<Response> {
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
-    const exchange = new Exchange(node.pool, {
+    const { origin, basePath, pool } = testMode.redirect ?? node;
+    // A spread would make a new shape for each request.
+    const headers = Object.assign({}, this.#headers, request.headers);
+    if (testMode.redirect) delete headers.authorization;
+    const exchange = new Exchange(pool, {
       method,
-      path: node.basePath + pathOf(template, request.parameter) + (request.query ? queryString(request.query) : ''),
-      // A spread would make a new shape for each request.
-      headers: Object.assign({}, this.#headers, request.headers),
+      path: basePath + pathOf(template, request.parameter) + (request.query ? queryString(request.query) : ''),
+      headers,
       body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
     });
     const timer = setTimeout(exchange.abort, limitMs);
@@ -299,7 +305,7 @@ export class Transport {
       const [code, what] = classify(cause as SystemError, exchange.isAborted);
       const detail = code === 'timeout' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
       const maybeApplied = method !== 'GET' && (code === 'timeout' || code === 'connection');
-      const text = `${what} ${node.origin}: ${detail}`;
+      const text = `${what} ${origin}: ${detail}`;
       node.connectFailure = code === 'connect' ? text : undefined;
       throw new UnavailableError(this.outage ?? text, { code, maybeApplied, cause });
     } finally {
@@ -377,8 +383,11 @@ function parseResponse(status: number, text: string, codec: Codec): unknown {
   throw errorOf(detail?.code ?? `http_${status}`, detail?.message ?? `HTTP status ${status}`, status);
 }
 
-/** With a CA file only HTTPS is allowed, so that a forgotten scheme cannot expose a token. */
-function parseUrl(text: string, hasCa: boolean): URL {
+/**
+ * With a CA file only HTTPS is allowed, so that a forgotten scheme cannot expose a token.
+ * @internal
+ */
+export function parseUrl(text: string, hasCa: boolean): URL {
   const full = text.includes('://') ? text : `${hasCa ? 'https' : 'http'}://${text}`;
   const url = URL.canParse(full) ? new URL(full) : undefined;
   // The text is not quoted, because it may hold a secret.

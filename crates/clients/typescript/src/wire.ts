@@ -626,6 +626,7 @@ export interface components {
       head: components['schemas']['StuckLane'];
     };
     HealthResponse: {
+      featureLevel?: number;
       engine: string;
       status: string;
       version: string;
@@ -863,6 +864,8 @@ export interface components {
       totalBatchSize: number;
     };
     Letter: {
+      jobId?: string | null;
+      jobName?: string | null;
       attempts: number;
       error: string;
       failedAt: string;
@@ -1641,6 +1644,8 @@ export interface components {
       messages: components['schemas']['ReceivedMessage'][];
     };
     ReceivedJob: {
+      maxAttempts?: number | null;
+      hasBackoff?: boolean;
       id: string;
       progress?: unknown;
       step?: string | null;
@@ -1817,6 +1822,9 @@ export interface components {
       updatedAt: string;
     };
     ScheduleMessage: {
+      keep?: number | null;
+      maxAttempts?: number | null;
+      backoff?: components['schemas']['RetryPolicy'] | null;
       attributes?: {
         [key: string]: string;
       };
@@ -1832,6 +1840,7 @@ export interface components {
       schedules: components['schemas']['Schedule'][];
     };
     ScheduleRun: {
+      jobId?: string | null;
       duplicate?: boolean;
       messageId: string;
     };
@@ -1875,6 +1884,9 @@ export interface components {
       seq: number;
     };
     SendMessage: {
+      jobId?: string | null;
+      maxAttempts?: number | null;
+      backoff?: components['schemas']['RetryPolicy'] | null;
       attributes?: {
         [key: string]: string;
       };
@@ -2654,6 +2666,8 @@ export interface components {
       timeout: number;
     };
     WorkflowJob: {
+      maxAttempts?: number | null;
+      backoff?: components['schemas']['RetryPolicy'] | null;
       attributes?: {
         [key: string]: string;
       };
@@ -3666,6 +3680,10 @@ export interface components {
         response: components['schemas']['DeletedRecords'];
       };
       /** Get a job, or wait for its end */
+      'GET /v1/jobs': {
+ query: {queue?: string; name?: string; state?: string; since?: string; limit?: number; cursor?: string};
+ response: components['schemas']['JobPage'];
+ };
       'GET /v1/jobs/{id}': {
         path: {
           id: string;

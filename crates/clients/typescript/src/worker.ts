@@ -4,11 +4,21 @@ import { AsyncResource } from 'node:async_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { inspect } from 'node:util';
 
-import { AuthError, DeadLetter, LanewayError, Postpone, RetryAfter, UnavailableError, textOf } from './errors.js';
+import {
+  AuthError,
+  DeadLetter,
+  Interrupted,
+  LanewayError,
+  Postpone,
+  RetryAfter,
+  UnavailableError,
+  textOf,
+} from './errors.js';
+import type { Log } from './logger.js';
 import type { Delivery, Handler } from './message.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
-import { detailsOf } from './worker/details.js';
+import { detailsOf, originalOf } from './worker/details.js';
 import { Leases, TICK_MS } from './worker/leases.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
@@ -55,7 +65,8 @@ export interface WorkerSettings {
   readonly retryDelayMs: number;
   readonly timeoutMs: number | undefined;
   readonly shutdownTimeoutMs: number;
-  readonly warn: (text: string) => void;
+  /** @internal */
+  readonly log: Log;
   readonly observe: Observer | undefined;
 }
 
@@ -312,7 +323,7 @@ export class QueueWorker<R> implements Worker {
   #observe(batch: Batch<R>, delivery: Delivery<R>, ending: Ending | undefined, ms: number): void {
     const { observe } = this.#settings;
     if (!observe) return;
-    if (ending) return observe(delivery, batch.cancelled ? 'cancelled' : ending, ms);
+    if (ending) return observe(delivery, batch.cancelled && ending.action === 'release' ? 'cancelled' : ending, ms);
     // The job may have been cancelled, or lost its lease, since the last renewal.
     this.#unacked.set(delivery, ms);
     delivery.onAck = (isAccepted) => this.#observeAck(delivery, isAccepted ? 'succeeded' : 'cancelled');
@@ -340,8 +351,10 @@ export class QueueWorker<R> implements Worker {
     } catch (thrown) {
       const error = textOf(thrown).slice(0, ERROR_CHARS_MAX);
       if (delivery.transaction !== 'committed') {
-        if (batch.cancelled) return RELEASE;
+        if (batch.cancelled && !(thrown instanceof Interrupted)) return RELEASE;
         if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
+        if (this.#settings.log.takesErrors)
+          delivery.onDeadLetter = (isCertain) => this.#logLastFailure(delivery, thrown, isCertain);
         if (thrown instanceof RetryAfter) return { action: 'fail', error, delayMs: thrown.delayMs };
         if (thrown instanceof DeadLetter) return { action: 'deadLetter', error, details: detailsOf(thrown) };
       }
@@ -355,8 +368,23 @@ export class QueueWorker<R> implements Worker {
     }
   }
 
-  /** Returns nothing if the queue's own backoff applies. */
-  #retryDelayMs({ attempt }: Delivery<R>): number | undefined {
+  #logLastFailure(delivery: Delivery<R>, thrown: unknown, isCertain: boolean): void {
+    // A settlement can be sent twice.
+    delivery.onDeadLetter = undefined;
+    const { id, job, queue, attempt, attributes } = delivery;
+    const what = attributes.job === undefined ? 'a message' : `the job ${JSON.stringify(attributes.job)}`;
+    const how = isCertain ? 'failed for the last time' : 'failed, perhaps for the last time';
+    const cause = detailsOf(thrown).stack ?? textOf(thrown).slice(0, ERROR_CHARS_MAX);
+    this.#settings.log.error(
+      `${what} of ${JSON.stringify(queue)} ${how} (id ${job?.id ?? id}, attempt ${attempt}): ${cause}`,
+      originalOf(thrown),
+    );
+  }
+
+  /** Returns nothing if the broker applies a backoff, of the job or of the queue. */
+  #retryDelayMs({ attempt, job, retryDelayMs }: Delivery<R>): number | undefined {
+    if (job?.hasBackoff) return undefined;
+    if (retryDelayMs !== undefined) return retryDelayMs;
     const first = this.#settings.retryDelayMs;
     if (!this.#hints?.needsBackoff || first === 0) return undefined;
     return Math.max(first, Math.min(first * 2 ** (attempt - 1), RETRY_DELAY_MS_MAX)) * (0.5 + Math.random() / 2);
@@ -430,7 +458,7 @@ export class QueueWorker<R> implements Worker {
   }
 
   #warn(text: string): void {
-    this.#settings.warn(`queue ${JSON.stringify(this.#source.queue)}: ${text}`);
+    this.#settings.log.warn(`queue ${JSON.stringify(this.#source.queue)}: ${text}`);
   }
 }
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -16,11 +16,14 @@ const BIN = fileURLToPath(new URL('../dist/bin.js', import.meta.url));
 const MODULES = fileURLToPath(new URL('modules', import.meta.url));
 let queues = 0;
 
-function start(t, ...args) {
-  const folder = mkdtempSync(join(tmpdir(), 'laneway-command-'));
+const newFolder = () => mkdtempSync(join(tmpdir(), 'laneway-command-'));
+const start = (t, ...args) => startIn(t, MODULES, ...args);
+
+function startIn(t, cwd, ...args) {
+  const folder = newFolder();
   const [name, file, broken] = [`command${queues++}`, join(folder, 'go'), join(folder, 'broken')];
   const env = { ...process.env, LANEWAY_URL: url, QUEUE: name, BROKEN_IF: broken };
-  const child = spawn(process.execPath, [BIN, ...args], { cwd: MODULES, env, stdio: ['ignore', 'ignore', 'pipe'] });
+  const child = spawn(process.execPath, [BIN, ...args], { cwd, env, stdio: ['ignore', 'ignore', 'pipe'] });
   t.after(() => (child.kill('SIGKILL'), rmSync(folder, { recursive: true })));
   const client = connect(t);
   const declared = {};
@@ -63,7 +66,9 @@ for (const mode of ['--concurrency', '--processes']) {
     assert.equal(await waiting.result(), 1);
     assert(hasEnded(pid));
 
-    const lines = worker.log.trimEnd().split('\n');
+    const lines = worker.log.split('\n').filter((line) => /^\d/.test(line));
+    assert.equal(worker.log.match(/^laneway: the job "\w+" of "\w+" failed for the last time/gm).length, 2);
+    assert(!worker.log.includes('\u001b'));
     const events =
       'serving serving succeeded succeeded succeeded failed succeeded dead-lettered dead-lettered succeeded';
     assert.equal(lines.map((line) => line.split(' ')[2]).join(' '), events);
@@ -164,6 +169,65 @@ test('a worker that waits after Ctrl-C says so, and a second one ends it', async
   assert.deepEqual(await worker.exit, [null, 'SIGINT']);
 });
 
+test('it serves handlers and imported jobs, runs middleware in children, and replaces those that leak', async (t) => {
+  const limits = ['--max-jobs-per-process', '2', '--max-memory-per-process', '200'];
+  const worker = start(t, 'service.mjs', '--processes', '1', ...limits);
+  const { client, name } = worker;
+  await client.laneQueue(`${name}-lanes`).send('order');
+  const queue = client.messageQueue(`${name}-service`);
+  const leak = async (mib) => (await queue.declare('leak').send(mib, { attributes: { tenant: 'acme' } })).result();
+  const [[first, tenant], [second], [third], [fourth]] = [await leak(0), await leak(0), await leak(200), await leak(0)];
+  assert.deepEqual([tenant, first === second, new Set([second, third, fourth]).size], ['acme', true, 3]);
+  await queue.declare('throw').send();
+  await until(() => /reported TypeError: .*\n.*service\.mjs/.test(worker.log) && worker.log.includes('handled order'));
+  assert.match(worker.log, /serving queue=\S+-more /);
+  await until(() => [first, third, fourth].every(hasEnded));
+});
+
+test('a job with one attempt that kills its worker is not run again', async (t) => {
+  const { client, name, exit } = start(t, 'service.mjs', '--lease', '1');
+  const handle = await client.messageQueue(`${name}-service`).declare('kill', { maxAttempts: 1 }).send();
+  assert.deepEqual(await exit, [null, 'SIGKILL']);
+  await assert.rejects(handle.result({ timeoutMs: 60_000 }), { state: 'failed', error: 'lease expired' });
+});
+
+test('it names the schedules that no job declares, and prunes only those', async (t) => {
+  const client = connect(t);
+  for (const flags of [[], ['--prune-schedules']]) {
+    const queue = `command${queues}-service`;
+    await client.messageQueue(queue).create({ deadLetterQueue: `${queue}-dead` });
+    const schedules = { [`${queue}.gone`]: 'gone', [`${queue}.foreign`]: 'foreign', [`own-${queue}`]: 'leak' };
+    for (const [name, job] of Object.entries(schedules))
+      await client.schedule(name).put({}, { queue, cron: '@yearly', attributes: { job } });
+    const worker = start(t, 'service.mjs', '--queue', queue, ...flags);
+    await (await worker.send('leak', 0, queue)).result();
+    await until(() => worker.log.includes('succeeded'));
+    assert.deepEqual(worker.log.match(/(?<=no job declares the schedule ")[^"]+/g), [`${queue}.gone`]);
+    assert.equal((await client.schedules()).filter((each) => each.queue === queue).length, 3 - flags.length);
+  }
+});
+
+test('--reload restarts it after a change, also after a broken one', async (t) => {
+  const folder = newFolder();
+  t.after(() => rmSync(folder, { recursive: true }));
+  // Many editors save by renaming.
+  const save = (result) => {
+    const client = `new (require(${JSON.stringify(join(BIN, '../index.js'))}).Client)()`;
+    writeFileSync(join(folder, 'next'), `${client}.messageQueue(process.env.QUEUE).job('job', () => ${result});`);
+    renameSync(join(folder, 'next'), join(folder, 'jobs.cjs'));
+  };
+  save('process.pid');
+  const worker = startIn(t, folder, 'jobs.cjs', '--reload');
+  const first = await (await worker.send('job')).result();
+  save('(');
+  await until(() => worker.log.includes('waiting for a change'));
+  save('-process.pid');
+  const second = -(await (await worker.send('job')).result());
+  worker.child.kill('SIGTERM');
+  assert.deepEqual(await worker.exit, [0, null]);
+  assert(second > 0 && hasEnded(first) && hasEnded(second));
+});
+
 test('a module may change the folder', async (t) => {
   const { send } = start(t, 'moving.cjs', 'jobs.mjs', '--processes', '1');
   assert(await (await send('pid')).result({ timeoutMs: 60_000 }));
@@ -187,6 +251,7 @@ test('mistakes end it with a message and the code 2', async (t) => {
     [['../../dist/index.js'], /declare no jobs/],
     [['jobs.mjs', '--queue', 'other'], /no jobs for the queue 'other', only for command\d+/],
     [['jobs.mjs', '--processes', '0'], /--processes must be a number from 1/],
+    [['jobs.mjs', '--max-jobs-per-process', '1'], /need --processes/],
     [['jobs.mjs', '--threads'], /Unknown option '--threads'/],
   ]) {
     const worker = start(t, ...args);

@@ -1,4 +1,5 @@
 // Compiled by `npm run lint`: a job's types must be true of what arrives through JSON.
+import { outboxInsert } from 'laneway';
 import type { AsJson, Client, Job, JobDefinition, JobHandle, MessageQueue, StandardSchema } from 'laneway';
 
 interface User {
@@ -61,6 +62,26 @@ export async function results(client: Client, queue: MessageQueue): Promise<void
   (await (await stamp.send()).result()).at.getTime();
   // @ts-expect-error The result has no methods.
   (await stamp.run()).price.format();
+}
+
+export async function foreign(
+  client: Client,
+  queue: MessageQueue,
+  schema: StandardSchema<{ n: number }>,
+): Promise<void> {
+  const resize = queue.declare<{ url: string }, string>('resize', { maxAttempts: 3 });
+  (await resize.send({ url: 'a' })) satisfies JobHandle<string>;
+  client.transaction().send(resize.call({ url: 'a' })) satisfies JobHandle<string>;
+  (await outboxInsert(resize.call({ url: 'a' }))).handle satisfies JobHandle<string>;
+  client.workflow().step('step', [resize.call({ url: 'a' })]);
+  // @ts-expect-error The argument has the wrong type.
+  await resize.send({ url: 1 });
+  // @ts-expect-error The schema gives the type.
+  await queue.declare('count', { schema }).send({ n: '1' });
+  // @ts-expect-error It has no handler.
+  await resize.run({ url: 'a' });
+  queue.job('retried', () => {}, { retryOn: [RangeError], giveUpOn: [TypeError] });
+  client.use((operation, next) => (operation.kind === 'send' ? (operation.attributes.tenant = 'a') : next()));
 }
 
 // An application's own wrappers are generic.

@@ -6,6 +6,7 @@ import { createServer } from 'node:net';
 import { test } from 'node:test';
 
 import { InvalidRequestError, outboxInsert } from 'laneway';
+import pg from 'pg';
 
 import { connect, contents, until, url } from './support.mjs';
 
@@ -63,6 +64,18 @@ test("the manual's node-postgres example sends its message", { skip }, async (t)
     await db.end();`;
   execFileSync(process.execPath, ['--input-type=module', '-e', program], { timeout: 60_000 });
 
+  const shop = client.messageQueue('shop');
+  const ids = [];
+  const retryOnce = ({ order }, { id }) => (ids.push(id) === 1 ? assert.fail() : order);
+  const checkout = shop.job('checkout', retryOnce, { backoff: { delayMs: 0 } });
+  await shop.create({ deadLetterQueue: 'shop-dead' });
+  void shop.jobWorker().run();
+  const statement = await outboxInsert(checkout.call({ order: 7 }));
+  const db = new pg.Client(database);
+  await db.connect();
+  await db.query(statement).finally(() => db.end());
+  const result = statement.handle.result();
+
   const env = { PATH: process.env.PATH, LANEWAY_URL: url, LANEWAY_OUTBOX_DATABASE: database };
   const relay = spawn(LANEWAY, ['outbox', 'relay'], { env, stdio: 'ignore' });
   try {
@@ -72,11 +85,12 @@ test("the manual's node-postgres example sends its message", { skip }, async (t)
   }
   assert.deepEqual(await contents(orders), [{ paid: 7 }]);
   assert.deepEqual(await contents(emails), ['a $1']);
+  assert.deepEqual([await result, ids], [7, [statement.handle.id, statement.handle.id]]);
 });
 
 test('a call is not taken for a payload', (t) => {
   const queue = connect(t).messageQueue('q');
-  assert.throws(() => outboxInsert('q', queue.job('receipt', () => {}).call()), /job: "receipt"/);
+  assert.throws(() => outboxInsert('q', queue.job('receipt', () => {}).call()), /pass it first/);
 });
 
 test('options become columns, and bad ones fail before any SQL runs', () => {

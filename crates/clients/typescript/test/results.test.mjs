@@ -231,10 +231,10 @@ test('a worker creates the queue and the schedule of a job, and leaves a paused 
   const client = connect(t);
   const queue = newQueue(client);
   const runs = [];
-  queue.job('tick', (args, job) => (job.progress(1), runs.push([args, job.id])), { everyMs: 1_000 });
+  queue.job('tick', (args, job) => (job.progress(1), runs.push([args, typeof job.id])), { everyMs: 1_000 });
   const first = work(queue);
   await until(() => runs.length > 0);
-  assert.deepEqual(runs[0], [{}, undefined]);
+  assert.deepEqual(runs[0], [{}, 'string']);
   first.stop();
   await first.ended;
 

@@ -9,7 +9,7 @@ import { findJob } from '../job/worker.js';
 import { Delivery } from '../message.js';
 import { callTraced } from '../tracing.js';
 import { detailsOf } from '../worker/details.js';
-import { flushSends, loadQueues } from './modules.js';
+import { flushSends, loadModules } from './modules.js';
 import { type Assignment, type Report, encodeThrown } from './protocol.js';
 
 /** Keeps a tight loop from filling the channel. */
@@ -42,14 +42,16 @@ async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
     [unsent, sentAt] = [undefined, performance.now()];
   };
   const timer = setInterval(flush, PROGRESS_INTERVAL_MS);
-  const running = new RunningJob(queue.context.transport, delivery, (progress) => {
+  const save = (progress: string): void => {
     unsent = progress;
     if (performance.now() - sentAt >= PROGRESS_INTERVAL_MS) flush();
-  });
+  };
   let outcome!: Report;
   try {
     await callTraced(async () => {
-      outcome = { laneway: 'returned', result: await findJob(queue, delivery).execute(delivery.data, running) };
+      const job = findJob(queue, delivery);
+      const running = new RunningJob(queue.context.transport, job, delivery, save);
+      outcome = { laneway: 'returned', result: await job.execute(delivery.data, running) };
     }, delivery);
   } catch (error) {
     outcome = { laneway: 'threw', thrown: encodeThrown(error) };
@@ -57,6 +59,7 @@ async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
   clearInterval(timer);
   flush();
   isRunning = false;
+  report({ laneway: 'memory', bytes: process.memoryUsage.rss() });
   report(outcome);
 }
 
@@ -74,7 +77,7 @@ async function main([parent, ...modules]: string[]): Promise<void> {
     if (process.platform !== 'win32') process.on('exit', () => process.kill(-process.pid, 'SIGKILL'));
     void flushSends().finally(() => process.exit());
   });
-  const queues = await loadQueues(modules);
+  const { queues } = await loadModules(modules);
   process.on('message', (assignment: Assignment) => {
     const queue = queues.get(assignment.queue);
     if (!queue) throw new Error(`the modules no longer have jobs for the queue ${JSON.stringify(assignment.queue)}`);

@@ -17,6 +17,10 @@ export function log(
   process.stderr.write(`${new Date().toISOString()} ${level} ${event}${pairs.join('')}\n`);
 }
 
+export function logWarning(text: string): void {
+  log('WARNING', text, {});
+}
+
 export const logAttempt: Observer = ({ queue, attributes, job, id, attempt }, outcome, ms) => {
   const failure = typeof outcome === 'object' && outcome.action !== 'release' ? outcome : undefined;
   log(

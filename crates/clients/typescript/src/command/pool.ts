@@ -8,6 +8,7 @@ import type { Executor } from '../job/worker.js';
 import type { Delivery } from '../message.js';
 import { withTimeout } from '../worker.js';
 import { type ErrorDetails, withDetails } from '../worker/details.js';
+import { log } from './log.js';
 import { START_FOLDER } from './modules.js';
 import { type Assignment, type Report, decodeThrown } from './protocol.js';
 
@@ -16,37 +17,45 @@ const HAS_GROUPS = process.platform !== 'win32';
 const RESTART_DELAY_MS = 1_000;
 const EXIT_TIMEOUT_MS = 5_000;
 
+export interface PoolOptions {
+  readonly startTimeoutMs: number;
+  /** A child is replaced after this many jobs, or after a job that leaves it with more resident memory. */
+  readonly jobsMax: number;
+  readonly memoryBytesMax: number;
+}
+
 /** It starts children on demand, so the worker's concurrency bounds their number. */
 export class Pool {
   readonly #modules: readonly string[];
-  readonly #startTimeoutMs: number;
-  readonly #warn: (text: string) => void;
+  readonly #options: PoolOptions;
   readonly #children = new Set<Child>();
   readonly #idle: Child[] = [];
 
-  constructor(modules: readonly string[], startTimeoutMs: number, warn: (text: string) => void) {
+  constructor(modules: readonly string[], options: PoolOptions) {
     this.#modules = modules;
-    this.#startTimeoutMs = startTimeoutMs;
-    this.#warn = warn;
+    this.#options = options;
   }
 
   readonly execute: Executor = async (_job, delivery, timeoutMs) => {
     const child = this.#take();
     const kill = (): void => child.kill();
     delivery.signal.addEventListener('abort', kill);
+    let isAssigned = false;
     try {
       // Loading the modules has a timeout of its own.
       await child.ready;
+      isAssigned = true;
       const result = child.run(delivery);
       return await (timeoutMs === undefined ? result : (withTimeout(result, delivery, timeoutMs) as typeof result));
     } catch (error) {
+      if (!isAssigned && delivery.signal.aborted) throw new Postpone(0);
       if (child.hasStarted || child.isHung || delivery.signal.aborted) throw error;
       // The job has not run, so it keeps its attempt.
-      this.#warn(`a child process ${await child.ended} before it could run a job`);
+      log('WARNING', 'postponing', { error: `a child process ${await child.ended} before it could run a job` });
       throw new Postpone(RESTART_DELAY_MS);
     } finally {
       delivery.signal.removeEventListener('abort', kill);
-      this.#idle.push(child);
+      this.#return(child);
     }
   };
 
@@ -54,9 +63,17 @@ export class Pool {
     await Promise.all([...this.#children].map((child) => child.close()));
   }
 
+  #return(child: Child): void {
+    const { jobs, memoryBytes, isAlive } = child;
+    if (!isAlive) return;
+    if (jobs < this.#options.jobsMax && memoryBytes <= this.#options.memoryBytesMax) return void this.#idle.push(child);
+    log('INFO', 'replacing', { jobs, mib: Math.round(memoryBytes / 2 ** 20) });
+    void child.close();
+  }
+
   #take(): Child {
     for (let child = this.#idle.pop(); child; child = this.#idle.pop()) if (child.isAlive) return child;
-    const child = new Child(this.#modules, this.#startTimeoutMs);
+    const child = new Child(this.#modules, this.#options.startTimeoutMs);
     this.#children.add(child);
     void child.ended.then(() => this.#children.delete(child));
     return child;
@@ -73,6 +90,9 @@ class Child {
   hasStarted = false;
   /** Whether it was killed because it did not load the modules in time. */
   isHung = false;
+  jobs = 0;
+  /** Its resident memory after the latest job. */
+  memoryBytes = 0;
   readonly #process: ChildProcess;
   #delivery: Delivery<string> | undefined;
   /** The latest job's last uncaught error, which explains the end of the process. */
@@ -113,6 +133,7 @@ class Child {
   run(delivery: Delivery<string>): Promise<string | undefined> {
     const { id, queue, lane, data, attempt, attributes, job, receipt } = delivery;
     this.#delivery = delivery;
+    this.jobs++;
     this.hasStarted = false;
     this.#uncaught = undefined;
     return new Promise((resolve, reject) => {
@@ -143,6 +164,7 @@ class Child {
     if (report.laneway === 'ready') this.#waiter?.resolve(undefined);
     else if (report.laneway === 'started') this.hasStarted = true;
     else if (report.laneway === 'progress' && this.#delivery) this.#delivery.progress = report.progress;
+    else if (report.laneway === 'memory') this.memoryBytes = report.bytes;
     else if (report.laneway === 'uncaught') this.#uncaught = report;
     else if (report.laneway === 'returned') this.#waiter?.resolve(report.result);
     else if (report.laneway === 'threw') this.#waiter?.reject(decodeThrown(report.thrown));

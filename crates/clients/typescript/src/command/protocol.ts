@@ -20,6 +20,7 @@ export interface Thrown {
 export type Report =
   | { readonly laneway: 'ready' | 'started' }
   | { readonly laneway: 'progress'; readonly progress: string }
+  | { readonly laneway: 'memory'; readonly bytes: number }
   | { readonly laneway: 'returned'; readonly result: string | undefined }
   | { readonly laneway: 'uncaught'; readonly text: string; readonly details: ErrorDetails }
   | { readonly laneway: 'threw'; readonly thrown: Thrown };

@@ -1,28 +1,40 @@
-/** A job with its arguments, for a workflow. */
+/** A job with its arguments, for a workflow, a transaction or the outbox. */
 
-import { invalid } from '../errors.js';
-import type { MessageSendOptions } from '../send-options.js';
-import { activeTraceparent } from '../tracing.js';
-import type { WorkflowJob } from '../wire.js';
-import type { JobQueue } from './queue.js';
+import { randomUUID } from 'node:crypto';
 
-const ATTRIBUTES_MAX = 10;
+import { checkOptions, invalid } from '../errors.js';
+import { aroundSend } from '../middleware.js';
+import { toSeconds } from '../queue.js';
+import type { Retries } from '../retries.js';
+import { type MessageSendOptions, checkJobId } from '../send-options.js';
+import { withTraceparent } from '../tracing.js';
+import type { SendMessage, WorkflowJob } from '../wire.js';
+import { JobHandle } from './handles.js';
+import { type JobQueue, KEEP_MS } from './queue.js';
 
-/** `delayMs` counts from the start of the job's step. */
-export type JobCallOptions = Pick<MessageSendOptions, 'delayMs' | 'priority' | 'attributes'>;
+/** In a workflow, `delayMs` counts from the start of the job's step. */
+export type JobCallOptions = Pick<
+  MessageSendOptions,
+  'delayMs' | 'priority' | 'attributes' | 'maxAttempts' | 'backoff'
+>;
 
-/** What a job's `call` returns. */
-export class JobCall {
+/** What a transaction and the outbox take beside a call. `jobId` is random by default, and `keepMs` a day. */
+export type JobSendOptions = Pick<MessageSendOptions, 'jobId' | 'group' | 'keepMs' | 'ttlMs'>;
+
+/** What a job's `call` returns. `R` is the type of its result. */
+export class JobCall<R = unknown> {
   /** @internal */
   readonly queue: JobQueue;
   /** @internal */
   readonly wire: WorkflowJob;
+  readonly #declared: Retries;
   readonly #validate: () => unknown;
 
   /** @internal */
-  constructor(queue: JobQueue, wire: WorkflowJob, validate: () => unknown) {
+  constructor(queue: JobQueue, wire: WorkflowJob, declared: Retries, validate: () => unknown) {
     this.queue = queue;
     this.wire = wire;
+    this.#declared = declared;
     this.#validate = validate;
   }
 
@@ -35,20 +47,51 @@ export class JobCall {
   }
 
   /**
-   * Checks the arguments, which a schema may do asynchronously, and returns the item of a request.
+   * Checks the arguments, which a schema may do asynchronously, and runs the middleware.
+   * @internal
+   */
+  async check(): Promise<WorkflowJob> {
+    await this.#validate();
+    const { queue, body, attributes } = this.wire;
+    const traced = await aroundSend(this.queue.context, { queue, body, attributes }, withTraceparent);
+    return { ...this.wire, attributes: traced };
+  }
+
+  /**
+   * The item of a workflow's request.
    * @internal
    */
   async encode(key?: string): Promise<WorkflowJob> {
-    await this.#validate();
-    const traceparent = activeTraceparent();
-    const { attributes } = this.wire;
-    const isTraced = traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX;
-    return { ...this.wire, key, attributes: isTraced ? { traceparent, ...attributes } : attributes };
+    const job = { ...(await this.check()), key };
+    if (Object.keys(this.#declared).length === 0) return job;
+    const retry = { repeatable: true, isRead: true };
+    const takesRetries = await this.queue.context.transport.retry(retry, () => this.queue.takesRetries());
+    return takesRetries ? { ...this.#declared, ...job } : job;
+  }
+
+  /**
+   * For a transaction or the outbox: chooses the job's id, so that there is a handle before the job exists.
+   * @internal
+   */
+  prepare(options: JobSendOptions): { handle: JobHandle<R>; encode: () => Promise<SendMessage> } {
+    checkOptions("a call's send", options, ['jobId', 'group', 'keepMs', 'ttlMs']);
+    const fields = {
+      jobId: checkJobId(options.jobId ?? randomUUID()),
+      groupId: options.group?.toString(),
+      keep: toSeconds('keepMs', options.keepMs ?? KEEP_MS),
+      ttl: toSeconds('ttlMs', options.ttlMs),
+    };
+    const encode = async (): Promise<SendMessage> => {
+      const message: Partial<WorkflowJob> & SendMessage = { ...this.#declared, ...(await this.check()), ...fields };
+      delete message.queue;
+      return message;
+    };
+    return { handle: JobHandle.pending(this.queue.context.transport, fields.jobId), encode };
   }
 }
 
 /** @internal */
 export function checkCall(call: unknown): JobCall {
   if (!(call instanceof JobCall)) throw invalid("a step's jobs must come from a job's call(), not from its send()");
-  return call;
+  return call as JobCall;
 }

@@ -7,7 +7,7 @@ import type { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import { type JobCall, checkCall } from './call.js';
 import { WorkflowHandle } from './handles.js';
-import { withQueues } from './queue.js';
+import { type Declared, withQueues } from './queue.js';
 
 const BYTES_MAX = { result: 64 << 10, progress: 4 << 10 };
 const PAGE_JOBS_MAX = 1_000;
@@ -19,8 +19,12 @@ export type KeyedCalls = Readonly<Record<string, JobCall>> | Iterable<readonly [
 
 /** One attempt of a job. */
 export interface Job {
-  /** A run of a schedule has none, because the broker keeps no record of it. */
+  /** The same in every attempt. It is the message's id if the job has no record, and only a `testJob` can lack it. */
   readonly id: string | undefined;
+  readonly name?: string;
+  readonly queue?: string;
+  /** The job's own limit, from its send or its declaration. Without one, the queue's applies. */
+  readonly maxAttempts?: number | undefined;
   /** 1 for the first. */
   readonly attempt: number;
   readonly attributes: Readonly<Record<string, string>>;
@@ -41,7 +45,10 @@ export interface Job {
 
 /** @internal */
 export class RunningJob implements Job {
-  readonly id: string | undefined;
+  readonly id: string;
+  readonly name: string | undefined;
+  readonly queue: string;
+  readonly maxAttempts: number | undefined;
   readonly attempt: number;
   readonly attributes: Readonly<Record<string, string>>;
   readonly workflow: string | undefined;
@@ -51,8 +58,11 @@ export class RunningJob implements Job {
   readonly #delivery: Delivery<string>;
   readonly #save: (progress: string) => void;
 
-  constructor(transport: Transport, delivery: Delivery<string>, save: (progress: string) => void) {
-    this.id = delivery.job?.id;
+  constructor(transport: Transport, declared: Declared, delivery: Delivery<string>, save: (progress: string) => void) {
+    this.id = delivery.job?.id ?? delivery.id;
+    this.name = delivery.attributes.job;
+    this.queue = delivery.queue;
+    this.maxAttempts = maxAttemptsOf(declared, delivery);
     this.attempt = delivery.attempt;
     this.attributes = delivery.attributes;
     this.workflow = delivery.job?.workflow ?? undefined;
@@ -71,7 +81,7 @@ export class RunningJob implements Job {
     const text = encodeValue(this.#transport.codec, 'progress', value);
     if (text === undefined) return;
     this.lastProgress = value;
-    if (this.id !== undefined) this.#save(text);
+    if (this.#delivery.job) this.#save(text);
   }
 
   async results<R>(step: string): Promise<R[]> {
@@ -105,6 +115,14 @@ export class RunningJob implements Job {
     if (this.workflow === undefined) throw invalid('this job is not part of a workflow');
     return this.workflow;
   }
+}
+
+/**
+ * The limit that was sent with the job wins. An older sender or broker sets none.
+ * @internal
+ */
+export function maxAttemptsOf({ retries }: Declared, { job }: Delivery<string>): number | undefined {
+  return job?.maxAttempts ?? retries.maxAttempts;
 }
 
 /** @internal */

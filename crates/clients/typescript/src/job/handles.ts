@@ -1,11 +1,16 @@
 /** Reads, awaits and cancels jobs and workflows by their ids. */
 
-import { JobError, LanewayError, checkInteger, checkName, checkOptions } from '../errors.js';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { types } from 'node:util';
+
+import { JobError, LanewayError, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
+import { testMode } from '../testing/switches.js';
 import type { Transport } from '../transport.js';
 import type * as wire from '../wire.js';
 import { Statuses } from './statuses.js';
 
 const PAGE_SIZE = 100;
+const PENDING_POLL_MS = 250;
 
 /** Its times are in RFC 3339. */
 export type JobStatus<R = unknown> = Omit<wire.Job, 'result'> & { result: R | null };
@@ -18,18 +23,37 @@ export interface WaitOptions {
   timeoutMs?: number;
 }
 
+export interface JobFilter {
+  queue?: string;
+  name?: string;
+  state?: wire.JobState;
+  /** The earliest end, or the earliest send of a job that has not ended. */
+  since?: Date;
+}
+
 /** A job that was sent. */
 export class JobHandle<R = unknown> {
   readonly id: string;
   /** Whether the send found the job there already. */
   readonly duplicate: boolean;
   readonly #transport: Transport;
+  #isPending = false;
 
   /** @internal */
   constructor(transport: Transport, id: string, duplicate = false) {
     this.id = checkName("a job's id", id);
     this.duplicate = duplicate;
     this.#transport = transport;
+  }
+
+  /**
+   * For a job that a commit or the outbox relay has yet to send.
+   * @internal
+   */
+  static pending<R>(transport: Transport, id: string): JobHandle<R> {
+    const handle = new JobHandle<R>(transport, id);
+    handle.#isPending = true;
+    return handle;
   }
 
   /** It throws `NotFoundError` once the job's record has expired. */
@@ -39,7 +63,7 @@ export class JobHandle<R = unknown> {
 
   /** Waits for the job's end, and throws `JobError` unless it succeeded. A handler that returned nothing gives null. */
   async result(options: WaitOptions = {}): Promise<R> {
-    const { state, result, reason, error } = await poll(this.#transport, 'GET /v1/jobs/{id}', this.id, options);
+    const { state, result, reason, error } = await this.#wait(options);
     if (state === 'succeeded') return result as R;
     const text = `job ${this.id} ${state === 'failed' ? `failed (${reason})` : `was ${state}`}${error ? `: ${error}` : ''}`;
     const details = { jobId: this.id, state, reason: reason ?? undefined, error: error ?? undefined };
@@ -49,6 +73,26 @@ export class JobHandle<R = unknown> {
   /** Removes the job's message, also while it runs. Returns false if the job has succeeded. */
   cancel(): Promise<boolean> {
     return unlessEnded(this.#transport.call('POST /v1/jobs/{id}/cancel', { parameter: this.id, body: '{}' }));
+  }
+
+  /** A pending job has the delivery timeout to appear. */
+  async #wait(options: WaitOptions): Promise<wire.Job> {
+    const startedAt = performance.now();
+    for (let left = options; ;) {
+      try {
+        return await poll(this.#transport, 'GET /v1/jobs/{id}', this.id, left);
+      } catch (error) {
+        if (!this.#isPending || !(error instanceof LanewayError) || error.code !== 'job_not_found') throw error;
+        const elapsedMs = performance.now() - startedAt;
+        const leftMs = (options.timeoutMs ?? Infinity) - elapsedMs;
+        const text = `job ${this.id} has not arrived; has its transaction committed, and does the outbox relay run?`;
+        if (leftMs <= 0) throw new LanewayError(text, { code: 'wait_timeout', retryable: true });
+        if (elapsedMs >= this.#transport.deliveryTimeoutMs) throw Object.assign(error, { message: text });
+        const pauseMs = Math.min(PENDING_POLL_MS, leftMs);
+        await sleep(pauseMs);
+        if (leftMs < Infinity) left = { timeoutMs: Math.ceil(leftMs - pauseMs) };
+      }
+    }
   }
 }
 
@@ -101,6 +145,21 @@ export class WorkflowHandle {
   }
 }
 
+/** @internal */
+export async function* listJobs(transport: Transport, filter: JobFilter): AsyncGenerator<JobStatus> {
+  checkOptions('jobs', filter, ['queue', 'name', 'state', 'since']);
+  const { since } = filter;
+  if (since !== undefined && (!types.isDate(since) || Number.isNaN(since.getTime())))
+    throw invalid('since must be a valid Date');
+  let cursor: string | undefined;
+  do {
+    const query = { ...filter, since: since?.toISOString(), limit: PAGE_SIZE, cursor };
+    const page = await transport.call('GET /v1/jobs', { query });
+    yield* page.jobs as JobStatus[];
+    cursor = page.nextCursor ?? undefined;
+  } while (cursor);
+}
+
 async function poll<R extends 'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(
   transport: Transport,
   route: R,
@@ -110,6 +169,7 @@ async function poll<R extends 'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(
   checkOptions('a wait', options, ['timeoutMs']);
   const { timeoutMs } = options;
   if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 0, Number.MAX_SAFE_INTEGER);
+  if (testMode.standIn) await testMode.standIn.finish(id);
   return Statuses.of(transport).wait(route, id, timeoutMs);
 }
 

@@ -1,12 +1,20 @@
 /** The jobs that are declared for one message queue, and its creation when it is missing. */
 
-import { LanewayError, NotFoundError, invalid } from '../errors.js';
+import { command } from '../command/registry.js';
+import { AuthError, LanewayError, NotFoundError, invalid } from '../errors.js';
+import { hasNamedJobs } from '../features.js';
 import type { Context } from '../queue.js';
+import { remember } from '../remember.js';
+import type { Retries } from '../retries.js';
 import type { ScheduleSettings } from '../schedule.js';
+import { testMode } from '../testing/switches.js';
 import type { QueueRequest } from '../wire.js';
 import type { Job } from './context.js';
 
-const ATTEMPTS = 10;
+/** How long a job's record lasts by default. */
+export const KEEP_MS = 24 * 3_600_000;
+/** Those of a queue that the library creates. */
+export const ATTEMPTS = 10;
 const RETRY = { delay: 1, backoff: 'exponential', maxDelay: 3600 } as const;
 /** A dead letter keeps its age, so its queue gets the longest retention. */
 const DEAD_RETENTION_SECONDS = 14 * 24 * 3600;
@@ -16,24 +24,20 @@ const DEAD_RETENTION_SECONDS = 14 * 24 * 3600;
  * @internal
  */
 export interface Declared {
-  readonly maxAttempts: number | undefined;
+  readonly retries: Retries;
   readonly timeoutMs: number | undefined;
   readonly schedule: Pick<ScheduleSettings, 'cron' | 'everyMs' | 'timeZone'> | undefined;
   /** Returns the result as JSON text, if there is one. */
   execute(body: unknown, job: Job): Promise<string | undefined>;
 }
 
-/**
- * In the worker command, `queues` collects each queue that gets a job.
- * @internal
- */
-export const command: { queues?: Set<JobQueue> } = {};
-
 /** @internal */
 export class JobQueue {
   readonly context: Context;
   readonly name: string;
   readonly jobs = new Map<string, Declared>();
+  /** The names of the jobs that other services run. */
+  readonly foreign = new Set<string>();
   /** False once a worker has seen that it has no dead-letter queue. */
   canDeadLetter = true;
   #creating: Promise<void> | undefined;
@@ -49,6 +53,36 @@ export class JobQueue {
     this.jobs.set(name, job);
     command.queues?.add(this);
   }
+
+  declareForeign(name: string): void {
+    this.foreign.add(name);
+    command.queues?.add(this);
+  }
+
+  /**
+   * Whether a job is sent with its declared attempts and backoff. If not, its worker applies them. Without a dead-letter
+   * queue, the broker would delete a job that has spent its attempts. It makes one attempt.
+   */
+  async takesRetries(): Promise<boolean> {
+    if (testMode.standIn) return true;
+    try {
+      return (await hasNamedJobs(this.context.transport)) && (await this.#hasDeadLetterQueue());
+    } catch (error) {
+      // It will be created with one.
+      if (isMissingQueue(error)) return true;
+      throw error;
+    }
+  }
+
+  /** A key that may only send cannot tell, and assumes the queue that the library creates. */
+  readonly #hasDeadLetterQueue = remember(async () => {
+    try {
+      return Boolean((await this.context.transport.attempt('GET /v1/queues/{id}', { parameter: this.name })).redrive);
+    } catch (error) {
+      if (isForbidden(error)) return true;
+      throw error;
+    }
+  }, Boolean);
 
   /** Leaves an existing queue as it is. Concurrent callers share the requests. */
   createIfMissing(): Promise<void> {
@@ -84,6 +118,7 @@ export class JobQueue {
  * @internal
  */
 export async function withQueues<T>(queues: readonly JobQueue[], request: () => Promise<T>): Promise<T> {
+  testMode.standIn?.register(queues);
   try {
     return await request();
   } catch (error) {
@@ -91,6 +126,11 @@ export async function withQueues<T>(queues: readonly JobQueue[], request: () => 
     await Promise.all([...new Set(queues)].map((queue) => queue.createIfMissing()));
     return request();
   }
+}
+
+/** @internal */
+export function isForbidden(error: unknown): boolean {
+  return error instanceof AuthError && error.status === 403;
 }
 
 /** @internal */

@@ -22,6 +22,9 @@ export interface TestJob extends Job {
 export function testJob(fields: TestJobFields = {}): TestJob {
   checkOptions('testJob', fields, [
     'id',
+    'name',
+    'queue',
+    'maxAttempts',
     'attempt',
     'attributes',
     'workflow',
@@ -52,7 +55,7 @@ export function testJob(fields: TestJobFields = {}): TestJob {
       const known = new Map(Object.entries(job.added[step] ?? {}));
       const before = known.size;
       for (const [key, call] of keyedCalls(calls)) {
-        await call.encode(key);
+        await call.check();
         if (!known.has(key)) known.set(key, call);
       }
       job.added[step] = Object.fromEntries(known);

@@ -1,8 +1,8 @@
 /** A worker that runs the declared jobs of a queue. */
 
 import {
-  AuthError,
   DeadLetter,
+  Interrupted,
   LanewayError,
   Postpone,
   checkInteger,
@@ -10,16 +10,16 @@ import {
   invalid,
   textOf,
 } from '../errors.js';
-import { toJson } from '../json.js';
 import type { Delivery, Message } from '../message.js';
-import { WORK_OPTIONS, type WorkOptions, createWorker, toSeconds } from '../queue.js';
-import type { ScheduleSpec } from '../wire.js';
+import { WORK_OPTIONS, type WorkOptions, createWorker } from '../queue.js';
+import { delayMsAfter } from '../retries.js';
 import { type Observer, type Worker, withTimeout } from '../worker.js';
-import { detailsOf, withDetails } from '../worker/details.js';
+import { insteadOf } from '../worker/details.js';
 import { MessageSource } from '../worker/message-source.js';
 import type { Receive, Received } from '../worker/source.js';
-import { RunningJob } from './context.js';
-import { type Declared, type JobQueue, isMissingQueue } from './queue.js';
+import { RunningJob, maxAttemptsOf } from './context.js';
+import { type Declared, type JobQueue, isForbidden, isMissingQueue } from './queue.js';
+import { putSchedules, reportStaleSchedules } from './schedules.js';
 
 /** Runs one attempt within the timeout, and returns the JSON text of its result. */
 export type Executor = (
@@ -28,10 +28,17 @@ export type Executor = (
   timeoutMs: number | undefined,
 ) => Promise<string | undefined>;
 
+/** What the worker command sets. */
+interface CommandOptions {
+  execute?: Executor;
+  observe?: Observer;
+  prunesSchedules?: boolean;
+}
+
 export function createJobWorker(
   queue: JobQueue,
   options: WorkOptions,
-  { execute = inThisProcess(queue), observe }: { execute?: Executor; observe?: Observer } = {},
+  { execute = inThisProcess(queue), observe, prunesSchedules = false }: CommandOptions = {},
 ): Worker {
   checkOptions("a message queue's worker", options, WORK_OPTIONS);
   if (queue.jobs.size === 0) throw invalid(`the queue ${JSON.stringify(queue.name)} has no jobs; declare them first`);
@@ -46,17 +53,27 @@ export function createJobWorker(
       delivery.throwIfCancelled();
       if (delivery.job) delivery.result = result;
     } catch (error) {
-      if (!queue.canDeadLetter) {
-        // The broker would deliver a dead letter again at once.
-        throw error instanceof DeadLetter ? withDetails(new Error(textOf(error)), detailsOf(error)) : error;
-      }
-      if (error instanceof Postpone || delivery.attempt < (job.maxAttempts ?? Infinity)) throw error;
-      throw withDetails(new DeadLetter(textOf(error)), detailsOf(error));
+      throw failureOf(queue, job, delivery, error);
     }
   };
   const source = (leaseSeconds: number, concurrency: number): JobSource =>
-    new JobSource(queue, leaseSeconds, concurrency);
+    new JobSource(queue, leaseSeconds, concurrency, prunesSchedules);
   return createWorker(queue.context, source, handle, others, observe);
+}
+
+/** Applies the job's declaration to a failed attempt, and returns the error that settles it. */
+function failureOf(queue: JobQueue, job: Declared, delivery: Delivery<string>, error: unknown): unknown {
+  if (error instanceof Postpone) return error;
+  const limit = maxAttemptsOf(job, delivery);
+  if (limit === 1 && (delivery.signal.reason as LanewayError | undefined)?.code === 'shutdown')
+    return new Interrupted();
+  const { maxAttempts = Infinity, backoff } = job.retries;
+  delivery.retryDelayMs = backoff && delayMsAfter(delivery.attempt, backoff);
+  // The broker would deliver a dead letter again at once.
+  if (!queue.canDeadLetter) return error instanceof DeadLetter ? insteadOf(error, new Error(textOf(error))) : error;
+  // A send's own limit is left to the broker.
+  const isSpent = limit === maxAttempts && delivery.attempt >= maxAttempts;
+  return isSpent ? insteadOf(error, new DeadLetter(textOf(error))) : error;
 }
 
 /** An unknown name only fails the attempt, so that a newer worker can take the job. */
@@ -66,9 +83,9 @@ export function findJob(queue: JobQueue, { attributes }: Message): Declared {
   throw new LanewayError(`unknown job ${JSON.stringify(attributes.job ?? '')}`, { code: 'unknown_job' });
 }
 
-function inThisProcess({ context }: JobQueue): Executor {
+export function inThisProcess({ context }: JobQueue): Executor {
   return (job, delivery, timeoutMs) => {
-    const running = new RunningJob(context.transport, delivery, (progress) => (delivery.progress = progress));
+    const running = new RunningJob(context.transport, job, delivery, (progress) => (delivery.progress = progress));
     const result = job.execute(delivery.data, running);
     return timeoutMs === undefined ? result : (withTimeout(result, delivery, timeoutMs) as typeof result);
   };
@@ -77,11 +94,13 @@ function inThisProcess({ context }: JobQueue): Executor {
 /** Prepares the queue as part of the first receive, so that a worker waits for a broker that is down, and can stop meanwhile. */
 class JobSource extends MessageSource {
   readonly #queue: JobQueue;
+  readonly #prunesSchedules: boolean;
   #isPrepared = false;
 
-  constructor(queue: JobQueue, leaseSeconds: number, concurrency: number) {
+  constructor(queue: JobQueue, leaseSeconds: number, concurrency: number, prunesSchedules: boolean) {
     super(queue.context.transport, queue.name, leaseSeconds, concurrency);
     this.#queue = queue;
+    this.#prunesSchedules = prunesSchedules;
   }
 
   override async receive(receive: Receive<string>): Promise<Received<string>> {
@@ -91,44 +110,32 @@ class JobSource extends MessageSource {
 
   async #prepare(): Promise<void> {
     const { context, jobs } = this.#queue;
-    const limit = await this.#attemptLimit();
+    const limit = await this.#queueLimit();
     if (!this.#queue.canDeadLetter)
       context.warn(`the queue ${JSON.stringify(this.queue)} has no dead-letter queue, so failing jobs keep retrying`);
-    for (const [name, { maxAttempts = 0, schedule }] of jobs) {
-      if (limit !== undefined && maxAttempts > limit)
+    for (const [name, { retries }] of jobs) {
+      if (limit !== undefined && (retries.maxAttempts ?? 0) > limit && !(await this.#queue.takesRetries()))
         context.warn(
           `job ${JSON.stringify(name)} gets only the ${limit} attempts of its queue; raise the queue's maxReceives`,
         );
-      if (!schedule) continue;
-      const { everyMs, ...times } = schedule;
-      const message = { body: '{}', attributes: { job: name } };
-      const body = toJson({
-        queue: this.queue,
-        ...times,
-        every: toSeconds('everyMs', everyMs),
-        message,
-      } satisfies ScheduleSpec);
-      const request = { parameter: `${this.queue}.${name}`, query: { keepPaused: true }, body };
-      await context.transport.request('PUT /v1/schedules/{name}', request).catch((error: LanewayError) => {
-        error.message = `cannot put the schedule of job ${JSON.stringify(name)}: ${error.message}`;
-        throw error;
-      });
     }
+    await putSchedules(this.#queue);
+    await reportStaleSchedules(this.#queue, this.#prunesSchedules);
     this.#isPrepared = true;
   }
 
   /** Creates the queue if it is missing. */
-  async #attemptLimit(): Promise<number | undefined> {
+  async #queueLimit(): Promise<number | undefined> {
     try {
       const { redrive } = await this.#queue.context.transport.request('GET /v1/queues/{id}', { parameter: this.queue });
       this.#queue.canDeadLetter = Boolean(redrive);
       return redrive?.maxReceiveCount;
     } catch (error) {
       // A worker's key may have the permission to receive, and not the one to read settings.
-      if (error instanceof AuthError && error.status === 403) return undefined;
+      if (isForbidden(error)) return undefined;
       if (!isMissingQueue(error)) throw error;
       await this.#queue.createIfMissing();
-      return this.#attemptLimit();
+      return this.#queueLimit();
     }
   }
 }

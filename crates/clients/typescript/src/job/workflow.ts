@@ -5,6 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { checkName, checkOptions, invalid } from '../errors.js';
 import { toJson } from '../json.js';
 import { toSeconds } from '../queue.js';
+import { testMode } from '../testing/switches.js';
 import type { Transport } from '../transport.js';
 import type { WorkflowRequest } from '../wire.js';
 import { type JobCall, checkCall } from './call.js';
@@ -25,7 +26,7 @@ export interface WorkflowOptions {
 export interface StepOptions {
   /** The steps that must end first. */
   after?: readonly string[];
-  /** Its jobs are skipped unless all of those `succeeded` (the default), or one `failed`. With `ended` they always run. */
+  /** Its jobs are skipped unless all of those `succeeded` (the default), or one `failed`. With `ended`, any outcome will do. */
   when?: 'succeeded' | 'failed' | 'ended';
 }
 
@@ -69,6 +70,7 @@ export class Workflow {
     const { id, duplicate } = await withQueues(queues, () =>
       this.#transport.call('POST /v1/workflows', { body, headers }),
     );
+    if (testMode.standIn) await testMode.standIn.run([id]);
     return new WorkflowHandle(this.#transport, id, duplicate ?? false);
   }
 }

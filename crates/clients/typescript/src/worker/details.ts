@@ -16,11 +16,26 @@ export interface ErrorDetails {
 }
 
 const borrowed = new WeakMap<Error, ErrorDetails>();
+const originals = new WeakMap<Error, unknown>();
 
-/** Makes `error` stand for another one, such as that of a child process. */
+/** Makes `error` stand for one that a child process has thrown. */
 export function withDetails(error: Error, details: ErrorDetails): Error {
   borrowed.set(error, details);
   return error;
+}
+
+/** Makes `error` stand for what a handler has thrown. */
+export function insteadOf(thrown: unknown, error: Error): Error {
+  originals.set(error, originalOf(thrown));
+  return withDetails(error, detailsOf(thrown));
+}
+
+/** What the handler has thrown. Of a child process's error, it is a copy with the name, message and stack. */
+export function originalOf(thrown: unknown): unknown {
+  if (!isError(thrown)) return thrown;
+  if (originals.has(thrown)) return originals.get(thrown);
+  const { errorClass: name, stack } = borrowed.get(thrown) ?? {};
+  return stack ? Object.assign(new Error(thrown.message), { name, stack }) : thrown;
 }
 
 /** An error's other properties are left out, because those of HTTP clients hold credentials. */

@@ -35,6 +35,14 @@ interface Popped {
   hints?: WorkerHints;
 }
 
+interface LaneSettings {
+  readonly group: string;
+  readonly start: 'oldest' | 'new';
+  readonly retriesAtOnce: () => boolean;
+  /** Whether a message's headers are among its attributes. */
+  readonly showsHeaders: () => boolean;
+}
+
 export class LaneSource implements Source<LaneReceipt> {
   readonly queue: string;
   readonly leaseMs: number;
@@ -44,19 +52,21 @@ export class LaneSource implements Source<LaneReceipt> {
   readonly #query: Routes['GET /api/v1/pop/queue/{queue}']['query'];
   readonly #identity: Record<string, string>;
   readonly #retriesAtOnce: () => boolean;
+  readonly #showsHeaders: () => boolean;
 
   constructor(
     transport: Transport,
     queue: string,
     leaseSeconds: number,
     concurrency: number,
-    { group, start, retriesAtOnce }: { group: string; start: 'oldest' | 'new'; retriesAtOnce: () => boolean },
+    { group, start, retriesAtOnce, showsHeaders }: LaneSettings,
   ) {
     this.queue = queue;
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
     this.#identity = identify(concurrency, { queue, group });
     this.#retriesAtOnce = retriesAtOnce;
+    this.#showsHeaders = showsHeaders;
     this.#query = {
       consumerGroup: group,
       subscriptionMode: start === 'new' ? 'new' : 'all',
@@ -134,7 +144,8 @@ export class LaneSource implements Source<LaneReceipt> {
 
   #delivery(message: PoppedMessage, body: () => string): Delivery<LaneReceipt> {
     const { id, data, transactionId, partitionId, leaseId, consumerGroup, traceparent } = message;
-    const attributes: Record<string, string> = traceparent ? { traceparent } : {};
+    const attributes: Record<string, string> = this.#showsHeaders() ? { ...message.headers } : {};
+    if (traceparent) attributes.traceparent = traceparent;
     return new Delivery(
       { id, queue: this.queue, lane: message.partition, data, body, attempt: message.deliveryAttempt, attributes },
       { transactionId, partitionId, leaseId, consumerGroup },
@@ -148,12 +159,14 @@ function encode(settlements: readonly Settlement<LaneReceipt>[]): {
 } {
   const acknowledgments: AckRequest[] = [];
   const owners: number[] = [];
+  const deliveries: Delivery<LaneReceipt>[] = [];
   for (const [owner, { batch, from, to, ending }] of settlements.entries()) {
     const add = (index: number, status: string, failure?: ErrorDetails & { error: string }): void => {
       const delivery = batch.deliveries[index];
       if (!delivery) return;
       acknowledgments.push({ ...delivery.receipt, status, ...failure });
       owners.push(owner);
+      deliveries.push(delivery);
     };
     // Completing a message completes those before it.
     if (to > from) add(to - 1, 'completed');
@@ -168,6 +181,7 @@ function encode(settlements: readonly Settlement<LaneReceipt>[]): {
       owners,
       (index) => {
         const result = results[index];
+        if (result?.dlq) deliveries[index]?.onDeadLetter?.(true);
         if (result?.success) return 'ok';
         return REJECTED.test(result?.error ?? '') ? 'lost' : 'retry';
       },

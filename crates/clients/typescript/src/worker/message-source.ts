@@ -1,6 +1,7 @@
 /** Receives from a standard or FIFO message queue. */
 
 import { Delivery } from '../message.js';
+import { remember } from '../remember.js';
 import type { Transport } from '../transport.js';
 import type { Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
 import { sendWithDetails } from './details.js';
@@ -59,6 +60,13 @@ export class MessageSource implements Source<string> {
   readonly delaysRetries = true;
   readonly #transport: Transport;
   readonly #identity: Record<string, string>;
+  /** The queue's limit, which is infinite without a dead-letter queue, or nothing if it cannot be read. */
+  readonly #attemptLimit = remember(() =>
+    this.#transport.request('GET /v1/queues/{id}', { parameter: this.queue }).then(
+      ({ redrive }) => redrive?.maxReceiveCount ?? Infinity,
+      () => undefined,
+    ),
+  );
 
   constructor(transport: Transport, queue: string, leaseSeconds: number, concurrency: number) {
     this.queue = queue;
@@ -125,6 +133,7 @@ export class MessageSource implements Source<string> {
       sendFailures(fail, 'POST /v1/queues/{id}/nack'),
       sendFailures(deadLetter, 'POST /v1/queues/{id}/dead-letter'),
     ]);
+    await this.#reportLastFailures(settlements);
     return verdicts;
   }
 
@@ -157,6 +166,20 @@ export class MessageSource implements Source<string> {
       batches.map(() => 'ok'),
       relevant,
     );
+  }
+
+  /** The response to a nack does not say whether it made a dead letter. */
+  async #reportLastFailures(settlements: readonly Settlement<string>[]): Promise<void> {
+    for (const { batch, to, ending } of settlements) {
+      const delivery = batch.deliveries[to];
+      if (!ending || !delivery?.onDeadLetter) continue;
+      const queueLimit = await this.#attemptLimit();
+      const limit = delivery.job?.maxAttempts ?? queueLimit;
+      const isDead = ending.action === 'deadLetter' && queueLimit !== Infinity;
+      if (isDead || delivery.attempt >= (limit ?? Infinity)) delivery.onDeadLetter?.(true);
+      // Reporting each failure of a job is better than missing its last.
+      else if (limit === undefined && delivery.attributes.job !== undefined) delivery.onDeadLetter?.(false);
+    }
   }
 
   /** Returns JSON text, because parsing the progress would round its large integers. */

@@ -1,0 +1,124 @@
+/** How to send a named job. */
+
+import type { Codec } from '../codec.js';
+import { LanewayError, checkName, checkOptions, invalid } from '../errors.js';
+import { RawJson, toJson } from '../json.js';
+import type { Sent } from '../producer.js';
+import { toSeconds } from '../queue.js';
+import { type Retries, type RetryOptions, encodeRetries } from '../retries.js';
+import type { MessageSendOptions } from '../send-options.js';
+import { testMode } from '../testing/switches.js';
+import { JobCall, type JobCallOptions } from './call.js';
+import { JobHandle } from './handles.js';
+import { type JobQueue, KEEP_MS, withQueues } from './queue.js';
+
+const ISSUES_SHOWN_MAX = 10;
+/** @internal */
+export const DECLARE_OPTIONS = ['schema', 'maxAttempts', 'backoff'] as const;
+
+interface Issue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+type Validated<T> = { readonly value: T; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
+
+/** The part of the Standard Schema interface that jobs use. The schemas of zod, valibot and ArkType have it. */
+export interface StandardSchema<Input = unknown, Output = Input> {
+  readonly '~standard': {
+    readonly validate: (value: unknown) => Validated<Output> | Promise<Validated<Output>>;
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+  };
+}
+
+export interface DeclareOptions<Args = unknown> extends RetryOptions {
+  /** Checks the JSON of the arguments at the sender. */
+  schema?: StandardSchema<Args, unknown> | undefined;
+}
+
+/** @internal */
+export type Send = (json: RawJson, options: MessageSendOptions, declared: Retries) => Promise<Sent>;
+
+/** What a queue's `declare` returns. `Args` is the type of the job's arguments, and `R` that of its result. */
+export class JobSender<Args = unknown, R = unknown> {
+  readonly name: string;
+  readonly #queue: JobQueue;
+  readonly #codec: Codec;
+  readonly #send: Send;
+  readonly #schema: StandardSchema | undefined;
+  readonly #retries: Retries;
+
+  /** @internal */
+  constructor(queue: JobQueue, send: Send, name: string, options: DeclareOptions) {
+    this.name = checkName("a job's name", name);
+    const { schema } = options;
+    if (schema !== undefined && typeof schema?.['~standard']?.validate !== 'function')
+      throw invalid('schema must be a Standard Schema, such as one of zod or valibot');
+    this.#queue = queue;
+    this.#codec = queue.context.transport.codec;
+    this.#send = send;
+    this.#schema = schema;
+    this.#retries = encodeRetries(options);
+  }
+
+  /** Resolves when the job is durable. `keepMs` is a day by default. */
+  async send(args: Args, options: MessageSendOptions = {}): Promise<JobHandle<R>> {
+    if (typeof options !== 'object') throw invalid("a job's send takes its arguments as one value, and then options");
+    const json = new RawJson(this.encodeArgs(args));
+    // Without an await, jobs of one group keep the order of the calls.
+    const validating = this.#validate(json.text);
+    if (validating) await validating;
+    const attributes = namedAttributes(this.name, options.attributes);
+    const full = { ...options, keepMs: options.keepMs ?? KEEP_MS, attributes };
+    const { id, jobId, duplicate } = await withQueues([this.#queue], () => this.#send(json, full, this.#retries));
+    if (!jobId)
+      throw new LanewayError(`the job is a duplicate of the message ${id}, which has no record`, { code: 'not_a_job' });
+    if (testMode.standIn) await testMode.standIn.run([jobId]);
+    return new JobHandle(this.#queue.context.transport, jobId, duplicate);
+  }
+
+  /** The job as part of a workflow, a transaction or an outbox row. It makes no request. */
+  call(args: Args, options: JobCallOptions = {}): JobCall<R> {
+    checkOptions("a job's call", options, ['delayMs', 'priority', 'attributes', 'maxAttempts', 'backoff']);
+    const wire = {
+      queue: this.#queue.name,
+      body: this.encodeArgs(args),
+      attributes: namedAttributes(this.name, options.attributes),
+      priority: options.priority,
+      delay: toSeconds('delayMs', options.delayMs),
+      ...encodeRetries(options),
+    };
+    return new JobCall(this.#queue, wire, this.#retries, () => this.#validate(wire.body));
+  }
+
+  /** @internal */
+  protected encodeArgs(args: unknown): string {
+    // The other libraries expect an object of named arguments.
+    if (args === undefined) return '{}';
+    // A schema restores or rejects what JSON has changed, so there is nothing to warn of.
+    return this.#schema ? toJson(args, { bigints: this.#codec.bigints }) : this.#codec.encode(args);
+  }
+
+  /** Checks what the worker will see. It returns a promise only if the schema does. */
+  #validate(json: string): Promise<void> | void {
+    const check = ({ issues }: Validated<unknown>): void => {
+      if (issues) throw invalid(`job ${JSON.stringify(this.name)}: ${describe(issues)}`);
+    };
+    const checked = this.#schema?.['~standard'].validate(this.#codec.decode(json));
+    return checked && ('then' in checked ? checked.then(check) : check(checked));
+  }
+}
+
+/** @internal */
+export function describe(issues: readonly Issue[]): string {
+  const texts = issues.slice(0, ISSUES_SHOWN_MAX).map(({ message, path = [] }) => {
+    const field = Array.from(path, (part) => String(typeof part === 'object' ? part.key : part)).join('.');
+    return field ? `${field}: ${message}` : message;
+  });
+  return `invalid arguments: ${texts.join('; ')}`;
+}
+
+function namedAttributes(name: string, attributes: Record<string, string> | undefined): Record<string, string> {
+  if (attributes && 'job' in attributes) throw invalid("the attribute 'job' holds the job's name, and cannot be set");
+  return { ...attributes, job: name };
+}

@@ -1,0 +1,55 @@
+/** Keeps the clients of an application under test away from its real broker. */
+
+import { Pool } from 'undici';
+
+import { checkOptions, invalid } from '../errors.js';
+import { parseUrl } from '../transport.js';
+import { StandIn } from './stand-in.js';
+import type { SentMessage } from './store.js';
+import { testMode } from './switches.js';
+
+export interface TestMode {
+  /** What was sent so far, in order. */
+  readonly sent: readonly SentMessage[];
+  /** Ends the mode. */
+  readonly stop: () => void;
+}
+
+export interface InlineOptions {
+  /** Whether the test's send throws the error of a job that has failed for the last time. The default is true. */
+  throwErrors?: boolean;
+}
+
+/**
+ * Until `stop`, no client of this process reaches a broker. A job or workflow runs before its send returns, with its
+ * attempts and without delays. Plain messages and the jobs of other services are only listed.
+ */
+export function inline(options: InlineOptions = {}): TestMode {
+  checkOptions('inline', options, ['throwErrors']);
+  return start(new StandIn({ runsJobs: true, throwsErrors: options.throwErrors ?? true }));
+}
+
+/** Like `inline`, but it runs nothing. */
+export function record(): TestMode {
+  return start(new StandIn({ runsJobs: false, throwsErrors: false }));
+}
+
+/** Sends the requests of every client of this process to this broker, without their tokens. Returns what ends that. */
+export function redirect(url: string): () => Promise<void> {
+  if (testMode.redirect) throw invalid('the clients are redirected already; stop that first');
+  const { origin, pathname } = parseUrl(url, false);
+  const target = (testMode.redirect = { origin, basePath: pathname.replace(/\/+$/, ''), pool: new Pool(origin) });
+  return () => {
+    if (testMode.redirect === target) testMode.redirect = undefined;
+    return target.pool.destroy();
+  };
+}
+
+function start(standIn: StandIn): TestMode {
+  if (testMode.standIn) throw invalid('a test mode is on already; stop that first, and run such tests one at a time');
+  testMode.standIn = standIn;
+  const stop = (): void => {
+    if (testMode.standIn === standIn) testMode.standIn = undefined;
+  };
+  return { sent: standIn.store.sent, stop };
+}

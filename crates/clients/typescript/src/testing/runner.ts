@@ -1,0 +1,130 @@
+/** Runs the jobs and workflows of `inline` in their sender, one at a time and without delays. */
+
+import { AsyncLocalStorage } from 'node:async_hooks';
+
+import { DeadLetter, LanewayError, Postpone } from '../errors.js';
+import { maxAttemptsOf } from '../job/context.js';
+import { ATTEMPTS, type Declared, type JobQueue } from '../job/queue.js';
+import { inThisProcess } from '../job/worker.js';
+import { Delivery } from '../message.js';
+import { originalOf } from '../worker/details.js';
+import { type Entry, type Flow, type Step, type Store, hasEnded, stepOf } from './store.js';
+
+/** Ends a job that sends or postpones itself for ever. */
+const ATTEMPTS_PER_SEND_MAX = 10_000;
+
+/** All that one send of the test sets off. */
+interface Chain {
+  readonly ids: string[];
+  readonly errors: unknown[];
+  attempts: number;
+  isOver: boolean;
+}
+
+/** @internal */
+export class Runner {
+  readonly #store: Store;
+  readonly #chain = new AsyncLocalStorage<Chain>();
+  /** The latest sender of each queue is last. */
+  readonly #queues = new Set<JobQueue>();
+  readonly #runs = new Map<string, Promise<void>>();
+
+  constructor(store: Store) {
+    this.#store = store;
+  }
+
+  register(queues: readonly JobQueue[]): void {
+    for (const queue of queues) {
+      this.#queues.delete(queue);
+      this.#queues.add(queue);
+    }
+  }
+
+  /** Returns the errors of the jobs that failed. What a job sends runs after it, unless it is needed `now`. */
+  async run(ids: readonly string[], now = false): Promise<unknown[]> {
+    const outer = this.#chain.getStore();
+    if (outer && !outer.isOver) {
+      if (now) for (const id of ids) await this.#runOnce(id, outer);
+      else outer.ids.push(...ids);
+      return [];
+    }
+    const chain: Chain = { ids: [...ids], errors: [], attempts: 0, isOver: false };
+    try {
+      for (const id of chain.ids) await this.#chain.run(chain, () => this.#runOnce(id, chain));
+    } finally {
+      chain.isOver = true;
+    }
+    return chain.errors;
+  }
+
+  #runOnce(id: string, chain: Chain): Promise<void> | undefined {
+    if (!this.#runs.has(id)) {
+      const [entry, flow] = [this.#store.jobs.get(id), this.#store.flows.get(id)];
+      if (entry?.sent.state === 'ready') this.#runs.set(id, this.#runJob(entry, chain));
+      if (flow) this.#runs.set(id, this.#runFlow(flow, chain));
+    }
+    return this.#runs.get(id);
+  }
+
+  /** A job without a handler here stays ready. */
+  async #runJob(entry: Entry, chain: Chain): Promise<void> {
+    const { sent } = entry;
+    const queue = [...this.#queues].findLast(({ name, jobs }) => name === sent.queue && jobs.has(sent.name ?? ''));
+    const job = queue?.jobs.get(sent.name ?? '');
+    while (queue && job && sent.state === 'ready') {
+      if (++chain.attempts > ATTEMPTS_PER_SEND_MAX)
+        throw new LanewayError(`one send has led to over ${ATTEMPTS_PER_SEND_MAX} attempts`, { code: 'test_mode' });
+      await attempt(queue, job, entry);
+    }
+    if (sent.state === 'failed') chain.errors.push(sent.error);
+  }
+
+  async #runFlow(flow: Flow, chain: Chain): Promise<void> {
+    const tried = new Set<Step>();
+    const before = (step: Step): string[] => step.after.map((name) => stepOf(flow, name).state);
+    const next = (): Step | undefined => flow.steps.find((step) => !tried.has(step) && before(step).every(hasEnded));
+    let isParked = false;
+    for (let step = next(); step && flow.state === 'running'; step = next()) {
+      tried.add(step);
+      const isDue = {
+        succeeded: before(step).every((state) => state === 'succeeded'),
+        failed: before(step).includes('failed'),
+        ended: true,
+      }[step.when];
+      step.state = isDue ? 'running' : 'skipped';
+      for (const { sent } of step.jobs) if (sent.state === 'waiting') sent.state = isDue ? 'ready' : 'skipped';
+      // The loop also reaches the jobs that these add.
+      for (const { sent } of step.jobs) await this.#runOnce(sent.id, chain);
+      const states = step.jobs.map(({ sent }) => sent.state);
+      if (flow.onFailure === 'park' && states.includes('failed')) isParked = true;
+      else if (step.state === 'running' && states.every(hasEnded))
+        step.state = states.every((state) => state === 'succeeded') ? 'succeeded' : 'failed';
+    }
+    if (flow.state !== 'running') return;
+    const states = flow.steps.map(({ state }) => state);
+    if (isParked) flow.state = 'parked';
+    else if (states.every(hasEnded)) flow.state = states.includes('failed') ? 'failed' : 'succeeded';
+  }
+}
+
+async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<void> {
+  const { sent, body, workflow, step } = entry;
+  const { codec } = queue.context.transport;
+  const progress = entry.progress === undefined ? undefined : codec.decode(entry.progress);
+  const record = { id: sent.id, workflow, step, progress, maxAttempts: sent.options.maxAttempts as number | undefined };
+  const delivery = new Delivery({ ...sent, body, data: codec.decode(body), attempt: ++sent.attempts, job: record }, '');
+  let state: typeof sent.state = 'succeeded';
+  sent.state = 'running';
+  try {
+    entry.result = await inThisProcess(queue)(job, delivery, job.timeoutMs);
+    sent.result = codec.decode(entry.result ?? 'null');
+  } catch (error) {
+    if (error instanceof Postpone) sent.attempts--;
+    else sent.error = originalOf(error);
+    const isLast = error instanceof DeadLetter || sent.attempts >= (maxAttemptsOf(job, delivery) ?? ATTEMPTS);
+    state = isLast ? 'failed' : 'ready';
+  }
+  entry.progress = delivery.progress ?? entry.progress;
+  // It may have been cancelled meanwhile.
+  if (sent.state === 'running') sent.state = state;
+}

@@ -1,0 +1,169 @@
+/** Responds to a client's requests in place of a broker, so that a test's messages pass through the real encoding. */
+
+import { Codec } from '../codec.js';
+import { LanewayError, errorOf, textOf } from '../errors.js';
+import type { JobQueue } from '../job/queue.js';
+import { toJson } from '../json.js';
+import type * as wire from '../wire.js';
+import { testMode } from './switches.js';
+import { Runner } from './runner.js';
+import { type Entry, type Flow, Store, hasEnded, stepOf } from './store.js';
+
+/** It rounds no integer, and leaves that to each client's own codec. */
+const exact = new Codec(true, () => undefined);
+
+type Push = Pick<wire.TransactionOperation, 'queue' | 'partition' | 'payload' | 'headers' | 'transactionId'>;
+
+interface Request {
+  parameter?: string | string[];
+  query?: unknown;
+  body?: unknown;
+}
+
+/** @internal */
+export class StandIn {
+  readonly store = new Store();
+  /** `record` has none. */
+  readonly #runner: Runner | undefined;
+  readonly #throwsErrors: boolean;
+
+  constructor({ runsJobs, throwsErrors }: { runsJobs: boolean; throwsErrors: boolean }) {
+    this.#runner = runsJobs ? new Runner(this.store) : undefined;
+    this.#throwsErrors = throwsErrors;
+  }
+
+  /** Notes where the handlers of the jobs that are about to be sent are declared. */
+  register(queues: readonly JobQueue[]): void {
+    this.#runner?.register(queues);
+  }
+
+  /** Runs the jobs or workflows that were just sent. */
+  async run(ids: readonly string[]): Promise<void> {
+    const errors = (await this.#runner?.run(ids)) ?? [];
+    if (errors.length > 0 && this.#throwsErrors) throw errors[0];
+  }
+
+  /** Comes before a wait for a job or workflow, which would otherwise last for ever. */
+  async finish(id: string): Promise<void> {
+    await this.#runner?.run([id], true);
+    const state = this.store.jobs.get(id)?.sent.state ?? this.store.flows.get(id)?.state;
+    if (state ? !hasEnded(state) : !testMode.redirect)
+      throw new LanewayError(`nothing runs ${id} in this test mode, so a wait for it would not end`, {
+        code: 'test_mode',
+      });
+  }
+
+  /** Returns the JSON text of the response, or nothing if the broker of `redirect` should respond. */
+  respond(route: keyof wire.Routes, request: Request, codec: Codec): string | undefined {
+    const [name = '', step = ''] = [request.parameter ?? []].flat();
+    const body = typeof request.body === 'string' ? exact.decode(request.body) : request.body;
+    const [entry, flow] = [this.store.jobs.get(name), this.store.flows.get(name)];
+    const response =
+      (entry && jobResponse(route, entry)) ??
+      (flow && this.#flowResponse(route, flow, step, { ...request, body }, codec)) ??
+      this.#sendResponse(route, name, body, codec);
+    if (response) return toJson(response, { bigints: true });
+    if (testMode.redirect) return undefined;
+    throw new LanewayError(`this test mode takes only sends, so ${route} needs startBroker({ redirect: true })`, {
+      code: 'test_mode',
+    });
+  }
+
+  #sendResponse(route: keyof wire.Routes, queue: string, body: unknown, codec: Codec): object | undefined {
+    const push = ({ queue, partition, payload, headers, transactionId }: Push): ReturnType<Store['add']> => {
+      const message = { body: exact.encode(payload), groupId: partition, attributes: headers, dedupId: transactionId };
+      return this.store.add(queue ?? '', message, codec);
+    };
+    switch (route) {
+      case 'POST /v1/queues/{id}/messages':
+      case 'POST /v1/topics/{topic}/messages': {
+        const added = (body as { messages: wire.SendMessage[] }).messages.map((each) =>
+          this.store.add(queue, each, codec),
+        );
+        const messages = added.map(({ entry: { sent, isJob }, duplicate }) => {
+          return { messageId: sent.id, duplicate, jobId: isJob ? sent.id : undefined };
+        });
+        return { messages };
+      }
+      case 'POST /api/v1/push':
+        return (body as { items: Push[] }).items
+          .map(push)
+          .map(({ entry, duplicate }) => ({ message_id: entry.sent.id, status: duplicate ? 'duplicate' : 'queued' }));
+      case 'POST /api/v1/transaction': {
+        const { operations, kv = [], timers = [] } = body as wire.TransactionRequest;
+        if (kv.length + timers.length > 0)
+          throw new LanewayError('this test mode takes no transaction with keys or timers; use recordTransactions', {
+            code: 'test_mode',
+          });
+        for (const operation of operations ?? []) {
+          if (operation.type === 'push') push(operation);
+          else if (operation.message) this.store.add(operation.queue ?? '', operation.message, codec);
+        }
+        return { success: true };
+      }
+      case 'POST /v1/workflows':
+        return statusOfFlow(this.store.addFlow(body as wire.WorkflowRequest, codec));
+      default:
+        return undefined;
+    }
+  }
+
+  #flowResponse(
+    route: keyof wire.Routes,
+    flow: Flow,
+    step: string,
+    request: Request,
+    codec: Codec,
+  ): object | undefined {
+    switch (route) {
+      case 'GET /v1/workflows/{id}':
+        return statusOfFlow(flow);
+      case 'POST /v1/workflows/{id}/cancel':
+        if (flow.state === 'succeeded') throw errorOf('job_ended', 'the workflow has succeeded', 409);
+        for (const part of flow.steps.flatMap((each) => [each, ...each.jobs.map(({ sent }) => sent)]))
+          if (!hasEnded(part.state)) part.state = 'cancelled';
+        flow.state = 'cancelled';
+        return statusOfFlow(flow);
+      case 'GET /v1/workflows/{id}/steps/{step}/jobs': {
+        const { state } = request.query as { state?: string };
+        const jobs = stepOf(flow, step).jobs.map(statusOfJob);
+        return { jobs: jobs.filter((job) => !state || job.state === state) };
+      }
+      case 'POST /v1/workflows/{id}/steps/{step}/jobs':
+        return { jobs: this.store.addToStep(flow, step, (request.body as { jobs: wire.WorkflowJob[] }).jobs, codec) };
+      default:
+        return undefined;
+    }
+  }
+}
+
+function jobResponse(route: keyof wire.Routes, entry: Entry): object | undefined {
+  if (route === 'POST /v1/jobs/{id}/cancel') {
+    if (entry.sent.state === 'succeeded') throw errorOf('job_ended', 'the job has succeeded', 409);
+    entry.sent.state = 'cancelled';
+  } else if (route !== 'GET /v1/jobs/{id}') {
+    return undefined;
+  }
+  return statusOfJob(entry);
+}
+
+function statusOfJob({ sent, sentAt, workflow, step, result, progress }: Entry): wire.Job {
+  const { id, queue, name, state, attempts, error } = sent;
+  return {
+    ...{ id, messageId: id, queue, name, state, attempts, sentAt, workflow, step },
+    result: exact.decode(result ?? 'null'),
+    progress: exact.decode(progress ?? 'null'),
+    error: error === undefined ? null : textOf(error),
+    reason: state === 'failed' ? 'deadLettered' : null,
+  };
+}
+
+function statusOfFlow(flow: Flow): wire.Workflow {
+  const steps = flow.steps.map(({ jobs, ...step }) => {
+    const counts = { waiting: 0, ready: 0, running: 0, succeeded: 0, failed: 0, cancelled: 0, skipped: 0 };
+    for (const { sent } of jobs) counts[sent.state]++;
+    return { ...step, counts };
+  });
+  const queues = new Set(flow.steps.flatMap(({ jobs }) => jobs.map(({ sent }) => sent.queue)));
+  return { ...flow, steps, queues: [...queues] };
+}

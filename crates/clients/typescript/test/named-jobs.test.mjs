@@ -1,0 +1,169 @@
+// A job's id, record and retries.
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import { test } from 'node:test';
+
+import { InvalidRequestError, RetryAfter } from 'laneway';
+
+import { connect, counts, createQueue, range, startProxy, until } from './support.mjs';
+
+let queues = 0;
+const newQueue = (client) => client.messageQueue(`named${queues++}`);
+const work = (queue, options) => void queue.jobWorker(options).run();
+const fail = () => Promise.reject(new Error('broken'));
+const AT_ONCE = { delayMs: 0 };
+
+async function attemptsOf(handle) {
+  await assert.rejects(handle.result(), { state: 'failed' });
+  return (await handle.status()).attempts;
+}
+
+/** It knows nothing of feature level 5. */
+const oldBroker = (t) =>
+  startProxy(t, ({ path, body }) => {
+    if (path === '/health') return { status: 200, body: { status: 'healthy' } };
+    const isNew =
+      /"(jobId|maxAttempts)"|"backoff":{/.test(body) || (path.includes('/schedules/') && /"keep"/.test(body));
+    return isNew ? { status: 400 } : undefined;
+  });
+
+test("a job's attempts and backoff replace the queue's, and a send's replace both", async (t) => {
+  const client = connect(t);
+  const queue = newQueue(client);
+  const job = queue.job('job', fail, { maxAttempts: 12, backoff: AT_ONCE });
+  const flow = client.workflow();
+  flow.step('only', [job.call()]);
+  const { value: step } = await (await flow.start()).jobs('only').next();
+  const handles = [await job.send(), await job.send({}, { maxAttempts: 2 }), await job.send({}, { maxAttempts: 13 })];
+  const slow = await job.send({}, { backoff: { delayMs: 3_600_000 } });
+  work(queue, { concurrency: 5 });
+  assert.deepEqual(await Promise.all([...handles, client.job(step.id)].map(attemptsOf)), [12, 2, 13, 12]);
+  const { attempts, waitingFor, dueAt } = await slow.status();
+  assert.deepEqual([attempts, waitingFor], [1, 'retry']);
+  assert(Date.parse(dueAt) > Date.now() + 3_000_000);
+});
+
+test('retryOn and giveUpOn choose the errors that are retried', async (t) => {
+  class Declined extends RangeError {}
+  const errors = { range: new RangeError(), declined: new Declined(), other: new Error(), later: new RetryAfter(0) };
+  const queue = newQueue(connect(t));
+  const options = { maxAttempts: 2, backoff: AT_ONCE, retryOn: [RangeError], giveUpOn: [Declined] };
+  const job = queue.job('job', (name) => Promise.reject(errors[name]), options);
+  const handles = await Promise.all(Object.keys(errors).map((name) => job.send(name)));
+  work(queue);
+  assert.deepEqual(await Promise.all(handles.map(attemptsOf)), [2, 1, 1, 2]);
+  assert.equal((await queue.findMessage(handles[1].id)).progress[0].failures[0].errorClass, 'Declined');
+  for (const bad of [{ retryOn: Error }, { giveUpOn: [() => {}] }, { backoff: 5 }, { backoff: { delayMs: NaN } }])
+    assert.throws(() => queue.job('bad', fail, bad), InvalidRequestError);
+});
+
+test('a shutdown uses the only attempt of a job that it interrupts', async (t) => {
+  const queue = newQueue(connect(t));
+  let running = 0;
+  const job = queue.job('job', (_, { signal }) => (running++, once(signal, 'abort')));
+  const [single, other] = [await job.send({}, { maxAttempts: 1 }), await job.send({}, { maxAttempts: 2 })];
+  const worker = queue.jobWorker({ concurrency: 2, shutdownTimeoutMs: 0 });
+  await Promise.all([worker.run(), until(() => running === 2).then(worker.stop)]);
+  await assert.rejects(single.result(), { error: 'interrupted by shutdown' });
+  assert.equal((await other.status()).state, 'ready');
+});
+
+test('with a broker of release 0.4, the worker applies the declaration, and a schedule has a stable id', async (t) => {
+  const client = connect(t, { urls: (await oldBroker(t)).url });
+  const { queue } = await createQueue(client, 'standard', 5);
+  const job = queue.job('job', fail, { maxAttempts: 3, backoff: AT_ONCE });
+  const ids = [];
+  queue.job('tick', (_, { id }) => (ids.push(id), fail()), { cron: '@yearly', maxAttempts: 2, backoff: AT_ONCE });
+  const flow = client.workflow();
+  flow.step('only', [job.call()]);
+  const started = await flow.start();
+  const [handle, refused] = await Promise.allSettled([job.send(), job.send({}, { jobId: randomUUID() })]);
+  assert.equal(refused.reason.status, 400);
+  // The worker's own backoff would outlast the test.
+  work(queue, { retryDelayMs: 3_600_000 });
+  assert.equal(await attemptsOf(handle.value), 3);
+  assert.equal((await started.wait()).state, 'failed');
+  const { id } = await client.schedule(`${queue.name}.tick`).run();
+  await until(async () => (await counts(queue)).deadLetters === 3);
+  assert.deepEqual(ids, [id, id]);
+});
+
+test('a chosen id is stored once, and finds, moves, replays and cancels its job', async (t) => {
+  const client = connect(t);
+  const queue = newQueue(client);
+  let isBroken = true;
+  const job = queue.job('pay', (_, { id }) => (isBroken ? fail() : id), { maxAttempts: 1 });
+  const jobId = randomUUID();
+  const handle = await job.send({ order: 7 }, { jobId: jobId.toUpperCase(), delayMs: 3_600_000 });
+  assert.deepEqual([handle.id, (await job.send({}, { jobId })).duplicate], [jobId, true]);
+  assert.equal((await client.findMessage(jobId)).jobName, 'pay');
+  await queue.reschedule(jobId, { delayMs: 0 });
+  work(queue);
+  await attemptsOf(handle);
+  const [letter] = await queue.deadLetters();
+  assert.deepEqual([letter.jobName, letter.jobId], ['pay', jobId]);
+  isBroken = false;
+  await queue.replay(jobId);
+  await until(async () => (await handle.status()).state === 'succeeded');
+  const { name, arguments: args, result, error, worker } = await handle.status();
+  assert.deepEqual([name, args, result, error], ['pay', '{"order":7}', jobId, 'broken']);
+  assert(worker.endsWith(`:${process.pid}`));
+
+  assert.equal(await queue.cancel((await job.send({}, { delayMs: 3_600_000 })).id), true);
+  await assert.rejects(job.send({}, { jobId: 'order-7' }), /jobId must be a UUID/);
+});
+
+test('the jobs of a transaction and of a schedule have records', async (t) => {
+  const client = connect(t);
+  const queue = newQueue(client);
+  const job = queue.job('job', (_, { id, maxAttempts }) => [id, maxAttempts], { cron: '@yearly', maxAttempts: 25 });
+  const transaction = client.transaction().kvIncr(queue.name, 'n', 1, { forever: true });
+  const handle = transaction.send(job.call());
+  await assert.rejects(handle.result({ timeoutMs: 0 }), { code: 'wait_timeout', message: /has not arrived/ });
+  const result = handle.result();
+  await transaction.commit();
+  work(queue);
+  assert.deepEqual(await result, [handle.id, 25]);
+  assert.equal((await client.kv(queue.name).get('n')).value, 1);
+  const { jobId } = await client.schedule(`${queue.name}.job`).run();
+  assert.deepEqual(await client.job(jobId).result(), [jobId, 25]);
+});
+
+test('jobs are listed by queue, name, state and time', async (t) => {
+  const client = connect(t);
+  const queue = newQueue(client);
+  const [many, pay] = [queue.declare('many'), queue.declare('pay')];
+  await Promise.all(range(101).map((n) => many.send(n)));
+  const [cancelled, ready] = [await pay.send(), await pay.send()];
+  await cancelled.cancel();
+  const ids = async (filter) => {
+    const found = [];
+    for await (const { id } of client.jobs({ queue: queue.name, ...filter })) found.push(id);
+    return found;
+  };
+  assert.equal(new Set(await ids({ since: new Date(Date.now() - 3_600_000) })).size, 103);
+  assert.deepEqual(await ids({ name: 'pay', state: 'ready' }), [ready.id]);
+  assert.deepEqual(await ids({ state: 'cancelled' }), [cancelled.id]);
+  assert.deepEqual(await ids({ since: new Date(Date.now() + 3_600_000) }), []);
+  await assert.rejects(ids({ since: 'today' }), InvalidRequestError);
+});
+
+test("another service's job is sent with its checks, and is never served", async (t) => {
+  const queue = newQueue(connect(t));
+  const schema = {
+    '~standard': { validate: (value) => (value.url ? { value } : { issues: [{ message: 'no url' }] }) },
+  };
+  const resize = queue.declare('resize', { schema, backoff: AT_ONCE, maxAttempts: 1_000 });
+  await assert.rejects(resize.send({}), /no url/);
+  assert.throws(() => queue.jobWorker(), /has no jobs/);
+  assert.throws(() => queue.declare('tick', { cron: '@daily' }), /no option 'cron'/);
+  queue.job('own', () => {});
+  const handle = await resize.send({ url: 'a.png' });
+  const worker = queue.jobWorker();
+  await Promise.all([worker.run(), until(async () => (await handle.status()).error).then(worker.stop)]);
+  const other = connect(t).messageQueue(queue.name);
+  other.job('resize', ({ url }) => `small-${url}`);
+  work(other);
+  assert.equal(await handle.result(), 'small-a.png');
+});
