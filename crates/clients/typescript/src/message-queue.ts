@@ -11,7 +11,7 @@ import { JobQueue } from './job/queue.js';
 import { DECLARE_OPTIONS, type DeclareOptions, JobSender, type Send, type StandardSchema } from './job/sender.js';
 import { createJobWorker } from './job/worker.js';
 import { type Due, type Limits, encodeDue, encodeLimits, setLimits } from './jobs.js';
-import { type RawJson, toJson } from './json.js';
+import { RawJson, toJson } from './json.js';
 import { aroundSend } from './middleware.js';
 import { type Outgoing, Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, runUntilSignal, toSeconds } from './queue.js';
@@ -25,6 +25,9 @@ import type { Worker } from './worker.js';
 import { MessageSource } from './worker/message-source.js';
 
 const RETENTION_SECONDS_MAX = 14 * 24 * 3600;
+
+/** The declared attempts and backoff of the job whose arguments are being sent. */
+const declaredRetries = new WeakMap<RawJson, Retries>();
 
 export type { MessageSendOptions };
 
@@ -66,7 +69,16 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
 
   /** Resolves when the message is durable. The queue must exist. */
   async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
-    return this.#send(data, options);
+    const message = sendMessage(this.transport.codec, data, options);
+    const retries = data instanceof RawJson ? defaultRetries(message, declaredRetries.get(data)) : undefined;
+    // Sends with one unique key stay in order, so that the last one replaces the others.
+    const lane = message.uniqueKey ?? message.groupId ?? undefined;
+    const repeatable = (options.dedupId ?? options.jobId) !== undefined;
+    const outbound = { queue: this.name, body: message.body, attributes: options.attributes };
+    return aroundSend(this.context, outbound, (attributes) => {
+      if (this.context.middleware.length > 0) message.attributes = withTraceparent(attributes);
+      return this.#producer.send({ json: toJson(message), retries, lane, repeatable });
+    });
   }
 
   /**
@@ -196,25 +208,11 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     return { queue: store.name, origin: name };
   }
 
-  /** `declared` are the attempts and backoff of a job's declaration, which the options override. */
-  #send(data: unknown, options: MessageSendOptions, declared?: Retries): Sent | Promise<Sent> {
-    const message = sendMessage(this.transport.codec, data, options);
-    const defaults = declared && {
-      maxAttempts: message.maxAttempts ? undefined : declared.maxAttempts,
-      backoff: message.backoff ? undefined : declared.backoff,
-    };
-    const retries = defaults && JSON.stringify(defaults).slice(1, -1);
-    // Sends with one unique key stay in order, so that the last one replaces the others.
-    const lane = message.uniqueKey ?? message.groupId ?? undefined;
-    const repeatable = (options.dedupId ?? options.jobId) !== undefined;
-    const outgoing = { queue: this.name, body: message.body, attributes: options.attributes };
-    return aroundSend(this.context, outgoing, (attributes) => {
-      if (this.context.middleware.length > 0) message.attributes = withTraceparent(attributes);
-      return this.#producer.send({ json: toJson(message), retries, lane, repeatable });
-    });
-  }
-
-  readonly #sendJob: Send = async (json, options, declared) => this.#send(json, options, declared);
+  /** It goes through `send`, which an application's test may have replaced. */
+  readonly #sendJob: Send = (json, options, declared) => {
+    declaredRetries.set(json, declared);
+    return this.send(json, options);
+  };
 
   /** Returns false if a queue of this type exists with other settings. */
   async #createOrMatch(name: string, type: MessageQueueInfo['type'], settings: QueueRequest): Promise<boolean> {
@@ -267,6 +265,15 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
     backoff,
     attributes: withTraceparent(options.attributes),
   };
+}
+
+/** The declared fields that the message does not override, as JSON text without braces. */
+function defaultRetries({ maxAttempts, backoff }: SendMessage, declared: Retries = {}): string {
+  const fields = {
+    maxAttempts: maxAttempts ? undefined : declared.maxAttempts,
+    backoff: backoff ? undefined : declared.backoff,
+  };
+  return JSON.stringify(fields).slice(1, -1);
 }
 
 function checkType({ name, type }: MessageQueueInfo, wanted: MessageQueueInfo['type']): void {

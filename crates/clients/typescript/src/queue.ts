@@ -246,10 +246,17 @@ export function createWorker(
   const settings = { concurrency, prefetch, retryDelayMs, timeoutMs, shutdownTimeoutMs, log, observe };
   const worker = new QueueWorker(transport, source, handler, settings);
   let running: Promise<void> | undefined;
-  const end = (): Promise<unknown> => log.flush().then(() => workers.delete(worker));
+  const run = async (): Promise<void> => {
+    try {
+      await worker.run();
+    } finally {
+      await log.flush();
+      workers.delete(worker);
+    }
+  };
   return {
     run: () => {
-      if (!running) workers.set(worker, (running = worker.run().finally(end)));
+      if (!running) workers.set(worker, (running = run()));
       return running;
     },
     stop: () => worker.stop(),

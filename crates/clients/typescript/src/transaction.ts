@@ -180,12 +180,8 @@ export class Transaction {
       const retry = { repeatable: false, atMostOnce };
       const commit = (): Promise<void> =>
         this.#transport.retry(retry, (node, unknown) => this.#attempt(texts.join(), node, headers, unknown));
-      await (this.#jobs.length > 0
-        ? withQueues(
-            this.#jobs.map(({ queue }) => queue),
-            commit,
-          )
-        : commit());
+      const queues = this.#jobs.map(({ queue }) => queue);
+      await (queues.length > 0 ? withQueues(queues, commit) : commit());
       committed = true;
     } finally {
       for (const delivery of open) delivery.transaction = committed ? 'committed' : undefined;

@@ -44,6 +44,18 @@ test("a job's attempts and backoff replace the queue's, and a send's replace bot
   assert(Date.parse(dueAt) > Date.now() + 3_000_000);
 });
 
+test('jobs with a limit of their own are not prefetched', async (t) => {
+  const proxy = await startProxy(t);
+  const queue = newQueue(connect(t, { urls: proxy.url }));
+  await queue.create();
+  const job = queue.job('job', () => {});
+  const handles = await Promise.all(range(10).map((n) => job.send(n, { maxAttempts: 1 })));
+  work(queue);
+  for (const handle of handles) await handle.result();
+  const receives = proxy.requests.filter(({ path }) => path.endsWith('/receive'));
+  assert.deepEqual(new Set(receives.map(({ body }) => JSON.parse(body).maxMessages)), new Set([1]));
+});
+
 test('retryOn and giveUpOn choose the errors that are retried', async (t) => {
   class Declined extends RangeError {}
   const errors = { range: new RangeError(), declined: new Declined(), other: new Error(), later: new RetryAfter(0) };

@@ -64,6 +64,13 @@ for (const kind of ['lane', 'standard']) {
   });
 }
 
+test("a test can replace a queue's send to catch its jobs", async (t) => {
+  const queue = connect(t).messageQueue('mocked');
+  const job = queue.job('job', () => {}, { maxAttempts: 2 });
+  t.mock.method(queue, 'send', async () => ({ id: 'message', jobId: 'job', duplicate: false }));
+  assert.equal((await job.send()).id, 'job');
+});
+
 test('no response is rejected for a new field', async (t) => {
   const addField = (key, value) =>
     value?.constructor === Object && key !== 'attributes' ? { laterField: { any: [1] }, ...value } : value;

@@ -1,7 +1,7 @@
 /** The jobs that are declared for one message queue, and its creation when it is missing. */
 
 import { command } from '../command/registry.js';
-import { AuthError, LanewayError, NotFoundError, invalid } from '../errors.js';
+import { AuthError, LanewayError, invalid } from '../errors.js';
 import { hasNamedJobs } from '../features.js';
 import type { Context } from '../queue.js';
 import { remember } from '../remember.js';
@@ -135,5 +135,5 @@ export function isForbidden(error: unknown): boolean {
 
 /** @internal */
 export function isMissingQueue(error: unknown): boolean {
-  return error instanceof NotFoundError && error.code === 'queue_not_found';
+  return error instanceof LanewayError && error.code === 'queue_not_found';
 }
