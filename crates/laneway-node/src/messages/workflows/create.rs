@@ -4,23 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use laneway_core::ids::CatalogVersion;
-use laneway_core::internal::jobs::{Due, Flag};
+use laneway_core::internal::controls::{Due, Flag};
+use laneway_core::internal::jobs::{JobId, JobOptions, MEMBER_RECORD_BYTES};
 use laneway_core::internal::workflows::{
-    JobId, MEMBER_RECORD_BYTES, NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When,
-    WorkflowCommand, WorkflowId, WorkflowReply,
+    NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When, WorkflowCommand, WorkflowId, WorkflowReply,
 };
 use laneway_core::messages::{MessageReply, Rejection};
 
 use super::change::ChangeWorkflow;
-use super::errors::{done_but_unread, failed, refused, step_not_found};
-use super::read::{Response, WorkflowStatus, step_index};
+use super::read::{WorkflowStatus, step_index};
 use crate::api::RequestError;
 use crate::messages::idempotency::hash128;
-use crate::messages::jobs::job::Job;
+use crate::messages::jobs::errors::{done_but_unread, failed, refused, step_not_found};
+use crate::messages::jobs::records::Response;
+use crate::messages::jobs::request::JobRequest;
 use crate::messages::payloads::write_block;
 use crate::messages::routed::envelope;
+use crate::messages::send::Outgoing;
 use crate::messages::validate::{self, BATCH_BYTES_MAX, ID_CHARS_MAX, KEEP_SECONDS};
-use crate::messages::{Error, ErrorCode, Messages, NewMessage, Queue, QueueRef, Receipt, SettleError};
+use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError};
 use crate::routing::unexpected;
 
 const DAY_SECONDS: u32 = 86_400;
@@ -52,8 +54,7 @@ pub struct StepRequest {
 pub struct StepJob {
     pub key: Option<String>,
     pub queue: QueueRef,
-    pub message: NewMessage,
-    pub job: Job,
+    pub outgoing: Outgoing,
 }
 
 /// A job of a request, with its place there.
@@ -109,12 +110,16 @@ impl Messages {
             for (at, step) in (0..).zip(&new.steps) {
                 jobs.extend(place(at, &step.name, &step.jobs));
             }
-            let create = |jobs| {
-                WorkflowCommand::Create(Box::new(NewWorkflow {
+            let create = |jobs, options| {
+                let new = Box::new(NewWorkflow {
                     id,
                     plan: plan.clone(),
                     jobs,
-                }))
+                });
+                match options {
+                    Some(options) => WorkflowCommand::CreateDetailed(new, options),
+                    None => WorkflowCommand::Create(new),
+                }
             };
             let duplicate = match self
                 .store_jobs(project, plan.stored_bytes(), &jobs, &create)
@@ -156,7 +161,10 @@ impl Messages {
             if let Some(keyless) = jobs.iter().find(|placed| placed.job.key.is_none()) {
                 return Err(keyless.naming(&Error::invalid("key is required, so that a retry adds nothing")));
             }
-            let add = |jobs| WorkflowCommand::Add(id, receipt, jobs);
+            let add = |jobs, options| match options {
+                Some(options) => WorkflowCommand::AddDetailed(id, receipt, jobs, options),
+                None => WorkflowCommand::Add(id, receipt, jobs),
+            };
             match self.store_jobs(project, 0, &jobs, &add).await? {
                 WorkflowReply::Added(added) => {
                     let stored = added.iter().filter(|(_, duplicate)| !duplicate).count();
@@ -176,20 +184,32 @@ impl Messages {
         project: &str,
         plan_bytes: u64,
         jobs: &[Placed<'_>],
-        command: &(dyn Fn(NewJobs) -> WorkflowCommand + Sync),
+        command: &(dyn Fn(NewJobs, Option<Vec<JobOptions>>) -> WorkflowCommand + Sync),
     ) -> Result<WorkflowReply, RequestError> {
         check_size(jobs).map_err(failed)?;
         self.router.check_gateway_disk()?;
+        let asked = jobs
+            .iter()
+            .map(|placed| placed.job.outgoing.job)
+            .find(JobRequest::is_set);
+        self.require_job_fields(asked.unwrap_or_default()).await?;
+        let has_details = asked.is_some() || self.has_details();
         for _ in 0..VALIDATIONS_MAX {
             let Some(queues) = self.queues_of(jobs).await? else {
                 continue;
             };
-            let (new, blob) = self.frames(jobs, &queues)?;
+            let (new, mut blob) = self.frames(jobs, &queues)?;
+            let options = jobs.iter().zip(&queues).map(|(placed, queue)| {
+                Ok::<_, RequestError>(self.describe(queue, &placed.job.outgoing)?.write(&mut blob))
+            });
+            let options = has_details
+                .then(|| options.collect::<Result<Vec<_>, _>>())
+                .transpose()?;
             let bytes = plan_bytes + MEMBER_RECORD_BYTES * jobs.len() as u64 + blob.len() as u64;
             let _reserved = self.quotas.admit_definition(project, bytes).await?;
             let change = ChangeWorkflow {
                 version: new.version,
-                command: command(new),
+                command: command(new, options),
                 blob: blob.into(),
             };
             match self.change_workflow(change).await? {
@@ -214,7 +234,10 @@ impl Messages {
         }
         let mut enabled = Vec::new();
         for (placed, queue) in jobs.iter().zip(&queues) {
-            if placed.job.job.priority > 0 && !queue.has(Flag::Priorities) && !enabled.contains(&queue.id) {
+            if placed.job.outgoing.controls.priority > 0
+                && !queue.has(Flag::Priorities)
+                && !enabled.contains(&queue.id)
+            {
                 enabled.push(queue.id);
                 self.enable_priorities(queue.queue_id()).await;
             }
@@ -237,13 +260,8 @@ impl Messages {
         Ok(queue)
     }
 
-    fn check_member(
-        &self,
-        queue: &Queue,
-        StepJob {
-            key, message, job, ..
-        }: &StepJob,
-    ) -> Result<(), Error> {
+    fn check_member(&self, queue: &Queue, StepJob { key, outgoing, .. }: &StepJob) -> Result<(), Error> {
+        let (message, controls) = (&outgoing.message, &outgoing.controls);
         if queue.is_fifo() || queue.single_slot {
             return Err(Error::invalid(format!(
                 "a workflow needs a standard queue, and {:?} is not one",
@@ -253,10 +271,11 @@ impl Messages {
         for (field, is_given) in [
             ("groupId", message.group_id.is_some() || message.tenant.is_some()),
             ("dedupId", message.dedup_id.is_some()),
-            ("uniqueKey", job.unique.is_some()),
-            ("ttl", job.ttl_ms.is_some() || message.ttl_ms.is_some()),
-            ("keep", job.keep_seconds.is_some()),
-            ("deliverAt", matches!(job.due, Some(Due::At(_)))),
+            ("uniqueKey", controls.unique.is_some()),
+            ("ttl", controls.ttl_ms.is_some() || message.ttl_ms.is_some()),
+            ("keep", outgoing.keep_seconds.is_some()),
+            ("jobId", outgoing.job.chosen_id.is_some()),
+            ("deliverAt", matches!(controls.due, Some(Due::At(_)))),
         ] {
             if is_given {
                 return Err(Error::invalid(format!(
@@ -265,28 +284,27 @@ impl Messages {
             }
         }
         validate::text("key", key.as_deref(), ID_CHARS_MAX)?;
-        self.check_job(queue, message, job)
+        self.check_outgoing(queue, outgoing)
     }
 
     fn frames(&self, jobs: &[Placed<'_>], queues: &[Arc<Queue>]) -> Result<(NewJobs, Vec<u8>), RequestError> {
         let (mut new, mut blob) = (Vec::with_capacity(jobs.len()), Vec::new());
         for (placed, queue) in jobs.iter().zip(queues) {
-            let StepJob {
-                key, message, job, ..
-            } = placed.job;
+            let StepJob { key, outgoing, .. } = placed.job;
+            let (message, controls) = (&outgoing.message, &outgoing.controls);
             let sealed = self
                 .keyring
                 .seal_body(&queue.name, &message.body, queue.is_encrypted());
             let sealed = sealed.map_err(|error| placed.naming(&error.into()))?;
-            let mut envelope = envelope(message, job, false, true);
+            let mut envelope = envelope(message, controls, false, true);
             envelope.id_seed = rand::random();
             new.push(NewJob {
                 step: placed.step,
                 key: key.as_ref().map(hash128),
                 queue: queue.queue_id(),
                 seed: envelope.id_seed,
-                priority: job.priority,
-                delay_seconds: match job.due {
+                priority: controls.priority,
+                delay_seconds: match controls.due {
                     Some(Due::AfterSeconds(seconds)) => Some(seconds),
                     _ => message.delay_seconds,
                 },
@@ -311,7 +329,7 @@ fn check_size(jobs: &[Placed<'_>]) -> Result<(), Error> {
             jobs.len()
         )));
     }
-    let messages = jobs.iter().map(|placed| &placed.job.message);
+    let messages = jobs.iter().map(|placed| &placed.job.outgoing.message);
     let bytes: usize = messages
         .map(|it| validate::message_bytes(&it.body, &it.attributes))
         .sum();
