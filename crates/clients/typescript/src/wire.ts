@@ -65,6 +65,8 @@ export interface components {
       state: components['schemas']['ArchiveState'];
       waitingFor?: string | null;
     };
+    /** @enum {string} */
+    AttemptOutcome: 'running' | 'succeeded' | 'failed' | 'leaseExpired' | 'interrupted';
     AttentionReason: 'webhookFailing' | 'stuck' | 'deadLetters' | 'oldMessage' | 'paused' | 'unknown';
     AuditEvent: {
       action: string;
@@ -510,6 +512,8 @@ export interface components {
       dedupId?: string | null;
       error?: string | null;
       expiresAt?: string | null;
+      jobId?: string | null;
+      jobName?: string | null;
       kind: string;
       lane?: string | null;
       messageId: string;
@@ -523,6 +527,7 @@ export interface components {
       state: string;
       uniqueKey?: string | null;
       waitingFor?: components['schemas']['WaitingFor'] | null;
+      waitsForStep?: boolean;
     };
     FullNode: {
       kinds: components['schemas']['StoredKind'][];
@@ -626,8 +631,8 @@ export interface components {
       head: components['schemas']['StuckLane'];
     };
     HealthResponse: {
-      featureLevel?: number;
       engine: string;
+      featureLevel?: number | null;
       status: string;
       version: string;
     };
@@ -662,18 +667,29 @@ export interface components {
       token: string;
     };
     Job: {
+      arguments?: string | null;
+      argumentsTruncated?: boolean;
       attempts: number;
+      dueAt?: string | null;
+      duration?: number | null;
       endedAt?: string | null;
       error?: string | null;
+      hasDeadLetter?: boolean;
       id: string;
+      maxAttempts?: number | null;
       messageId: string;
+      name?: string | null;
       progress?: unknown;
       queue: string;
       reason?: components['schemas']['JobFailure'] | null;
       result?: unknown;
       sentAt: string;
+      startedAt?: string | null;
       state: components['schemas']['JobState'];
       step?: string | null;
+      timeline?: components['schemas']['JobAttempt'][];
+      waitingFor?: components['schemas']['JobWait'] | null;
+      worker?: string | null;
       workflow?: string | null;
     };
     JobAck: {
@@ -683,6 +699,14 @@ export interface components {
     JobAckRequest: {
       receipts: (string | components['schemas']['JobAck'])[];
     };
+    JobAttempt: {
+      attempt: number;
+      endedAt?: string | null;
+      error?: string | null;
+      outcome: components['schemas']['AttemptOutcome'];
+      startedAt: string;
+      worker?: string | null;
+    };
     JobCounts: {
       expired: number;
       priorities: components['schemas']['PriorityCounts'][];
@@ -690,13 +714,30 @@ export interface components {
       throttledBy: components['schemas']['WaitingFor'][];
     };
     /** @enum {string} */
-    JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted';
+    JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted' | 'exhausted';
+    JobNameStats: {
+      cancelled: number;
+      failed: number;
+      name: string;
+      running?: components['schemas']['Percentiles'] | null;
+      skipped: number;
+      succeeded: number;
+      waiting?: components['schemas']['Percentiles'] | null;
+    };
+    JobNames: {
+      missingNodes: number[];
+      names: components['schemas']['JobNameStats'][];
+      windowSeconds: number;
+    };
     JobPage: {
       jobs: components['schemas']['Job'][];
+      missingPartitions?: string[];
       nextCursor?: string | null;
     };
     /** @enum {string} */
     JobState: 'waiting' | 'ready' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped';
+    /** @enum {string} */
+    JobWait: 'time' | 'retry' | 'step' | 'uniqueKey';
     KeyDetails: {
       createdAt: string;
       id: string;
@@ -864,13 +905,13 @@ export interface components {
       totalBatchSize: number;
     };
     Letter: {
-      jobId?: string | null;
-      jobName?: string | null;
       attempts: number;
       error: string;
       failedAt: string;
       failures?: components['schemas']['Failure'][];
       id: string;
+      jobId?: string | null;
+      jobName?: string | null;
       messageId: string;
       orderingKey?: string | null;
       origin: string;
@@ -1194,6 +1235,11 @@ export interface components {
       state: components['schemas']['MessageState'];
       uniqueKey?: string | null;
       waitingFor?: components['schemas']['WaitingFor'] | null;
+      waitsForStep?: boolean;
+    };
+    Percentiles: {
+      median: number;
+      p95: number;
     };
     PlacementMove: {
       add: number[];
@@ -1644,9 +1690,9 @@ export interface components {
       messages: components['schemas']['ReceivedMessage'][];
     };
     ReceivedJob: {
-      maxAttempts?: number | null;
       hasBackoff?: boolean;
       id: string;
+      maxAttempts?: number | null;
       progress?: unknown;
       step?: string | null;
       workflow?: string | null;
@@ -1822,14 +1868,14 @@ export interface components {
       updatedAt: string;
     };
     ScheduleMessage: {
-      keep?: number | null;
-      maxAttempts?: number | null;
-      backoff?: components['schemas']['RetryPolicy'] | null;
       attributes?: {
         [key: string]: string;
       };
+      backoff?: components['schemas']['RetryPolicy'] | null;
       body: string;
       groupId?: string | null;
+      keep?: number | null;
+      maxAttempts?: number | null;
       priority?: number | null;
       ttl?: number | null;
       uniqueKey?: string | null;
@@ -1840,8 +1886,8 @@ export interface components {
       schedules: components['schemas']['Schedule'][];
     };
     ScheduleRun: {
-      jobId?: string | null;
       duplicate?: boolean;
+      jobId?: string | null;
       messageId: string;
     };
     ScheduleSpec: {
@@ -1884,18 +1930,18 @@ export interface components {
       seq: number;
     };
     SendMessage: {
-      jobId?: string | null;
-      maxAttempts?: number | null;
-      backoff?: components['schemas']['RetryPolicy'] | null;
       attributes?: {
         [key: string]: string;
       };
+      backoff?: components['schemas']['RetryPolicy'] | null;
       body: string;
       dedupId?: string | null;
       delay?: number | null;
       deliverAt?: string | null;
       groupId?: string | null;
+      jobId?: string | null;
       keep?: number | null;
+      maxAttempts?: number | null;
       onDuplicate?: components['schemas']['OnDuplicate'] | null;
       priority?: number | null;
       ttl?: number | null;
@@ -2666,14 +2712,14 @@ export interface components {
       timeout: number;
     };
     WorkflowJob: {
-      maxAttempts?: number | null;
-      backoff?: components['schemas']['RetryPolicy'] | null;
       attributes?: {
         [key: string]: string;
       };
+      backoff?: components['schemas']['RetryPolicy'] | null;
       body: string;
       delay?: number | null;
       key?: string | null;
+      maxAttempts?: number | null;
       priority?: number | null;
       queue: string;
     };
@@ -2695,6 +2741,7 @@ export interface components {
       after: string[];
       counts?: components['schemas']['StepCounts'] | null;
       name: string;
+      queuesWithoutWorker?: string[];
       state: components['schemas']['StepState'];
       when: components['schemas']['When'];
     };
@@ -3679,11 +3726,26 @@ export interface components {
         };
         response: components['schemas']['DeletedRecords'];
       };
-      /** Get a job, or wait for its end */
+      /** List jobs, newest first, without their values */
       'GET /v1/jobs': {
- query: {queue?: string; name?: string; state?: string; since?: string; limit?: number; cursor?: string};
- response: components['schemas']['JobPage'];
- };
+        query: {
+          queue?: string;
+          name?: string;
+          state?: string;
+          since?: string;
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['JobPage'];
+      };
+      /** Delete a finished job that is in no workflow */
+      'DELETE /v1/jobs/{id}': {
+        path: {
+          id: string;
+        };
+        response: undefined;
+      };
+      /** Get a job, or wait for its end */
       'GET /v1/jobs/{id}': {
         path: {
           id: string;
@@ -3983,6 +4045,13 @@ export interface components {
         };
         body: components['schemas']['DeadLetterRequest'];
         response: components['schemas']['SettleResponse'];
+      };
+      /** Get the counts and times of the last hour's jobs, by name */
+      'GET /v1/queues/{id}/job-names': {
+        path: {
+          id: string;
+        };
+        response: components['schemas']['JobNames'];
       };
       /** List messages without receiving them */
       'GET /v1/queues/{id}/messages': {
@@ -4345,6 +4414,7 @@ export interface components {
         };
         query: {
           waitTime?: number;
+          workers?: boolean;
         };
         response: components['schemas']['Workflow'];
       };
@@ -4395,6 +4465,7 @@ export type Analytics = components['schemas']['Analytics'];
 export type ApiKey = components['schemas']['ApiKey'];
 export type ArchiveState = components['schemas']['ArchiveState'];
 export type ArchiveStatus = components['schemas']['ArchiveStatus'];
+export type AttemptOutcome = components['schemas']['AttemptOutcome'];
 export type AttentionReason = components['schemas']['AttentionReason'];
 export type AuditEvent = components['schemas']['AuditEvent'];
 export type AuditList = components['schemas']['AuditList'];
@@ -4486,10 +4557,14 @@ export type IssuedKey = components['schemas']['IssuedKey'];
 export type Job = components['schemas']['Job'];
 export type JobAck = components['schemas']['JobAck'];
 export type JobAckRequest = components['schemas']['JobAckRequest'];
+export type JobAttempt = components['schemas']['JobAttempt'];
 export type JobCounts = components['schemas']['JobCounts'];
 export type JobFailure = components['schemas']['JobFailure'];
+export type JobNameStats = components['schemas']['JobNameStats'];
+export type JobNames = components['schemas']['JobNames'];
 export type JobPage = components['schemas']['JobPage'];
 export type JobState = components['schemas']['JobState'];
+export type JobWait = components['schemas']['JobWait'];
 export type KeyDetails = components['schemas']['KeyDetails'];
 export type KeyLimits = components['schemas']['KeyLimits'];
 export type KeyList = components['schemas']['KeyList'];
@@ -4555,6 +4630,7 @@ export type ParkedGroups = components['schemas']['ParkedGroups'];
 export type PartitionSplit = components['schemas']['PartitionSplit'];
 export type PeekPage = components['schemas']['PeekPage'];
 export type PeekedMessage = components['schemas']['PeekedMessage'];
+export type Percentiles = components['schemas']['Percentiles'];
 export type PlacementMove = components['schemas']['PlacementMove'];
 export type PlacementNode = components['schemas']['PlacementNode'];
 export type PlacementPartition = components['schemas']['PlacementPartition'];
