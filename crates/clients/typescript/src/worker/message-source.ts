@@ -60,8 +60,6 @@ export class MessageSource implements Source<string> {
   readonly delaysRetries = true;
   readonly #transport: Transport;
   readonly #identity: Record<string, string>;
-  /** Whether a job with a limit of its own has come. A crash would cost such jobs an attempt if they were prefetched. */
-  #hasLimitedJobs = false;
   /** The queue's limit, which is infinite without a dead-letter queue, or nothing if it cannot be read. */
   readonly #attemptLimit = remember(() =>
     this.#transport.request('GET /v1/queues/{id}', { parameter: this.queue }).then(
@@ -100,8 +98,6 @@ export class MessageSource implements Source<string> {
       signal,
     });
     const deliveries = body.messages.map((message) => this.#delivery(message));
-    this.#hasLimitedJobs ||= deliveries.some(({ job }) => job?.maxAttempts);
-    if (body.hints && this.#hasLimitedJobs) body.hints.mayPrefetch = false;
     return {
       deliveries,
       bytes: text.length,
