@@ -54,6 +54,12 @@ def client(url):
 
 
 @pytest.fixture
+def short_polls(monkeypatch):
+    """A worker that stops waits for its long poll."""
+    monkeypatch.setattr("laneway._worker._POLL_SECONDS", 0)
+
+
+@pytest.fixture
 def name():
     return uuid.uuid4().hex
 

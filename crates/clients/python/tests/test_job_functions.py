@@ -118,8 +118,6 @@ def test_declaring_checking_and_testing_need_no_broker(proxy, proxied):
         with pytest.raises(TypeError, match="invalid arguments for the job 'album'"):
             album.send(**arguments)
 
-    async def coroutine(job): ...
-
     for function, options, text in [
         (lambda: None, {}, "first parameter"),
         (lambda job, *urls: None, {}, "by name"),
@@ -127,7 +125,10 @@ def test_declaring_checking_and_testing_need_no_broker(proxy, proxied):
         (lambda job: None, {"name": "album"}, "already has"),
         (lambda job: None, {"max_attempts": 0}, "at least 1"),
         (lambda job: None, {"retries": 3}, "unexpected"),
-        (coroutine, {}, "AsyncClient"),
+        (lambda job: None, {"backoff": -1}, "backoff must be"),
+        (lambda job: None, {"backoff": "soon"}, "backoff must be"),
+        (lambda job: None, {"retry_on": [OSError]}, "retry_on must be"),
+        (lambda job: None, {"give_up_on": "KeyError"}, "give_up_on must be"),
     ]:
         with pytest.raises((TypeError, ValueError), match=text):
             queue.job(**options)(function)
@@ -271,7 +272,8 @@ def test_a_schedule(client, queue):
     with working(queue):
         wait_until(lambda: runs)
     client.schedule(f"{queue.name}.tick").delete()
-    assert runs[0] == (None, 7)
+    id, argument = runs[0]
+    assert (argument, client.job(id).result(WAIT)) == (7, 7)
 
 
 def test_a_workflow_that_adds_pages_and_retries_that(client, queue):

@@ -26,16 +26,16 @@ DONE = "--- end of block"
 
 
 class Reader:
-    def __init__(self, folder, url, stack):
+    def __init__(self, folder, url, stack, python=sys.executable, **variables):
         self.folder, self.stack, self.running, self.seen = folder, stack, {}, 0
         self.log = folder / "output.log"
         programs = folder / "bin"
         programs.mkdir()
         binary = shutil.which(os.environ.get("LANEWAY_BINARY") or "laneway")
         (programs / "laneway").symlink_to(Path(binary).resolve())
-        path = os.pathsep.join([str(programs), str(Path(sys.executable).parent), os.environ["PATH"]])
+        path = os.pathsep.join([str(programs), str(Path(python).parent), os.environ["PATH"]])
         settings = {"PATH": path, "LANEWAY_URL": url, "PYTHONUNBUFFERED": "1", "no_proxy": "*"}
-        self.environment = {**os.environ, **settings}
+        self.environment = {**os.environ, **settings, **variables}
         self.shell = self.start("exec bash -e")
 
     def start(self, command):
@@ -57,8 +57,15 @@ class Reader:
     def printed(self):
         return self.log.read_bytes()[self.seen :].decode(errors="replace")
 
+    def follow(self, text):
+        blocks = BLOCK.findall(text)
+        assert {language for _, language, _ in blocks} == {"python", "sh", "text"}
+        for skipped, language, body in blocks:
+            if not skipped:
+                getattr(self, language)(body)
+
     def python(self, code):
-        if name := re.match(r"# (\w+\.py)", code):
+        if name := re.match(r"# ([\w/]+\.py)", code):
             with (self.folder / name[1]).open("a") as file:
                 file.write(code)
 
@@ -97,11 +104,7 @@ def reader(tmp_path, laneway_url):
 def test_the_page_does_what_it_shows(page, reader):
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
-    blocks = BLOCK.findall((ROOT / "docs" / page).read_text().replace("8000", str(port)))
-    assert {language for _, language, _ in blocks} == {"python", "sh", "text"}
-    for skipped, language, body in blocks:
-        if not skipped:
-            getattr(reader, language)(body)
+    reader.follow((ROOT / "docs" / page).read_text().replace("8000", str(port)))
 
 
 def readme_programs():

@@ -12,7 +12,9 @@ import pytest
 from conftest import WAIT, Queue
 from opentelemetry import trace
 from postgres import postgres
+from test_job_functions import working
 
+import laneway
 from laneway import outbox_insert
 
 MANUAL = Path(__file__).parents[4] / "docs/outbox.md"
@@ -65,6 +67,33 @@ def test_committed_rows_arrive_in_order_with_their_options(port, client, name, k
     assert dict(messages[0].attributes) == options.get("attributes", {})
 
 
+def test_a_call_has_a_handle_and_one_id_in_every_attempt(port, client, name, short_polls):
+    queue, purchases = client.message_queue(name), client.lane_queue(f"{name}-purchases")
+    queue.create(dead_letter_queue=f"{name}-dead", max_receives=1)
+
+    @queue.job(max_attempts=2, backoff=0)
+    def checkout(job, total: int) -> str:
+        purchases.send(total, dedup_id=job.id)
+        if job.attempt == 1:
+            raise OSError
+        return job.id
+
+    with working(queue), psycopg.connect(f"postgres://postgres@127.0.0.1:{port}/postgres") as connection:
+        connection.execute(*(row := outbox_insert(checkout.call(7))))
+        with pytest.raises(TimeoutError, match="has not left the outbox"):
+            row.handle.result(0.1)
+        connection.commit()
+        assert row.handle.result(WAIT) == row.handle.id
+    assert purchases.info()["totals"]["total"] == 1
+    assert outbox_insert(checkout.options(unique_key="k").call(7)).handle is None
+
+
+def test_djangos_migration_makes_the_relays_table():
+    source = Path(laneway.__file__).parent / "django/migrations/0001_outbox.py"
+    schema = subprocess.check_output([LANEWAY, "outbox", "schema"], text=True)
+    assert re.sub(r" *--.*\n", "", schema) in source.read_text()
+
+
 def test_the_row_has_the_trace_context_and_the_dedup_id():
     context = trace.SpanContext(1, 2, is_remote=False, trace_flags=trace.TraceFlags(1))
     parent = f'"traceparent":"00-{1:032x}-{2:016x}-01"'
@@ -76,7 +105,7 @@ def test_the_row_has_the_trace_context_and_the_dedup_id():
 
 def test_a_call_is_not_taken_for_a_payload(client):
     receipt = client.message_queue("q").job(name="receipt")(lambda job: None)
-    with pytest.raises(TypeError, match="'job': 'receipt'"):
+    with pytest.raises(TypeError, match="pass its call alone"):
         outbox_insert("q", receipt.call())
 
 

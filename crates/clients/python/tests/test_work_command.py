@@ -137,11 +137,14 @@ def test_it_serves_several_queues_and_logs_one_line_for_each_job(shop, mode):
         assert error_of(bad).startswith("ValueError: a")
         assert bad.status()["progress"] == "last"
         wait_until(lambda: shop.lines(unknown))
-    ((succeeded,), (failed,)) = shop.lines(good), shop.lines(bad)
+    ((succeeded,), (reported, failed)) = shop.lines(good), shop.lines(bad)
     assert f"INFO succeeded queue={shop.name} job=pid id={good.id} attempt=1 seconds=" in succeeded
     assert "dead-lettered" in failed and r'error="ValueError: a\nforged \u001b[31m"' in failed
     assert r'job="x\ny"' in shop.lines(unknown)[0]
-    assert all(line[:4].isdigit() for line in shop.log.read_text().splitlines())
+    assert f"ERROR the job 'fail' of '{shop.name}' failed for the last time" in reported
+    log = shop.log.read_text()
+    assert "in fail\n      raise ValueError(text)" in log and "\x1b" not in log
+    assert all(line[:4].isdigit() or line.startswith("  ") for line in log.splitlines())
 
 
 @each_mode
@@ -223,6 +226,7 @@ def test_an_error_in_a_handlers_own_thread_is_in_the_log(shop, mode):
         (["broken"], "No module named 'absent'"),
         (["unchecked"], "cannot check 'a' of the job 'f'"),
         (["blocking", "--queue", "other"], "no jobs for the queue 'other'"),
+        (["blocking", "--max-jobs-per-process", "1"], "need --processes"),
         (["blocking", "--processes", "0"], "must be an integer from 1"),
     ],
 )

@@ -27,7 +27,9 @@ from ._jobs import KeyLimits, Limits, Rate
 from ._kv import AsyncKv, Entry, Written
 from ._locks import AsyncLock, AsyncPermit
 from ._message import FailedMessage, Message, Sent
+from ._middleware import Outgoing
 from ._outbox import outbox_insert
+from ._retries import Backoff
 from ._schedules import AsyncSchedule
 from ._sync import Client, LaneQueue, MessageQueue, Transaction, Worker
 from ._sync_jobs import Job, JobFunction, JobHandle, Workflow, WorkflowHandle
@@ -57,6 +59,7 @@ __all__ = [
     "AsyncWorkflow",
     "AsyncWorkflowHandle",
     "AuthError",
+    "Backoff",
     "Client",
     "ConditionError",
     "DeadLetter",
@@ -81,6 +84,7 @@ __all__ = [
     "MessageQueue",
     "NotFoundError",
     "OutcomeUnknownError",
+    "Outgoing",
     "Permit",
     "Postpone",
     "Rate",

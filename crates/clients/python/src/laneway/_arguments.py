@@ -104,16 +104,16 @@ def _encode_value(what: str, value: object, bytes_max: int) -> bytes:
 class Signature:
     """The parameters of a job's function after the first, which gets the `Job`."""
 
-    def __init__(self, name: str, function: Callable[..., object]) -> None:
+    def __init__(self, name: str, function: Callable[..., object], takes_job: bool = True) -> None:
         self._name, self._function = name, function
         # The parameters, and `return`, whose change was logged.
         self._reported: set[str] = set()
         signature = inspect.signature(function)
         parameters = list(signature.parameters.values())
-        if not parameters or parameters[0].kind > Parameter.POSITIONAL_OR_KEYWORD:
+        if takes_job and (not parameters or parameters[0].kind > Parameter.POSITIONAL_OR_KEYWORD):
             raise TypeError(f"the job {name!r} needs a first parameter for its Job")
-        self._first = parameters[0].name
-        self._parameters = {each.name: each for each in parameters[1:]}
+        self._first = parameters.pop(0).name if takes_job else ""
+        self._parameters = {each.name: each for each in parameters}
         for each in self._parameters.values():
             if each.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
                 raise TypeError(f"the job {name!r} gets its arguments by name, which {each.name!r} forbids")
@@ -168,7 +168,9 @@ class Signature:
                     self._report_once(parameter, change)
         except (TypeError, ValueError) as error:
             lacks_job = self._first in kwargs or len(args) > len(self._parameters)
-            hint = f" (its first parameter, {self._first!r}, gets the Job)" if lacks_job else ""
+            hint = (
+                f" (its first parameter, {self._first!r}, gets the Job)" if lacks_job and self._first else ""
+            )
             raise TypeError(f"invalid arguments for the job {self._name!r}: {error}{hint}") from None
         return values
 

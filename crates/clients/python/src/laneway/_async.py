@@ -5,20 +5,22 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypedDict, TypeVar, cast, overload
 
-from . import _dead_letters, _durations, _jobs, _json, _lookup, _tracing
-from ._dispatcher import StartHandler
+from . import _dead_letters, _durations, _handlers, _jobs, _json, _lookup, _middleware, _tracing, _workflows
+from ._dispatcher import StartHandler, check_handler
 from ._errors import LanewayError, NotFoundError
-from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions
+from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
 from ._job_worker import JobRunner
 from ._jobs import Limits, Rate
 from ._kv import AsyncKv
+from ._levels import JobSupport
 from ._locks import AsyncLock
 from ._message import FailedMessage, Sent
+from ._middleware import Middleware
 from ._producer import Buffer, LaneProducer, MessageProducer, Producer
 from ._request import Request
 from ._schedules import AsyncSchedule
@@ -38,7 +40,7 @@ from ._topics import AsyncTopic
 from ._transaction import AsyncTransaction
 from ._transport import Settings, Transport, escape
 from ._worker import AsyncHandler, AsyncWorker, WorkerOptions, start_as_task
-from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, WorkflowOptions
+from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, JobState, WorkflowOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -47,6 +49,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Any])
+M = TypeVar("M", bound=Middleware)
 
 Start = Literal["oldest", "new"]
 
@@ -54,7 +58,7 @@ Start = Literal["oldest", "new"]
 _RETENTION_MAX = 14 * 24 * 3600
 # For a queue that a job creates. The attempts span about eight minutes.
 _JOB_RETRY: wire.RetryPolicy = {"delay": 1, "backoff": "exponential", "maxDelay": 3600}
-_JOB_ATTEMPTS = 10
+JOB_ATTEMPTS = 10
 
 
 class LaneQueueSettings(TypedDict, total=False):
@@ -103,6 +107,8 @@ class AsyncClient:
     is the seconds that one request may take, and `delivery_timeout` how long an operation is retried.
     """
 
+    _is_async = True
+
     def __init__(
         self,
         urls: str | Sequence[str] | None = None,
@@ -113,6 +119,7 @@ class AsyncClient:
         delivery_timeout: float | timedelta = 60,
     ) -> None:
         self._set_up(Settings(urls, token, ca_file, timeout, delivery_timeout))
+        self._transport.is_in_caller = True
 
     @classmethod
     def _of(cls, settings: Settings) -> AsyncClient:
@@ -121,12 +128,27 @@ class AsyncClient:
         return client
 
     def _set_up(self, settings: Settings) -> None:
-        self._transport = Transport(settings)
+        self._settings, self._transport = settings, Transport(settings)
         self._buffer = Buffer()
         self._producers: dict[tuple[type[Producer], str], Producer] = {}
         self._workers: set[AsyncWorker] = set()
         # By queue and name.
         self._jobs: dict[str, dict[str, Declared[...]]] = {}
+        # The queue and name of each job that another service runs.
+        self._foreign_jobs: set[tuple[str, str]] = set()
+        self._middleware: list[Middleware] = []
+        # The queues that a transaction has found to exist.
+        self._job_queues: set[str] = set()
+        self._job_supports: dict[str, JobSupport] = {}
+
+    def use(self, middleware: M) -> M:
+        """Calls `middleware(item, call_next)` around each handler and send. The first one is outermost.
+
+        `item` is a `Job`, a `Message` or an `Outgoing`. It must await `call_next()`.
+        """
+        _middleware.check(middleware, self._is_async)
+        self._middleware.append(middleware)
+        return middleware
 
     def lane_queue(self, name: str) -> AsyncLaneQueue:
         return AsyncLaneQueue(self, name)
@@ -144,6 +166,21 @@ class AsyncClient:
     def job(self, id: str) -> AsyncJobHandle[Any]:
         """The job with this id. It makes no request."""
         return AsyncJobHandle(self._transport, id)
+
+    async def jobs(
+        self,
+        *,
+        queue: str | None = None,
+        name: str | None = None,
+        state: JobState | None = None,
+        since: datetime | timedelta | None = None,
+    ) -> AsyncIterator[wire.Job]:
+        """The `status` of each job that the broker keeps, newest first."""
+        cursor: str | None = ""
+        while cursor is not None:
+            jobs, cursor = await _workflows.list_page(self._transport, queue, name, state, since, cursor)
+            for job in jobs:
+                yield job
 
     def workflow(self, **options: Unpack[WorkflowOptions]) -> AsyncWorkflow:
         """A new workflow: add its steps, and then start it."""
@@ -185,7 +222,7 @@ class AsyncClient:
         return AsyncTimers(self._transport, queue)
 
     def transaction(self) -> AsyncTransaction:
-        return AsyncTransaction(self._transport)
+        return AsyncTransaction(self)
 
     async def call(
         self,
@@ -238,6 +275,18 @@ class AsyncClient:
             self._producers[kind, queue] = kind(self._transport, self._buffer, queue)
         return self._producers[kind, queue]
 
+    def _job_support(self, queue: str) -> JobSupport:
+        if Transport.stand_in:
+            # Each test may have another broker.
+            return JobSupport(self._transport, queue)
+        if queue not in self._job_supports:
+            self._job_supports[queue] = JobSupport(self._transport, queue)
+        return self._job_supports[queue]
+
+    def _start_handler(self, handler: AsyncHandler) -> StartHandler:
+        check_handler(handler)
+        return start_as_task(_middleware.around_async_handler(self._middleware, handler))
+
     def _worker(self, source: Source, start: StartHandler, options: WorkerOptions) -> AsyncWorker:
         return AsyncWorker(source, start, self._transport.settings.timeout, self._workers, **options)
 
@@ -250,11 +299,24 @@ class AsyncLaneQueue(BaseLaneQueue):
 
     async def send(self, data: object, **options: Unpack[LaneSendOptions]) -> Sent:
         """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
-        return await (await self.submit(data, **options))
+
+        async def send(attributes: Mapping[str, str] | None) -> Sent:
+            return await (await self._submit(data, options, attributes))
+
+        return await _middleware.send_async(self._client._middleware, self.name, data, None, send)
 
     async def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> asyncio.Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
+        return await _middleware.send_async(
+            self._client._middleware, self.name, data, None, lambda each: self._submit(data, options, each)
+        )
+
+    async def _submit(
+        self, data: object, options: LaneSendOptions, attributes: Mapping[str, str] | None
+    ) -> asyncio.Future[Sent]:
         item = push_item(self.name, data, options)
+        if attributes:
+            item["headers"] = dict(attributes)
         producer = self._client._producer(LaneProducer, self.name)
         return await producer.submit(_json.encode(item), item["partition"], _tracing.traceparent())
 
@@ -269,7 +331,15 @@ class AsyncLaneQueue(BaseLaneQueue):
     ) -> AsyncWorker:
         """A worker in the consumer group `group`. `start` applies only if that group is new."""
         source = LaneSource(self._transport, self.name, group, start)
-        return self._client._worker(source, start_as_task(handler), options)
+        return self._client._worker(source, self._client._start_handler(handler), options)
+
+    def handler(
+        self, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
+    ) -> Callable[[F], F]:
+        """Declares a handler for the worker command, whose flags these options replace."""
+        return _handlers.declare(
+            self._client, self.name, lambda via: LaneSource(via, self.name, group, start), options
+        )
 
     async def create(self, **settings: Unpack[LaneQueueSettings]) -> None:
         """Creates the queue, or changes the given settings of an existing one."""
@@ -342,11 +412,25 @@ class AsyncMessageQueue(BaseMessageQueue):
 
     async def send(self, data: object, **options: Unpack[MessageSendOptions]) -> Sent:
         """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
-        return await (await self.submit(data, **options))
+
+        async def send(attributes: Mapping[str, str] | None) -> Sent:
+            return await (await self._submit(message_item(data, {**options, "attributes": attributes})))
+
+        chain = self._client._middleware
+        sent = await _middleware.send_async(chain, self.name, data, options.get("attributes"), send)
+        await self._transport.run_test_jobs()
+        return sent
 
     async def submit(self, data: object, **options: Unpack[MessageSendOptions]) -> asyncio.Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
-        item = message_item(data, options)
+
+        async def submit(attributes: Mapping[str, str] | None) -> asyncio.Future[Sent]:
+            return await self._submit(message_item(data, {**options, "attributes": attributes}))
+
+        chain = self._client._middleware
+        return await _middleware.send_async(chain, self.name, data, options.get("attributes"), submit)
+
+    async def _submit(self, item: Mapping[str, Any]) -> asyncio.Future[Sent]:
         # Sends with one unique key stay in order, so that the last one replaces the others.
         lane = item.get("uniqueKey") or item.get("groupId")
         return await self._client._producer(MessageProducer, self.name).submit(_json.encode(item), lane, None)
@@ -376,7 +460,7 @@ class AsyncMessageQueue(BaseMessageQueue):
     def worker(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> AsyncWorker:
         """A worker that the caller runs and stops."""
         return self._client._worker(
-            MessageSource(self._transport, self.name), start_as_task(handler), options
+            MessageSource(self._transport, self.name), self._client._start_handler(handler), options
         )
 
     @overload
@@ -396,9 +480,31 @@ class AsyncMessageQueue(BaseMessageQueue):
         """
 
         def declare(function: Callable[..., Any]) -> AsyncJobFunction[..., Any]:
-            return AsyncJobFunction(self._client, self.name, function, options)._register(self._client._jobs)
+            return AsyncJobFunction(self._client, self.name, function, options)._register()
 
         return declare if function is None else declare(function)
+
+    @overload
+    def declare(self, function: Callable[P, T], /) -> AsyncJobFunction[P, T]: ...
+
+    @overload
+    def declare(
+        self, name: str = ..., /, **options: Unpack[RetryOptions]
+    ) -> Callable[[Callable[P, T]], AsyncJobFunction[P, T]]: ...
+
+    def declare(self, name: Any = None, /, **options: Unpack[RetryOptions]) -> Any:
+        """Declares another service's job, by a stub without the `job` parameter. No worker serves it here."""
+        check_names(options, RetryOptions)
+
+        def declare(function: Callable[..., Any]) -> AsyncJobFunction[..., Any]:
+            named = cast(JobOptions, _json.given(**options, name=None if name is function else name))
+            return AsyncJobFunction(self._client, self.name, function, named, has_handler=False)._register()
+
+        return declare(name) if callable(name) else declare
+
+    def handler(self, **options: Unpack[WorkerOptions]) -> Callable[[F], F]:
+        """Declares a handler of plain messages for the worker command, whose flags these options replace."""
+        return _handlers.declare(self._client, self.name, lambda via: MessageSource(via, self.name), options)
 
     async def work_jobs(self, **options: Unpack[WorkerOptions]) -> None:
         """Runs this queue's jobs until SIGTERM or SIGINT."""
@@ -460,25 +566,25 @@ class AsyncMessageQueue(BaseMessageQueue):
 
         await _jobs.set_limits(self._transport, self.name, limits, write)
 
-    async def _create_for_jobs(self, retries: bool = True) -> bool:
+    async def _create_for_jobs(self, retries: bool = True) -> int | None:
         """Creates the queue with a backoff, an attempt limit and a dead-letter queue, unless it exists.
 
-        Returns false if it is known to have no dead-letter queue.
+        Returns its attempt limit: 0 if it has no dead-letter queue, and `None` if that is unknown.
         """
         try:
             info = await (self._transport.call if retries else self._transport.request)("GET", self._path)
-            return bool(info["redrive"])
+            return int(info["redrive"]["maxReceiveCount"]) if info["redrive"] else 0
         except LanewayError as error:
             # A key may be allowed to use a queue, and not to read its settings.
             if error.status == 403:
-                return True
+                return None
             if error.status != 404:
                 raise
         dead = f"{self.name}-dead"
         await self._client.message_queue(dead)._create_or_match(False, {"retention": _RETENTION_MAX})
-        redrive: wire.RedrivePolicy = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": _JOB_ATTEMPTS}
+        redrive: wire.RedrivePolicy = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": JOB_ATTEMPTS}
         await self._create_or_match(False, {"retry": _JOB_RETRY, "redrive": redrive})
-        return True
+        return JOB_ATTEMPTS
 
     async def _create_or_match(self, fifo: bool, settings: wire.QueueRequest) -> bool:
         """Returns false if a queue of this type exists with other settings."""

@@ -5,23 +5,40 @@ from __future__ import annotations
 import importlib
 from collections.abc import Sequence
 
+from . import _handlers
 from ._async import AsyncMessageQueue
-from ._job_functions import Declared
+from ._job_functions import Declared, with_handlers
 from ._sync import MessageQueue
+
+DJANGO_MODULES = "laneway.django._modules"
 
 
 class UsageError(Exception):
     """The command line or the modules cannot work. A `__cause__` is the error of a module's own code."""
 
 
-def find_jobs(modules: Sequence[str]) -> dict[str, dict[str, Declared[...]]]:
-    """All jobs of each queue that the modules hold, or hold a job of, by queue and name."""
+def imported_jobs() -> list[Declared[...]]:
+    return list(with_handlers.values())
+
+
+def find_jobs(modules: Sequence[str], serves_all: bool) -> dict[str, dict[str, Declared[...]]]:
+    """All jobs of each queue that the modules hold, or hold a job of, by queue and name.
+
+    A module that holds none stands for all imported jobs. Others may import a job only to send it.
+    """
     queues: dict[str, dict[str, Declared[...]]] = {}
     # A module's queue may get its jobs from a later one.
     for name, values in [(name, _import(name)) for name in modules]:
         jobs = [job for value in values for job in _jobs_of(value)]
-        if not jobs:
-            raise UsageError(f"the module {name!r} has no jobs: declare them with @queue.job")
+        if serves_all or not jobs:
+            jobs = imported_jobs()
+        if not jobs and not _handlers.declared:
+            what = (
+                "no application's jobs.py has a job"
+                if name == DJANGO_MODULES
+                else f"the module {name!r} has no jobs"
+            )
+            raise UsageError(f"{what}: declare them with @queue.job")
         for job in jobs:
             known = queues.setdefault(job.queue, {})
             if known.setdefault(job.name, job) is not job:
@@ -49,4 +66,4 @@ def _jobs_of(value: object) -> list[Declared[...]]:
         return []
     if isinstance(value, (MessageQueue, AsyncMessageQueue)):
         return list(value._jobs().values())
-    return list(value._siblings.values()) if isinstance(value, Declared) else []
+    return list(value._siblings.values()) if isinstance(value, Declared) and value._has_handler else []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import math
 import random
 import threading
 from collections import deque
@@ -12,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from time import monotonic
 
+from . import _retries
 from ._errors import DeadLetter, Postpone, RetryAfter
 from ._failures import ErrorDetails, details_of
 from ._leases import Batch
@@ -19,6 +21,7 @@ from ._message import Message
 from ._sources import Settlement, Source, Verb
 
 _log = logging.getLogger("laneway")
+_jobs_log = logging.getLogger("laneway.jobs")
 
 # Starts a handler. A task can be cancelled; a plain future stands for a thread, which cannot.
 StartHandler = Callable[[Message], "asyncio.Future[None]"]
@@ -47,8 +50,14 @@ class Failed(Exception):
     """A handler's failure that is already described, as by the process that it ran in."""
 
     def __init__(
-        self, verb: Verb, text: str | None, delay: float | None = None, details: ErrorDetails | None = None
+        self,
+        verb: Verb,
+        text: str | None,
+        delay: float | None = None,
+        details: ErrorDetails | None = None,
+        is_logged: bool = False,
     ) -> None:
+        self.is_logged = is_logged
         self.verb, self.text, self.delay, self.details = verb, text, delay, details
 
 
@@ -208,6 +217,10 @@ class Dispatcher:
         if error is None and message._awaits_commit:
             error = RuntimeError("the handler returned without committing its transaction")
         if batch.lost.is_set() and not message._is_in_transaction:
+            if message._is_interrupted and message._attempts_max == 1:
+                # Releasing it would run it a second time.
+                interrupted = Failed("nack", "interrupted by shutdown")
+                self._settle_first(batch, fail(message, interrupted, None))
             self._close(batch)
         elif error is None or message._is_in_transaction:
             if error:
@@ -219,7 +232,7 @@ class Dispatcher:
             else:
                 self._close(batch)
         else:
-            self._fail(batch, _failure(message, error, self._backoff(message)))
+            self._fail(batch, fail(message, error, self._backoff(message)))
         self._dispatch()
 
     def _backoff(self, message: Message) -> float | None:
@@ -268,19 +281,50 @@ class Dispatcher:
                 del self._lanes[batch.lane]
 
 
-def _failure(message: Message, error: BaseException, backoff: float | None) -> Settlement:
-    if not isinstance(error, (Postpone, RetryAfter, DeadLetter, Failed)):
-        _log.error("the handler of %r failed", message, exc_info=error)
-    failure = settlement_of(message, error, backoff)
-    if failure.verb == "nack" and message._attempts_max and message.attempt >= message._attempts_max:
+def fail(message: Message, error: BaseException, backoff: float | None) -> Settlement:
+    """Decides what becomes of a message whose handler has raised, and logs the error."""
+    if message._job and message._job.get("hasBackoff"):
+        backoff = None
+    elif message._backoff:
+        backoff = _retries.delay_after(message.attempt, message._backoff)
+    failure = _settlement_of(message, error, backoff)
+    is_spent = message._attempts_max and message.attempt >= message._attempts_max
+    if failure.verb == "nack" and (is_spent or message._gives_up):
         failure.verb, failure.delay = "dead-letter", None
     # The broker would deliver it again at once.
     if failure.verb == "dead-letter" and not message._can_dead_letter:
         failure.verb, failure.delay = "nack", backoff
+    _log_failure(failure, error)
     return failure
 
 
-def settlement_of(message: Message, error: BaseException, backoff: float | None) -> Settlement:
+def _log_failure(failure: Settlement, error: BaseException) -> None:
+    """Error trackers report the level ERROR, which a named job reaches only with its last attempt."""
+    message = failure.message
+    if failure.verb == "release" or (isinstance(error, Failed) and error.is_logged):
+        return
+    is_unplanned = not isinstance(error, (RetryAfter, Failed))
+    if not message._started:
+        if is_unplanned:
+            _log.error("the handler of %r failed", message, exc_info=error)
+        return
+    is_last = failure.verb == "dead-letter" or message.attempt >= (message._last_attempt or math.inf)
+    # Without a known limit, any attempt may be the last.
+    if is_last or (not message._last_attempt and not isinstance(error, RetryAfter)):
+        _jobs_log.error(
+            f"the job %r of %r failed{' for the last time' if is_last else ''} (id %s, attempt %d): %r",
+            message.attributes.get("job", ""),
+            message.queue,
+            message._job["id"] if message._job else message.id,
+            message.attempt,
+            failure.error,
+            exc_info=None if isinstance(error, Failed) else error,
+        )
+    elif is_unplanned:
+        _log.warning("the handler of %r failed", message, exc_info=error)
+
+
+def _settlement_of(message: Message, error: BaseException, backoff: float | None) -> Settlement:
     if isinstance(error, Failed):
         delay = backoff if error.verb == "nack" and error.delay is None else error.delay
         return Settlement(message, error.verb, error.text, delay, error.details)

@@ -1,4 +1,4 @@
-"""Closes Django's stale database connections around handlers, as Django does around requests."""
+"""Closes Django's stale database connections around handlers, and sends jobs in its transactions."""
 
 from __future__ import annotations
 
@@ -6,7 +6,11 @@ import logging
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ._sync_jobs import JobFunction
+    from ._workflows import JobCall
 
 _log = logging.getLogger("laneway")
 
@@ -28,6 +32,16 @@ async def close_broken_connections() -> None:
         from asgiref.sync import sync_to_async
 
         await sync_to_async(_for_each_connection)(_close_if_broken)
+
+
+def send_atomic(job: JobFunction[..., Any], call: JobCall) -> object:
+    if not _is_loaded():
+        raise RuntimeError(
+            "send_atomic needs Django; without it, run the SQL of outbox_insert(job.call(...))"
+        )
+    from .django._outbox import send
+
+    return send(job, call)
 
 
 def _is_loaded() -> bool:

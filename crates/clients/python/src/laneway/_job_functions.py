@@ -5,24 +5,28 @@ from __future__ import annotations
 import copy
 import functools
 import inspect
+import itertools
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, cast
 
-from . import _durations, _workflows
+from . import _durations, _middleware, _retries, _workflows
 from ._arguments import Signature, encode_progress
 from ._dispatcher import check_handler, check_result
-from ._errors import JobCancelled
+from ._errors import DeadLetter, JobCancelled, Postpone, RetryAfter
 from ._message import Message
+from ._retries import Backoff
 from ._send import MessageSendOptions, check_names
-from ._transport import Settings
 from ._workflows import AsyncJobHandle, JobCall
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
     from ._async import AsyncClient
+    from ._sync import Client
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -32,11 +36,27 @@ C = TypeVar("C")
 Report = Callable[[Message, bytes], None]
 
 
-class JobOptions(TypedDict, total=False):
+Errors = type[BaseException] | tuple[type[BaseException], ...]
+
+# Every job of this process that has a handler, oldest first.
+with_handlers: weakref.WeakValueDictionary[int, Declared[...]] = weakref.WeakValueDictionary()
+_numbers = itertools.count()
+
+
+class RetryOptions(TypedDict, total=False):
+    max_attempts: int
+    """Attempts until it becomes a dead letter, instead of its queue's limit."""
+    backoff: float | timedelta | Backoff
+    """Seconds after the first failure, which then double, instead of its queue's backoff."""
+
+
+class JobOptions(RetryOptions, total=False):
     name: str
     """What senders and workers know it by. Default the function's name."""
-    max_attempts: int
-    """Makes it a dead letter sooner than its queue would."""
+    retry_on: Errors
+    """Any other error that the function raises makes it a dead letter at once."""
+    give_up_on: Errors
+    """These errors make it a dead letter at once, even if they are in `retry_on`."""
     timeout: float | timedelta
     """Seconds for one attempt, instead of the worker's `timeout`."""
     cron: str
@@ -59,7 +79,10 @@ class BaseJob(Generic[C]):
         attributes: Mapping[str, str] | None = None,
     ) -> None:
         self.id: str | None = None
-        """`None` if the broker keeps no record of it, as for a run of a schedule."""
+        """The same in every attempt. `None` only in a `Job` that a test has made."""
+        self.name = self.queue = ""
+        self.max_attempts: int | None = None
+        """The attempt after which it becomes a dead letter, if the worker knows that."""
         self.workflow: str | None = None
         self.step: str | None = None
         self.attempt = attempt
@@ -79,7 +102,16 @@ class BaseJob(Generic[C]):
     def _of(cls, client: C, message: Message, report: Report) -> Self:
         record = message._job or {}
         job = cls(attempt=message.attempt, progress=record.get("progress"), attributes=message.attributes)
-        job.id, job.workflow, job.step = record.get("id"), record.get("workflow"), record.get("step")
+        job.id, job.workflow, job.step = (
+            record.get("id", message.id),
+            record.get("workflow"),
+            record.get("step"),
+        )
+        job.name, job.queue, job.max_attempts = (
+            message.attributes["job"],
+            message.queue,
+            message._last_attempt,
+        )
         job._client, job._message, job._report = client, message, report
         return job
 
@@ -94,7 +126,7 @@ class BaseJob(Generic[C]):
             raise JobCancelled
         text = encode_progress(value)
         self.last_progress = json.loads(text)
-        if self._report and self._message and self.id:
+        if self._report and self._message and self._message._job:
             self._report(self._message, text)
 
     def _workflow(self) -> str:
@@ -102,15 +134,19 @@ class BaseJob(Generic[C]):
             raise RuntimeError("this job is not part of a workflow")
         return self.workflow
 
-    async def _add(self, client: AsyncClient, step: str, calls: Mapping[str, JobCall]) -> int:
+    async def _add(self, client: AsyncClient, step: str, jobs: list[_workflows.StepJob]) -> int:
         receipt = self._message._receipt if self._message else ""
-        return await _workflows.add(client, self._workflow(), step, receipt, _keyed(calls))
+        return await _workflows.add(client, self._workflow(), step, receipt, jobs)
 
     def _add_in_test(self, step: str, calls: Mapping[str, JobCall]) -> int:
         added = self.added.setdefault(step, {})
         new = {key: call for key, call in _keyed(calls).items() if key not in added}
         added.update(new)
         return len(new)
+
+
+def step_jobs(calls: Mapping[str, JobCall]) -> list[_workflows.StepJob]:
+    return [_workflows.step_job(call, key=key) for key, call in _keyed(calls).items()]
 
 
 def _keyed(calls: Mapping[str, JobCall]) -> Mapping[str, JobCall]:
@@ -133,7 +169,11 @@ class AsyncJob(BaseJob["AsyncClient"]):
 
     async def add(self, step: str, calls: Mapping[str, JobCall]) -> int:
         """Adds jobs to this job's step or a later one, but none whose key the step has. Returns how many."""
-        return await self._add(self._client, step, calls) if self._client else self._add_in_test(step, calls)
+        if not self._client:
+            return self._add_in_test(step, calls)
+        jobs = step_jobs(calls)
+        await _middleware.prepare_async(self._client._middleware, (job.item for job in jobs))
+        return await self._add(self._client, step, jobs)
 
 
 class Declared(Generic[P]):
@@ -142,15 +182,21 @@ class Declared(Generic[P]):
     _is_async: bool
 
     def __init__(
-        self, settings: Settings, queue: str, function: Callable[..., Any], options: JobOptions
+        self,
+        client: Client | AsyncClient,
+        queue: str,
+        function: Callable[..., Any],
+        options: JobOptions,
+        has_handler: bool = True,
     ) -> None:
         check_handler(function)
         check_names(options, JobOptions)
         functools.update_wrapper(cast(Any, self), function, updated=())
         self.name: str = options.get("name", getattr(function, "__name__", ""))
         self.queue = queue
-        self._settings, self._function, self._declared = settings, function, options
-        self._signature = Signature(self.name, function)
+        self._client, self._settings = client, client._settings
+        self._function, self._declared, self._has_handler = function, options, has_handler
+        self._signature = Signature(self.name, function, has_handler)
         self._timeout = _durations.seconds(options["timeout"]) if "timeout" in options else None
         self._attempts_max = options.get("max_attempts")
         self._is_scheduled = "cron" in options or "every" in options
@@ -158,19 +204,28 @@ class Declared(Generic[P]):
         # All jobs of its queue and client, by name.
         self._siblings: dict[str, Declared[...]] = {}
         self._check()
+        # What every send carries, in its wire form.
+        self._retries = _retries.encode(options)
+        if self._attempts_max:
+            self._retries["maxAttempts"] = min(self._attempts_max, _retries.ATTEMPTS_MAX)
 
     def _check(self) -> None:
         options, attempts = self._declared, self._attempts_max
         if not isinstance(self.name, str) or not self.name:
             raise ValueError("a job's name must be text that is not empty")
-        if inspect.iscoroutinefunction(self._function) and not self._is_async:
-            raise TypeError(f"the job {self.name!r} is async, so it needs a queue of AsyncClient")
-        if self._is_async and not any(map(inspect.iscoroutinefunction, self._layers())):
+        if self._is_async and self._has_handler and not any(map(inspect.iscoroutinefunction, self._layers())):
             raise TypeError(f"the job {self.name!r} is not async, so it needs a queue of Client")
         if attempts is not None and (not isinstance(attempts, int) or attempts < 1):
             raise ValueError("max_attempts must be an integer of at least 1")
         if self._timeout is not None and not self._timeout > 0:
             raise ValueError("timeout must be positive")
+        for name, given in (
+            ("retry_on", options.get("retry_on", ())),
+            ("give_up_on", options.get("give_up_on", ())),
+        ):
+            classes = given if isinstance(given, tuple) else (given,)
+            if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+                raise TypeError(f"{name} must be a class of exceptions, or a tuple of them")
         if "cron" in options and "every" in options:
             raise ValueError("a job takes cron or every, not both")
         if "time_zone" in options and "cron" not in options:
@@ -181,9 +236,13 @@ class Declared(Generic[P]):
     def _layers(self) -> tuple[object, object]:
         return self._function, inspect.unwrap(self._function)
 
-    def _register(self, jobs: dict[str, dict[str, Declared[...]]]) -> Self:
-        self._siblings = jobs.setdefault(self.queue, {})
-        if self._siblings.setdefault(self.name, self) is not self:
+    def _register(self) -> Self:
+        self._siblings = self._client._jobs.setdefault(self.queue, {})
+        if not self._has_handler:
+            self._client._foreign_jobs.add((self.queue, self.name))
+        elif self._siblings.setdefault(self.name, self) is self:
+            with_handlers[next(_numbers)] = self
+        else:
             raise ValueError(f"the queue {self.queue!r} already has a job named {self.name!r}")
         return self
 
@@ -195,41 +254,86 @@ class Declared(Generic[P]):
         return changed
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> JobCall:
-        """The job with these arguments, for a step of a workflow. It sends nothing."""
-        return JobCall(self.queue, self.name, self._signature.encode(args, kwargs), self._options)
+        """The job with these arguments, for a workflow, a transaction or the outbox. It sends nothing."""
+        return JobCall(self.queue, self.name, self._signature.encode(args, kwargs), self._options)._of(self)
+
+    def _handle_of(self, id: str, is_in_outbox: bool = False) -> Any:
+        raise NotImplementedError
+
+    def _run_here(self, job: object, /, *args: object, **kwargs: object) -> Any:
+        if not self._has_handler:
+            raise TypeError(f"the job {self.name!r} is only declared here, so it can only be sent")
+        return self._function(job, *args, **kwargs)
+
+    def _set_limits(self, message: Message) -> None:
+        """What the sender has given the broker comes first. Otherwise the worker applies the declaration."""
+        record = message._job or {}
+        message._attempts_max = record.get("maxAttempts") or self._attempts_max
+        message._backoff = self._retries.get("backoff")
+        if self._attempts_max and not record.get("maxAttempts") and message._can_dead_letter:
+            message._last_attempt = min(self._attempts_max, message._last_attempt or self._attempts_max)
+
+    @contextmanager
+    def _sorting_errors(self, message: Message) -> Iterator[None]:
+        try:
+            yield
+        except (DeadLetter, Postpone, RetryAfter):
+            raise
+        except Exception as error:
+            retry_on, give_up_on = (
+                self._declared.get("retry_on", Exception),
+                self._declared.get("give_up_on", ()),
+            )
+            message._gives_up = isinstance(error, give_up_on) or not isinstance(error, retry_on)
+            raise
 
     def _handle(self, message: Message, report: Report) -> Awaitable[None] | None:
         """Runs one attempt, and leaves its result in the message."""
         raise NotImplementedError
 
-    def _keep(self, message: Message, result: object) -> None:
+    def _keep(self, message: Message, result: R) -> R:
         check_result(result)
         if inspect.isawaitable(result):
             # Acknowledging it would lose a job whose work never ran.
             raise TypeError(f"the job {self.name!r} returned something that it should have awaited")
         if message._job and result is not None:
             message._result = self._signature.encode_result(result)
+        return result
 
 
 class AsyncJobFunction(Declared[P], Generic[P, R]):
     """A function under `@queue.job`. Calling it runs it here, without a broker."""
 
     _is_async = True
-
-    def __init__(
-        self, client: AsyncClient, queue: str, function: Callable[..., Awaitable[R]], options: JobOptions
-    ) -> None:
-        super().__init__(client._transport.settings, queue, function, options)
-        self._client = client
+    _client: AsyncClient
 
     async def __call__(self, job: AsyncJob, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return cast(R, await self._function(job, *args, **kwargs))
+        return cast(R, await self._run_here(job, *args, **kwargs))
 
     async def send(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncJobHandle[R]:
         """Returns when the job is durable. Creates the queue if it is missing."""
-        id, duplicate = await _workflows.send(self._client, self.call(*args, **kwargs))
-        return AsyncJobHandle(self._client._transport, id, duplicate, self._signature.result)
+        call, client = self.call(*args, **kwargs), self._client
+
+        async def send(attributes: Mapping[str, str] | None) -> AsyncJobHandle[R]:
+            id, duplicate = await _workflows.send(client, call, attributes)
+            return AsyncJobHandle(client._transport, id, duplicate, self._signature.result)
+
+        handle = await _middleware.send_async(
+            client._middleware, self.queue, call.arguments, call._attributes(), send
+        )
+        await client._transport.run_test_jobs()
+        return handle
+
+    def _handle_of(self, id: str, is_in_outbox: bool = False) -> AsyncJobHandle[R]:
+        handle = AsyncJobHandle(self._client._transport, id, False, self._signature.result)
+        handle._is_in_outbox = is_in_outbox
+        return handle
 
     async def _handle(self, message: Message, report: Report) -> None:
         job = AsyncJob._of(self._client, message, report)
-        self._keep(message, await self._function(job, **self._signature.decode(message.body)))
+
+        async def run() -> object:
+            return self._keep(message, await self._function(job, **self._signature.decode(message.body)))
+
+        with self._sorting_errors(message):
+            await _middleware.run_async(self._client._middleware, job, run)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from . import _json
+from . import _job_schedules, _json
 from ._dispatcher import Failed, StartHandler
 from ._errors import LanewayError
 from ._job_functions import Declared
@@ -36,7 +36,9 @@ class JobSource(MessageSource):
         super().__init__(client._transport, queue)
         self._client, self._jobs = client, jobs
         self._is_prepared = False
-        self.can_dead_letter = True
+        # The queue's limit: 0 without a dead-letter queue, and `None` if it is unknown.
+        self.attempts_max: int | None = None
+        self.prunes_schedules = False
         self._lease = 0
         # The progress that is still to be sent.
         self._progress: dict[Message, bytes] = {}
@@ -67,24 +69,13 @@ class JobSource(MessageSource):
         return rejections, messages
 
     async def _prepare(self) -> None:
-        self.can_dead_letter = await self._client.message_queue(self.queue)._create_for_jobs(retries=False)
-        if not self.can_dead_letter:
+        self.attempts_max = await self._client.message_queue(self.queue)._create_for_jobs(retries=False)
+        if self.attempts_max == 0:
             _log.warning("the queue %r has no dead-letter queue, so failing jobs keep retrying", self.queue)
         for job in self._jobs.values():
-            if not job._is_scheduled:
-                continue
-            try:
-                await self._client.schedule(f"{self.queue}.{job.name}").put(
-                    {},
-                    queue=self.queue,
-                    cron=job._declared.get("cron"),
-                    every=job._declared.get("every"),
-                    time_zone=job._declared.get("time_zone"),
-                    attributes={"job": job.name},
-                )
-            except LanewayError as error:
-                error.args = (f"cannot put the schedule of the job {job.name!r}: {error}",)
-                raise
+            if job._is_scheduled:
+                await _job_schedules.put(self._client, job)
+        await _job_schedules.review(self._client, self.queue, self._jobs, self.prunes_schedules)
         self._is_prepared = True
 
     def report(self, message: Message, progress: bytes) -> None:
@@ -189,8 +180,10 @@ class JobRunner:
     def _start(self, message: Message) -> asyncio.Future[None]:
         self._loop, message._started = asyncio.get_running_loop(), monotonic()
         name = message.attributes.get("job", "")
+        message._can_dead_letter = self.source.attempts_max != 0
+        message._last_attempt = (message._job or {}).get("maxAttempts") or self.source.attempts_max or None
         if job := self._jobs.get(name):
-            message._attempts_max, message._can_dead_letter = job._attempts_max, self.source.can_dead_letter
+            job._set_limits(message)
             return self._launch(job, message)
         # A newer worker may know it.
         unknown: asyncio.Future[None] = self._loop.create_future()

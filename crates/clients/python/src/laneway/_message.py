@@ -42,6 +42,13 @@ class Message:
     _timeout: float | None = None
     _attempts_max: int | None = None
     _can_dead_letter = True
+    # The attempt after which the broker makes it a dead letter, if that is known.
+    _last_attempt: int | None = None
+    _backoff: wire.RetryPolicy | None = None
+    # Its job does not retry the error of this attempt.
+    _gives_up = False
+    # The worker's shutdown has interrupted its handler.
+    _is_interrupted = False
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
 """Runs jobs in child processes, one at a time in each, while the parent keeps their leases.
 
 They exchange lines of JSON over a socket. The parent sends what to import, and then jobs. For each job the
-child sends `started`, any number of `progress`, and its `result` or `failure`.
+child sends `started`, any number of `progress`, and its `result` or `failure` with its `memory`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import ctypes
 import dataclasses
 import json
 import logging
+import math
 import os
 import signal
 import socket
@@ -24,11 +25,12 @@ from typing import TYPE_CHECKING, Any
 
 from . import _django, _guard, _tracing
 from ._discovery import find_jobs
-from ._dispatcher import Failed, settlement_of
+from ._dispatcher import Failed, fail
 from ._errors import Postpone
 from ._failures import ErrorDetails
 from ._job_functions import AsyncJobFunction, Declared, Report
 from ._job_worker import JobRunner
+from ._logs import set_up_logging
 from ._message import Message
 
 if TYPE_CHECKING:
@@ -46,6 +48,20 @@ _PR_SET_PDEATHSIG = 1
 _START_FOLDER = os.getcwd()
 
 
+# What the parent has worked out for an attempt.
+_SHARED = ("_receipt", "_job", "_attempts_max", "_last_attempt", "_backoff", "_can_dead_letter")
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class ProcessOptions:
+    modules: Sequence[str]
+    serves_all: bool
+    timeout: float | None
+    start_timeout: float
+    jobs_max: int | None
+    memory_mib_max: int | None
+
+
 def _line(**fields: object) -> bytes:
     return json.dumps(fields).encode() + b"\n"
 
@@ -55,6 +71,7 @@ class _Child:
         self, process: asyncio.subprocess.Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self.process, self.writer, self._reader = process, writer, reader
+        self.jobs = 0
         self.ended = asyncio.create_task(self._watch())
 
     async def _watch(self) -> None:
@@ -118,13 +135,13 @@ class ProcessRunner(JobRunner):
         client: AsyncClient,
         queue: str,
         jobs: Mapping[str, Declared[...]],
-        modules: Sequence[str],
-        timeout: float | None,
-        start_timeout: float,
+        options: ProcessOptions,
     ) -> None:
         super().__init__(client, queue, jobs)
-        self._setup = _line(path=sys.path, modules=modules, queue=queue)
-        self._timeout, self._start_timeout = timeout, start_timeout
+        self._setup = _line(
+            path=sys.path, modules=options.modules, serves_all=options.serves_all, queue=queue
+        )
+        self._options = options
         self._guard = _Guard()
         self._children: set[_Child] = set()
         self._idle: list[_Child] = []
@@ -143,10 +160,15 @@ class ProcessRunner(JobRunner):
             self._guard.close()
 
     def _launch(self, job: Declared[...], message: Message) -> asyncio.Future[None]:
-        return asyncio.create_task(self._run(message, job._timeout or self._timeout))
+        return asyncio.create_task(self._run(message, job._timeout or self._options.timeout))
 
     async def _run(self, message: Message, timeout: float | None) -> None:
-        child = await self._hand_over(message)
+        try:
+            child = await self._hand_over(message)
+        except asyncio.CancelledError:
+            # It has not begun, so a shutdown costs it nothing.
+            message._is_interrupted = False
+            raise
         message._started = time.monotonic()
         try:
             outcome = await asyncio.wait_for(self._outcome(child, message), timeout)
@@ -157,16 +179,28 @@ class ProcessRunner(JobRunner):
             if isinstance(error, ChildProcessError):
                 raise Failed("nack", f"ChildProcessError: {error}") from None
             raise
-        self._idle.append(child)
+        self._reuse_or_end(child, outcome["memory"])
         if failure := outcome.get("failure"):
             verb, text, delay, details = failure
-            raise Failed(verb, text, delay, details and ErrorDetails(*details))
+            raise Failed(verb, text, delay, details and ErrorDetails(*details), is_logged=True)
         message._result = outcome["result"].encode()
+
+    def _reuse_or_end(self, child: _Child, memory: int) -> None:
+        child.jobs += 1
+        jobs_max, memory_max = self._options.jobs_max or math.inf, self._options.memory_mib_max or math.inf
+        if child.jobs < jobs_max and memory <= memory_max * 2**20:
+            self._idle.append(child)
+            return
+        _log.info("replacing a process that has run %d job(s) and holds %d MiB", child.jobs, memory >> 20)
+        # Its exit handlers may still have messages or error reports to send.
+        child.writer.close()
+        timer = asyncio.get_running_loop().call_later(_EXIT_SECONDS_MAX, child.kill)
+        child.ended.add_done_callback(lambda _: timer.cancel())
 
     async def _hand_over(self, message: Message) -> _Child:
         """Returns once a child has begun the job. Only a new child that hangs costs the job an attempt."""
         fields = {name: getattr(message, name) for name in ("body", "id", "queue", "attempt", "attributes")}
-        line = _line(message=fields, receipt=message._receipt, job=message._job)
+        line = _line(message=fields, shared={name: getattr(message, name) for name in _SHARED})
         while True:
             child = self._idle.pop() if self._idle else None
             was_idle = child is not None
@@ -174,7 +208,7 @@ class ProcessRunner(JobRunner):
                 child = child or await self._spawn()
                 child.writer.write(line)
                 # A thread of an earlier job may have sent progress since.
-                while "started" not in await asyncio.wait_for(child.read(), self._start_timeout):
+                while "started" not in await asyncio.wait_for(child.read(), self._options.start_timeout):
                     pass
                 return child
             except BaseException as error:
@@ -183,7 +217,8 @@ class ProcessRunner(JobRunner):
                 if not isinstance(error, (OSError, asyncio.TimeoutError)):
                     raise
                 if not was_idle and isinstance(error, asyncio.TimeoutError):
-                    text = f"the job's process did not import its modules within {self._start_timeout:g} s"
+                    seconds = self._options.start_timeout
+                    text = f"the job's process did not import its modules within {seconds:g} s"
                     raise Failed("nack", f"TimeoutError: {text}") from None
                 if not was_idle:
                     _log.error("cannot start a process for the jobs of %r: %r", message.queue, error)
@@ -243,14 +278,15 @@ def serve(descriptor: int) -> None:
     with channel, channel.makefile("rb") as lines, contextlib.closing(asyncio.new_event_loop()) as loop:
         setup = json.loads(lines.readline())
         sys.path[:] = setup["path"]
-        jobs = find_jobs(setup["modules"])[setup["queue"]]
+        jobs = find_jobs(setup["modules"], setup["serves_all"])[setup["queue"]]
+        set_up_logging()
         for line in lines:
             request = json.loads(line)
             message = Message(**request["message"])
-            message._receipt, message._job = request["receipt"], request["job"]
+            vars(message).update(request["shared"], _started=time.monotonic())
             job = jobs[message.attributes["job"]]
             send(started=True)
-            send(**_attempt(job, message, report, loop))
+            send(**_attempt(job, message, report, loop), memory=_resident_bytes())
         for client in {job._client for job in jobs.values() if isinstance(job, AsyncJobFunction)}:
             loop.run_until_complete(client.close())
 
@@ -272,13 +308,26 @@ def _attempt(
         if os.getpid() != pid:
             # The job has forked, and this copy must not answer for it.
             raise
-        failure = settlement_of(message, error, None)
+        # Only this process has the exception, for an error tracker.
+        failure = fail(message, error, None)
         details = failure.details and dataclasses.astuple(failure.details)
         return {"failure": [failure.verb, failure.error, failure.delay, details]}
     finally:
         # A later job may get this process killed.
         with contextlib.suppress(OSError, ValueError):
             sys.stdout.flush()
+
+
+def _resident_bytes() -> int:
+    try:
+        with open("/proc/self/statm", encoding="ascii") as sizes:
+            return int(sizes.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except OSError:
+        # Windows, where this never runs, lacks the module.
+        import resource
+
+        # The peak, which macOS counts in bytes.
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def _follow_parent() -> None:

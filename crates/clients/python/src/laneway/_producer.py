@@ -216,9 +216,11 @@ class Producer(ABC):
                 for send in sends:
                     send.may_be_stored = False
             can_split = len(sends) > 1 and not any(send.is_finished or send.may_be_stored for send in sends)
-            if can_split and (isinstance(error, InvalidRequestError) or error.code == "limit_reached"):
-                # One invalid message, or one new lane over a quota, makes the broker reject all. Halving
-                # finds it and keeps the order.
+            if can_split and (
+                isinstance(error, InvalidRequestError) or error.code in ("limit_reached", "conflict")
+            ):
+                # One message that is invalid, over a quota or above the feature level makes the broker reject
+                # all. Halving finds it and keeps the order.
                 for half in (sends[: len(sends) // 2], sends[len(sends) // 2 :]):
                     request_id = new_id()
                     await self._attempt(preferred, half, request_id)

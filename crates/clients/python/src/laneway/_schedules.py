@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Literal, cast
 
-from . import _durations, _json
+from . import _durations, _json, _retries
 from ._errors import LanewayError
 from ._levels import at_level
 from ._message import Sent
+from ._retries import Backoff
 from ._transport import Transport, escape, new_id
 
 if TYPE_CHECKING:
@@ -39,10 +40,13 @@ class AsyncSchedule:
         priority: int | None = None,
         ttl: int | timedelta | None = None,
         unique_key: str | None = None,
+        keep: int | timedelta | None = None,
+        max_attempts: int | None = None,
+        backoff: float | timedelta | Backoff | None = None,
     ) -> wire.Schedule:
         """Creates or replaces it, and returns its `info`. With a `lane`, `queue` is a lane queue.
 
-        Without `paused`, a paused schedule stays paused.
+        Without `paused`, a paused schedule stays paused. With `keep`, each run is a job with a record.
         """
         message = _json.given(
             body=_json.dumps(data),
@@ -51,6 +55,8 @@ class AsyncSchedule:
             priority=priority,
             ttl=_durations.whole_seconds(ttl),
             uniqueKey=unique_key,
+            keep=_durations.whole_seconds(keep),
+            **_retries.encode({"max_attempts": max_attempts, "backoff": backoff}),
         )
         every = _durations.whole_seconds(every)
         times = _json.given(cron=cron, every=every, timeZone=time_zone, missed=missed, paused=paused)
@@ -82,7 +88,7 @@ class AsyncSchedule:
     async def run(self) -> Sent:
         """Sends the message once more, now."""
         run = await self._transport.call("POST", f"{self._path}/run", headers={"Idempotency-Key": new_id()})
-        return Sent(run["messageId"], run["duplicate"])
+        return Sent(run["messageId"], run["duplicate"], run.get("jobId"))
 
     async def delete(self) -> None:
         await self._transport.call("DELETE", self._path, is_idempotent=False)

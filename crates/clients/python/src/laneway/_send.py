@@ -6,8 +6,10 @@ import math
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Literal, TypedDict, cast
+from uuid import UUID
 
-from . import _durations, _jobs, _json, _tracing
+from . import _durations, _jobs, _json, _retries, _tracing
+from ._retries import Backoff
 from ._transport import new_id
 
 if TYPE_CHECKING:
@@ -56,6 +58,12 @@ class MessageSendOptions(TypedDict, total=False):
     """Up to 10."""
     keep: float | timedelta | None
     """Makes it a job, whose state and result are kept for these seconds after its end: 60 to 30 days."""
+    job_id: str | UUID | None
+    """The job's id, instead of a random one. While its record lasts, another send is a duplicate."""
+    max_attempts: int | None
+    """The job's attempt limit, instead of its queue's."""
+    backoff: float | timedelta | Backoff | None
+    """Seconds after the job's first failure, which then double, instead of its queue's backoff."""
 
 
 def push_item(queue: str, data: object, options: LaneSendOptions) -> wire.PushItem:
@@ -88,7 +96,16 @@ def message_item(data: object, options: MessageSendOptions) -> wire.SendMessage:
         item["keep"] = math.ceil(_durations.seconds(keep))
     if attributes := _tracing.add_to(options.get("attributes")):
         item["attributes"] = attributes
-    return cast("wire.SendMessage", {**item, **due})
+    if (job_id := options.get("job_id")) is not None:
+        item["jobId"] = _uuid_text(job_id)
+    return cast("wire.SendMessage", {**item, **due, **_retries.encode(options)})
+
+
+def _uuid_text(id: str | UUID) -> str:
+    try:
+        return str(id if isinstance(id, UUID) else UUID(id))
+    except (AttributeError, TypeError, ValueError):
+        raise ValueError("job_id must be a UUID") from None
 
 
 def check_names(given: Mapping[str, object], known: type) -> None:

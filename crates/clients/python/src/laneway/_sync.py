@@ -9,12 +9,13 @@ import logging
 import multiprocessing
 import os
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast, overload
 
+from . import _handlers, _json, _middleware, _workflows
 from ._async import (
     AsyncClient,
     LaneQueueSettings,
@@ -22,29 +23,33 @@ from ._async import (
     Start,
 )
 from ._errors import LanewayError
-from ._job_functions import Declared, JobOptions
+from ._job_functions import Declared, JobOptions, RetryOptions
 from ._job_worker import JobRunner
 from ._jobs import Rate
 from ._message import FailedMessage, Sent
+from ._middleware import Middleware
 from ._request import Request
-from ._send import BaseLaneQueue, BaseMessageQueue, LaneSendOptions, MessageSendOptions
+from ._send import BaseLaneQueue, BaseMessageQueue, LaneSendOptions, MessageSendOptions, check_names
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
-from ._sync_jobs import Job, JobFunction, JobHandle, Workflow, WorkflowHandle
+from ._sync_jobs import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Kv, Lock, Schedule, Timers, Topic
-from ._threads import Handler, HandlerPool, LoopThread
+from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler
 from ._transaction import Operations
-from ._transport import Settings, Transport, closed
+from ._transport import Settings, Transport, closed, run_test_jobs
 from ._worker import WorkerOptions
-from ._workflows import WorkflowOptions
+from ._workflows import JobState, WorkflowOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from . import _wire as wire
+    from ._sync_jobs import CoroutineJobFunction
 
 T = TypeVar("T")
 P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Any])
+M = TypeVar("M", bound=Middleware)
 
 _log = logging.getLogger("laneway")
 
@@ -57,6 +62,8 @@ class Client:
     `urls`, `token` and `ca_file` default to `LANEWAY_URL`, `LANEWAY_TOKEN` and `LANEWAY_CA_FILE`. `timeout`
     is the seconds that one request may take, and `delivery_timeout` how long an operation is retried.
     """
+
+    _is_async = False
 
     def __init__(
         self,
@@ -75,6 +82,18 @@ class Client:
         self._is_closed = False
         # By queue and name.
         self._jobs: dict[str, dict[str, Declared[...]]] = {}
+        # The queue and name of each job that another service runs.
+        self._foreign_jobs: set[tuple[str, str]] = set()
+        self._middleware: list[Middleware] = []
+
+    def use(self, middleware: M) -> M:
+        """Calls `middleware(item, call_next)` around each handler and send. The first one is outermost.
+
+        `item` is a `Job`, a `Message` or an `Outgoing`. `call_next()` runs the rest, and returns its result.
+        """
+        _middleware.check(middleware, self._is_async)
+        self._middleware.append(middleware)
+        return middleware
 
     def lane_queue(self, name: str) -> LaneQueue:
         return LaneQueue(self, name)
@@ -93,6 +112,26 @@ class Client:
         """The job with this id. It makes no request."""
         return JobHandle(self, id)
 
+    def jobs(
+        self,
+        *,
+        queue: str | None = None,
+        name: str | None = None,
+        state: JobState | None = None,
+        since: datetime | timedelta | None = None,
+    ) -> Iterator[wire.Job]:
+        """The `status` of each job that the broker keeps, newest first."""
+
+        def page(cursor: str) -> tuple[list[wire.Job], str | None]:
+            return self._run(
+                lambda via: _workflows.list_page(via._transport, queue, name, state, since, cursor)
+            )
+
+        cursor: str | None = ""
+        while cursor is not None:
+            jobs, cursor = page(cursor)
+            yield from jobs
+
     def workflow(self, **options: Unpack[WorkflowOptions]) -> Workflow:
         """A new workflow: add its steps, and then start it."""
         return Workflow(self, options)
@@ -102,7 +141,7 @@ class Client:
         return WorkflowHandle(self, id)
 
     def topic(self, name: str) -> Topic:
-        return Topic(self, lambda client: client.topic(name))
+        return Topic(self, name)
 
     def topics(self) -> list[wire.Topic]:
         """The `info` of every topic."""
@@ -228,7 +267,8 @@ class Worker:
         self, client: Client, source: Callable[[Transport], Source], handler: Handler, options: WorkerOptions
     ) -> None:
         self._thread, backend = client._backend()
-        pool = HandlerPool(handler)
+        check_blocking_handler(handler)
+        pool = HandlerPool(_middleware.around_handler(client._middleware, handler))
         self._worker = backend._worker(source(backend._transport), pool.start, options)
         self._end_threads = pool.close
 
@@ -257,16 +297,21 @@ class _JobWorker(Worker):
         self._worker, self._end_threads = runner.worker(options), runner.close
 
 
-class Transaction(Operations):
+class Transaction(Operations[JobHandle[Any]]):
     """Commits at the end of a `with` block, unless that raises."""
 
     def __init__(self, client: Client) -> None:
         super().__init__()
         self._client = client
 
+    def _job_handle(self, id: str, convert: Callable[[Any], Any] | None) -> JobHandle[Any]:
+        return JobHandle(self._client, id, False, convert)
+
     def commit(self) -> None:
         """Raises `TransactionError` or `LockLostError` if nothing was applied, or `OutcomeUnknownError`."""
-        self._client._run(lambda client: self._commit(client._transport))
+        _middleware.prepare(self._client._middleware, self._sends())
+        self._client._run(self._commit)
+        run_test_jobs()
 
     def __enter__(self) -> Transaction:
         return self
@@ -288,13 +333,27 @@ class LaneQueue(BaseLaneQueue):
 
     def send(self, data: object, **options: Unpack[LaneSendOptions]) -> Sent:
         """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
-        return self._client._run(lambda client: client.lane_queue(self.name).send(data, **options))
+
+        async def send(client: AsyncClient, attributes: Mapping[str, str] | None) -> Sent:
+            return await (await client.lane_queue(self.name)._submit(data, options, attributes))
+
+        return _middleware.send(
+            self._client._middleware,
+            self.name,
+            data,
+            None,
+            lambda each: self._client._run(lambda via: send(via, each)),
+        )
 
     def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
-        return self._client._submit(
-            self.name, lambda client: client.lane_queue(self.name).submit(data, **options)
-        )
+
+        def submit(attributes: Mapping[str, str] | None) -> Future[Sent]:
+            return self._client._submit(
+                self.name, lambda via: via.lane_queue(self.name)._submit(data, options, attributes)
+            )
+
+        return _middleware.send(self._client._middleware, self.name, data, None, submit)
 
     def work(
         self, handler: Handler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
@@ -307,6 +366,14 @@ class LaneQueue(BaseLaneQueue):
     ) -> Worker:
         """A worker in the consumer group `group`. `start` applies only if that group is new."""
         return Worker(self._client, lambda via: LaneSource(via, self.name, group, start), handler, options)
+
+    def handler(
+        self, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
+    ) -> Callable[[F], F]:
+        """Declares a handler for the worker command, whose flags these options replace."""
+        return _handlers.declare(
+            self._client, self.name, lambda via: LaneSource(via, self.name, group, start), options
+        )
 
     def create(self, **settings: Unpack[LaneQueueSettings]) -> None:
         """Creates the queue, or changes the given settings of an existing one."""
@@ -347,13 +414,25 @@ class MessageQueue(BaseMessageQueue):
 
     def send(self, data: object, **options: Unpack[MessageSendOptions]) -> Sent:
         """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
-        return self._client._run(lambda client: client.message_queue(self.name).send(data, **options))
+
+        def send(attributes: Mapping[str, str] | None) -> Sent:
+            options["attributes"] = attributes
+            return self._client._run(lambda client: client.message_queue(self.name).send(data, **options))
+
+        sent = _middleware.send(self._client._middleware, self.name, data, options.get("attributes"), send)
+        run_test_jobs()
+        return sent
 
     def submit(self, data: object, **options: Unpack[MessageSendOptions]) -> Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
-        return self._client._submit(
-            self.name, lambda client: client.message_queue(self.name).submit(data, **options)
-        )
+
+        def submit(attributes: Mapping[str, str] | None) -> Future[Sent]:
+            options["attributes"] = attributes
+            return self._client._submit(
+                self.name, lambda via: via.message_queue(self.name).submit(data, **options)
+            )
+
+        return _middleware.send(self._client._middleware, self.name, data, options.get("attributes"), submit)
 
     def cancel(self, id: str) -> bool:
         """Deletes a waiting message. False if it is gone. One that a worker holds fails with `in_flight`."""
@@ -376,23 +455,49 @@ class MessageQueue(BaseMessageQueue):
         return Worker(self._client, lambda via: MessageSource(via, self.name), handler, options)
 
     @overload
+    def job(
+        self, function: Callable[Concatenate[Job, P], Coroutine[Any, Any, T]], /
+    ) -> CoroutineJobFunction[P, T]: ...
+
+    @overload
     def job(self, function: Callable[Concatenate[Job, P], T], /) -> JobFunction[P, T]: ...
 
     @overload
-    def job(
-        self, /, **options: Unpack[JobOptions]
-    ) -> Callable[[Callable[Concatenate[Job, P], T]], JobFunction[P, T]]: ...
+    def job(self, /, **options: Unpack[JobOptions]) -> JobDecorator: ...
 
     def job(self, function: Callable[..., Any] | None = None, /, **options: Unpack[JobOptions]) -> Any:
         """Declares a function as a job of this queue. It makes no request.
 
         The first parameter gets the `Job`. The others travel as JSON, checked by their annotations.
+        The function can be async; its `send` and the methods of its `Job` still block.
         """
 
         def declare(function: Callable[..., Any]) -> JobFunction[..., Any]:
-            return JobFunction(self._client, self.name, function, options)._register(self._client._jobs)
+            return JobFunction(self._client, self.name, function, options)._register()
 
         return declare if function is None else declare(function)
+
+    @overload
+    def declare(self, function: Callable[P, T], /) -> JobFunction[P, T]: ...
+
+    @overload
+    def declare(
+        self, name: str = ..., /, **options: Unpack[RetryOptions]
+    ) -> Callable[[Callable[P, T]], JobFunction[P, T]]: ...
+
+    def declare(self, name: Any = None, /, **options: Unpack[RetryOptions]) -> Any:
+        """Declares another service's job, by a stub without the `job` parameter. No worker serves it here."""
+        check_names(options, RetryOptions)
+
+        def declare(function: Callable[..., Any]) -> JobFunction[..., Any]:
+            named = cast(JobOptions, _json.given(**options, name=None if name is function else name))
+            return JobFunction(self._client, self.name, function, named, has_handler=False)._register()
+
+        return declare(name) if callable(name) else declare
+
+    def handler(self, **options: Unpack[WorkerOptions]) -> Callable[[F], F]:
+        """Declares a handler of plain messages for the worker command, whose flags these options replace."""
+        return _handlers.declare(self._client, self.name, lambda via: MessageSource(via, self.name), options)
 
     def work_jobs(self, **options: Unpack[WorkerOptions]) -> None:
         """Runs this queue's jobs until SIGTERM or SIGINT."""

@@ -2,25 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import inspect
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from . import _workflows
-from ._job_functions import BaseJob, Declared, JobOptions, Report
+from . import _django, _middleware, _workflows
+from ._job_functions import BaseJob, Declared, Report, step_jobs
 from ._message import Message
+from ._threads import run_async_job
+from ._transport import run_test_jobs
 from ._workflows import JobCall, JobState, Plan, WorkflowOptions
 
 if TYPE_CHECKING:
     from . import _wire as wire
+    from ._async import AsyncClient
     from ._sync import Client
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
+T = TypeVar("T")
 
 
 class JobHandle(Generic[R]):
     """A job that was sent. `client.job(id)` makes one in any process."""
+
+    _is_in_outbox = False
 
     def __init__(
         self, client: Client, id: str, duplicate: bool = False, convert: Callable[[Any], R] | None = None
@@ -36,7 +43,14 @@ class JobHandle(Generic[R]):
 
     def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
-        result = self._client._run(lambda client: client.job(self.id).result(timeout))
+
+        async def wait(client: AsyncClient) -> Any:
+            handle = client.job(self.id)
+            handle._is_in_outbox = self._is_in_outbox
+            return await handle.result(timeout)
+
+        run_test_jobs(is_waiting=True)
+        result = self._client._run(wait)
         return self._convert(result) if self._convert else cast(R, result)
 
     def cancel(self) -> bool:
@@ -62,6 +76,7 @@ class WorkflowHandle:
 
     def wait(self, timeout: float | timedelta | None = None) -> wire.Workflow:
         """Returns the `status` once it has ended or is parked. A `TimeoutError` cancels nothing."""
+        run_test_jobs(is_waiting=True)
         return self._client._run(lambda client: client.workflow_handle(self.id).wait(timeout))
 
     def cancel(self) -> bool:
@@ -96,7 +111,11 @@ class Workflow(Plan):
 
     def start(self) -> WorkflowHandle:
         """Creates the workflow, wholly or not at all. It can start with 1,000 jobs, which can add more."""
-        return WorkflowHandle(self._client, *self._client._run(self._start))
+        steps, jobs = self._copy()
+        _middleware.prepare(self._client._middleware, (job.item for job in jobs))
+        handle = WorkflowHandle(self._client, *self._client._run(lambda via: self._start(via, steps)))
+        run_test_jobs()
+        return handle
 
 
 class Job(BaseJob["Client"]):
@@ -112,27 +131,73 @@ class Job(BaseJob["Client"]):
         """Adds jobs to this job's step or a later one, but none whose key the step has. Returns how many."""
         if not self._client:
             return self._add_in_test(step, calls)
-        return self._client._run(lambda client: self._add(client, step, calls))
+        jobs = step_jobs(calls)
+        _middleware.prepare(self._client._middleware, (job.item for job in jobs))
+        return self._client._run(lambda client: self._add(client, step, jobs))
 
 
 class JobFunction(Declared[P], Generic[P, R]):
     """A function under `@queue.job`. Calling it runs it here, without a broker."""
 
     _is_async = False
-
-    def __init__(self, client: Client, queue: str, function: Callable[..., R], options: JobOptions) -> None:
-        super().__init__(client._settings, queue, function, options)
-        self._client = client
+    _client: Client
 
     def __call__(self, job: Job, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return cast(R, self._function(job, *args, **kwargs))
+        return cast(R, self._run_here(job, *args, **kwargs))
 
     def send(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Returns when the job is durable. Creates the queue if it is missing."""
-        call = self.call(*args, **kwargs)
-        id, duplicate = self._client._run(lambda client: _workflows.send(client, call))
-        return JobHandle(self._client, id, duplicate, self._signature.result)
+        return self._send(self.call(*args, **kwargs))
+
+    def send_atomic(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """Writes the job to the outbox in Django's current transaction, so it is sent only if that commits.
+
+        With a `unique_key` or `dedup_id` there is no handle, and it returns `None`.
+        """
+        return cast("JobHandle[R]", _django.send_atomic(self, self.call(*args, **kwargs)))
+
+    def _send(self, call: JobCall) -> JobHandle[R]:
+        def send(attributes: Mapping[str, str] | None) -> JobHandle[R]:
+            id, duplicate = self._client._run(lambda client: _workflows.send(client, call, attributes))
+            return JobHandle(self._client, id, duplicate, self._signature.result)
+
+        handle = _middleware.send(
+            self._client._middleware, self.queue, call.arguments, call._attributes(), send
+        )
+        run_test_jobs()
+        return handle
+
+    def _handle_of(self, id: str, is_in_outbox: bool = False) -> JobHandle[R]:
+        handle: JobHandle[R] = JobHandle(self._client, id, False, self._signature.result)
+        handle._is_in_outbox = is_in_outbox
+        return handle
 
     def _handle(self, message: Message, report: Report) -> None:
         job = Job._of(self._client, message, report)
-        self._keep(message, self._function(job, **self._signature.decode(message.body)))
+
+        def run() -> object:
+            result = self._function(job, **self._signature.decode(message.body))
+            if inspect.isawaitable(result) and any(map(inspect.iscoroutinefunction, self._layers())):
+                return self._keep(message, run_async_job(message, lambda: result))
+            return self._keep(message, result)
+
+        with self._sorting_errors(message):
+            _middleware.run(self._client._middleware, job, run)
+
+
+if TYPE_CHECKING:
+
+    class CoroutineJobFunction(JobFunction[P, R]):
+        """The type of an `async def` job of a blocking client."""
+
+        async def __call__(self, job: Job, /, *args: P.args, **kwargs: P.kwargs) -> R: ...  # type: ignore[override]
+
+
+class JobDecorator(Protocol):
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Job, P], Coroutine[Any, Any, T]], /
+    ) -> CoroutineJobFunction[P, T]: ...
+
+    @overload
+    def __call__(self, function: Callable[Concatenate[Job, P], T], /) -> JobFunction[P, T]: ...

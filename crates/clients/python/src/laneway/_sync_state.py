@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from datetime import timedelta
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
+from . import _middleware
 from ._async import AsyncClient
 from ._kv import AsyncKv
 from ._locks import AsyncLock, BasePermit, Holders
+from ._message import Sent
 from ._schedules import AsyncSchedule
 from ._timers import AsyncTimers
 from ._topics import AsyncTopic
@@ -72,10 +74,31 @@ class Schedule(_Handle[AsyncSchedule]):
 class Topic(_Handle[AsyncTopic]):
     """Copies each message to the queues and URLs that subscribe. A name that ends in `.fifo` keeps order."""
 
+    def __init__(self, client: Client, name: str) -> None:
+        super().__init__(client, lambda via: via.topic(name))
+        self.name = name
+
+    def publish(
+        self,
+        data: object,
+        *,
+        attributes: Mapping[str, str | float] | None = None,
+        subject: str | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
+    ) -> Sent:
+        """Like `AsyncTopic.publish`: it returns when the JSON value is durable."""
+
+        def publish(attributes: Mapping[str, Any] | None) -> Sent:
+            return self._client._run(
+                lambda via: self._make(via)._publish(data, attributes, subject, group, dedup_id)
+            )
+
+        return _middleware.send(self._client._middleware, self.name, data, attributes, publish)
+
     create = _blocking(AsyncTopic.create)
     info = _blocking(AsyncTopic.info)
     delete = _blocking(AsyncTopic.delete)
-    publish = _blocking(AsyncTopic.publish)
     subscribe = _blocking(AsyncTopic.subscribe)
     set_filter = _blocking(AsyncTopic.set_filter)
     subscriptions = _blocking(AsyncTopic.subscriptions)

@@ -6,12 +6,13 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
+import os
 import queue
 import selectors
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import CancelledError
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from . import _django, _tracing
 from ._dispatcher import check_handler, check_result
@@ -29,6 +30,7 @@ T = TypeVar("T")
 Handler = Callable[[Message], object]
 
 _NOT_ASYNC = "an async handler needs AsyncClient"
+_CANCEL_POLL_SECONDS = 0.1
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -119,13 +121,52 @@ async def _wait_for_other_tasks() -> None:
         await asyncio.wait(others)
 
 
+# By process id. It is not a client's loop, so a job that blocks it holds up no renewal and may call a client.
+_job_loops: dict[int, LoopThread] = {}
+
+
+def run_async_job(message: Message, job: Callable[[], Awaitable[T]]) -> T:
+    """Blocks while the job runs in an event loop that all such jobs share. A lost lease cancels it."""
+
+    async def cancel_if_lost(task: asyncio.Task[Any] | None) -> None:
+        # A thread's event has no callback.
+        while not message.lease_lost:  # noqa: ASYNC110
+            await asyncio.sleep(_CANCEL_POLL_SECONDS)
+        if task:
+            task.cancel()
+
+    async def run() -> tuple[Any, BaseException | None]:
+        watcher = asyncio.create_task(cancel_if_lost(asyncio.current_task()))
+        try:
+            await _django.close_broken_connections()
+            return await job(), None
+        except BaseException as error:
+            # `SystemExit` would end the loop.
+            return None, error
+        finally:
+            watcher.cancel()
+
+    if (pid := os.getpid()) not in _job_loops:
+        spare = LoopThread()
+        if _job_loops.setdefault(pid, spare) is not spare:
+            spare.close()
+    result, error = _job_loops[pid].run(run())
+    if error:
+        raise error
+    return cast(T, result)
+
+
+def check_blocking_handler(handler: Handler) -> None:
+    check_handler(handler)
+    if inspect.iscoroutinefunction(handler):
+        raise TypeError(_NOT_ASYNC)
+
+
 class HandlerPool:
     """Unlike a `ThreadPoolExecutor`, it lets the process exit while a handler hangs."""
 
     def __init__(self, handler: Handler) -> None:
-        check_handler(handler)
-        if inspect.iscoroutinefunction(handler):
-            raise TypeError(_NOT_ASYNC)
+        check_blocking_handler(handler)
         self._handler = handler
         self._jobs: queue.SimpleQueue[tuple[Message, asyncio.Future[None]] | None] = queue.SimpleQueue()
         # Only the event loop changes these.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal, cast
 
-from . import _json, _tracing
+from . import _json, _middleware, _tracing
 from ._errors import LanewayError
 from ._message import Sent
 from ._producer import TopicProducer
@@ -55,6 +55,22 @@ class AsyncTopic:
         `group` is the lane in a lane queue. A `dedup_id` that the topic saw within 5 minutes stores nothing.
         A filter can compare an attribute that is an `int` or a `float` as a number.
         """
+        return await _middleware.send_async(
+            self._client._middleware,
+            self.name,
+            data,
+            attributes,
+            lambda attributes: self._publish(data, attributes, subject, group, dedup_id),
+        )
+
+    async def _publish(
+        self,
+        data: object,
+        attributes: Mapping[str, str | float] | None,
+        subject: str | None,
+        group: str | None,
+        dedup_id: str | None,
+    ) -> Sent:
         given = _tracing.add_to(attributes)
         numbers = {name: value for name, value in given.items() if _is_number(value)}
         item = _json.given(

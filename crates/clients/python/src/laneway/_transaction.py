@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
-from . import _errors, _json, _kv, _timers, _tracing
+from . import _errors, _json, _kv, _middleware, _timers, _tracing
 from ._errors import ConditionError, LanewayError, TransactionError
 from ._kv import Expiry, IncrOptions, PutOptions
 from ._locks import BasePermit
@@ -23,19 +24,24 @@ from ._send import (
     push_item,
 )
 from ._transport import Transport, backoff, new_id
+from ._workflows import AsyncJobHandle, JobCall
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from . import _wire as wire
+    from ._async import AsyncClient
+
+H = TypeVar("H")
 
 _ONLY_FOR_MESSAGE_QUEUES = MessageSendOptions.__annotations__.keys() - LaneSendOptions.__annotations__
 # How often a commit is sent again because a renewal has overtaken its guard.
 _GUARD_RETRIES_MAX = 3
+_NO_DATA: Any = object()
 
 
-class Operations:
-    """What the blocking and the asyncio transaction share."""
+class Operations(Generic[H]):
+    """What the blocking and the asyncio transaction share. `H` is a job's handle."""
 
     def __init__(self) -> None:
         self._operations: list[bytes] = []
@@ -43,6 +49,7 @@ class Operations:
         self._writes: list[bytes] = []
         self._timers: list[bytes] = []
         self._acked: list[Message] = []
+        self._job_queues: set[str] = set()
         self._has_own_dedup_ids = self._has_unique_keys = False
         self._is_over = False
 
@@ -66,22 +73,30 @@ class Operations:
         message._awaits_commit = True
 
     @overload
+    def send(self, call: JobCall, /) -> H: ...
+
+    @overload
     def send(self, queue: str | BaseLaneQueue, data: object, **options: Unpack[LaneSendOptions]) -> None: ...
 
     @overload
     def send(self, queue: BaseMessageQueue, data: object, **options: Unpack[MessageSendOptions]) -> None: ...
 
-    def send(self, queue: str | BaseLaneQueue | BaseMessageQueue, data: object, **options: Any) -> None:
+    def send(
+        self, queue: str | BaseLaneQueue | BaseMessageQueue | JobCall, data: object = _NO_DATA, **options: Any
+    ) -> H | None:
         """Sends to a queue, with the options of its own `send`.
 
+        For a job's `call` it returns the handle, or `None` if the call has a `unique_key` or `dedup_id`.
         A name takes `lane` and `dedup_id`. If only a message queue has it, `lane` is the message's group.
         """
+        if isinstance(queue, JobCall):
+            if data is not _NO_DATA or options:
+                raise TypeError("a call takes its options from the job's options(...)")
+            return self._send_job(queue)
+        if data is _NO_DATA:
+            raise TypeError("data is missing")
         if isinstance(queue, BaseMessageQueue):
-            message = message_item(data, cast(MessageSendOptions, options))
-            if "uniqueKey" not in message:
-                message.setdefault("dedupId", new_id())
-            self._add({"type": "sendMessage", "queue": queue.name, "message": message})
-            self._has_unique_keys |= "uniqueKey" in message
+            self._send_message(queue.name, message_item(data, cast(MessageSendOptions, options)))
         elif isinstance(name := queue.name if isinstance(queue, BaseLaneQueue) else queue, str):
             if extra := sorted(options.keys() & _ONLY_FOR_MESSAGE_QUEUES):
                 raise TypeError(f"{extra[0]!r} needs a message queue: pass client.message_queue({name!r})")
@@ -91,6 +106,33 @@ class Operations:
         else:
             raise TypeError("a transaction can send only to a lane queue, a message queue or a name")
         self._has_own_dedup_ids |= bool(options.get("dedup_id"))
+        return None
+
+    def _send_message(self, queue: str, message: wire.SendMessage) -> None:
+        if "uniqueKey" not in message and "jobId" not in message:
+            message.setdefault("dedupId", new_id())
+        self._add({"type": "sendMessage", "queue": queue, "message": message})
+        self._has_unique_keys |= "uniqueKey" in message
+
+    def _send_job(self, call: JobCall) -> H | None:
+        item = call._item_with_id()
+        self._send_message(call.queue, cast("wire.SendMessage", item))
+        self._job_queues.add(call.queue)
+        self._has_own_dedup_ids |= bool(call.options.get("dedup_id"))
+        if "jobId" not in item:
+            return None
+        return self._job_handle(item["jobId"], call._job._signature.result if call._job else None)
+
+    def _job_handle(self, id: str, convert: Callable[[Any], Any] | None) -> H:
+        raise NotImplementedError
+
+    def _sends(self) -> Iterator[dict[str, Any]]:
+        """Each send in its wire form, for middleware to change."""
+        self._check_open()
+        for index, text in enumerate(self._operations):
+            if (operation := _json.decode(text))["type"] in ("push", "sendMessage"):
+                yield operation
+                self._operations[index] = _json.encode(operation)
 
     def kv_put(self, namespace: str, key: str, value: object, **options: Unpack[PutOptions]) -> None:
         """If the condition of this or another write fails, the commit raises `ConditionError`."""
@@ -136,7 +178,7 @@ class Operations:
         for message in self._acked:
             message._awaits_commit = False
 
-    async def _commit(self, transport: Transport) -> None:
+    async def _commit(self, client: AsyncClient) -> None:
         self._check_open()
         self._end()
         if not (self._operations or self._guards or self._writes or self._timers):
@@ -146,11 +188,23 @@ class Operations:
         for message in marked:
             message._is_in_transaction = True
         try:
-            await self._post(transport)
+            await self._create_job_queues(client)
+            await self._post(client._transport)
         except BaseException:
             for message in marked:
                 message._is_in_transaction = False
             raise
+
+    async def _create_job_queues(self, client: AsyncClient) -> None:
+        """A transaction that misses a queue is only rolled back, so each is checked once before."""
+        stand_in = client._transport.stand_in
+        if stand_in and stand_in.is_in_memory:
+            return
+        # Each test may have another broker.
+        known = set() if stand_in else client._job_queues
+        for queue in self._job_queues - known:
+            await client.message_queue(queue)._create_for_jobs()
+            known.add(queue)
 
     async def _post(self, transport: Transport) -> None:
         headers = {"traceparent": traceparent} if (traceparent := _tracing.traceparent()) else None
@@ -212,16 +266,21 @@ class Operations:
         raise error
 
 
-class AsyncTransaction(Operations):
+class AsyncTransaction(Operations[AsyncJobHandle[Any]]):
     """Commits at the end of an `async with` block, unless that raises."""
 
-    def __init__(self, transport: Transport) -> None:
+    def __init__(self, client: AsyncClient) -> None:
         super().__init__()
-        self._transport = transport
+        self._client = client
+
+    def _job_handle(self, id: str, convert: Callable[[Any], Any] | None) -> AsyncJobHandle[Any]:
+        return AsyncJobHandle(self._client._transport, id, False, convert)
 
     async def commit(self) -> None:
         """Raises `TransactionError` or `LockLostError` if nothing was applied, or `OutcomeUnknownError`."""
-        await self._commit(self._transport)
+        await _middleware.prepare_async(self._client._middleware, self._sends())
+        await self._commit(self._client)
+        await self._client._transport.run_test_jobs()
 
     async def __aenter__(self) -> AsyncTransaction:
         return self

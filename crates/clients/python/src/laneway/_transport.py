@@ -13,7 +13,7 @@ from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from time import monotonic
-from typing import Any
+from typing import Any, ClassVar, Protocol
 from urllib.parse import quote, unquote
 
 import aiohttp
@@ -124,7 +124,24 @@ class Node:
     avoid_until: float = 0.0
 
 
+class StandIn(Protocol):
+    """Takes the place of the brokers of all clients, in a test."""
+
+    # It keeps jobs by itself, and has every queue and feature.
+    is_in_memory: bool
+
+    async def request(self, method: str, path: str, body: bytes | None, **options: Any) -> Any:
+        """Like `Transport.request`."""
+
+    def run_jobs(self, is_waiting: bool) -> None:
+        """Runs the jobs that were sent. Inside a job it does so only if that `is_waiting` for one."""
+
+    async def run_jobs_async(self, is_waiting: bool) -> None: ...
+
+
 class Transport:
+    stand_in: ClassVar[StandIn | None] = None
+
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         # A random order spreads clients over the nodes.
@@ -138,16 +155,26 @@ class Transport:
         self.short_polls = asyncio.Semaphore(_SHORT_POLLS_MAX)
         # The nodes that no connection has reached since any node last responded.
         self._unreachable: set[Node] = set()
+        # False in the thread of a blocking client, whose caller runs a test's jobs.
+        self.is_in_caller = False
 
     def check_usable(self) -> None:
         if self._is_closed:
             raise closed()
+        if self.stand_in:
+            # Each test may have its own event loop.
+            return
         loop = asyncio.get_running_loop()
         self._loop = self._loop or loop
         if loop is not self._loop:
             raise RuntimeError(
-                "this AsyncClient belongs to another event loop: make one in each asyncio.run, or use Client"
+                "this AsyncClient belongs to another event loop: make one in each asyncio.run, or use "
+                "Client, which also takes async jobs"
             )
+
+    async def run_test_jobs(self, is_waiting: bool = False) -> None:
+        if self.stand_in and self.is_in_caller:
+            await self.stand_in.run_jobs_async(is_waiting)
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Starts a task that ends with the client at the latest."""
@@ -180,8 +207,13 @@ class Transport:
         headers: Mapping[str, str] | None = None,
         seconds: float | None = None,
         is_text: bool = False,
+        also_ok: int | None = None,
     ) -> Any:
         """Makes one attempt of at most `seconds`, and returns the JSON body or `None`."""
+        if self.stand_in:
+            self.check_usable()
+            options = {"headers": headers, "seconds": seconds, "is_text": is_text, "also_ok": also_ok}
+            return await self.stand_in.request(method, path, body, **options)
         session, node = self._open(), node or self.pick()
         seconds = seconds or self.settings.timeout
         avoid_for = _AVOID_AFTER_ERROR
@@ -197,7 +229,7 @@ class Transport:
             ) as response:
                 status, content = response.status, await response.read()
             self._unreachable.clear()
-            if 200 <= status < 300:
+            if 200 <= status < 300 or status == also_ok:
                 return None if status == 204 else content.decode() if is_text else _json.decode(content)
             error = _errors.of_response(status, _error_body(content))
         except aiohttp.ClientConnectorCertificateError as cause:
@@ -242,6 +274,7 @@ class Transport:
         headers: Mapping[str, str] | None = None,
         seconds: float | None = None,
         is_text: bool = False,
+        also_ok: int | None = None,
         takes_turn: bool = True,
     ) -> Any:
         """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied.
@@ -256,7 +289,7 @@ class Transport:
                 await self._take_turn(deadline)
             try:
                 return await self.request(
-                    method, path, content, headers=headers, seconds=seconds, is_text=is_text
+                    method, path, content, headers=headers, seconds=seconds, is_text=is_text, also_ok=also_ok
                 )
             except LanewayError as error:
                 if not is_idempotent and _errors.may_have_applied(error):
@@ -307,6 +340,11 @@ class Transport:
                 trust_env=False,
             )
         return self._session
+
+
+def run_test_jobs(is_waiting: bool = False) -> None:
+    if Transport.stand_in:
+        Transport.stand_in.run_jobs(is_waiting)
 
 
 def closed() -> LanewayError:

@@ -160,6 +160,7 @@ class AsyncWorker:
         try:
             for batch in list(self._dispatcher.running):
                 _log.warning("interrupting the handler of %r to shut down", batch.messages[0])
+                batch.messages[0]._is_interrupted = not batch.lost.is_set()
                 self._dispatcher.interrupt(batch)
             await self._wait_for_handlers(_INTERRUPT_SECONDS)
             self._are_handlers_done = True

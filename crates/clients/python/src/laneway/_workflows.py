@@ -4,21 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import itertools
 import math
+import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta, timezone
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar, cast
 
-from . import _durations, _json
+from . import _durations, _json, _middleware
 from ._errors import JobError, LanewayError, NotFoundError
+from ._message import Sent
+from ._pickles import with_default_fields
 from ._send import MessageSendOptions, check_names, message_item
-from ._transport import Transport, escape, new_id
+from ._transport import Transport, backoff, escape, new_id
 
 if TYPE_CHECKING:
     from . import _wire as wire
     from ._async import AsyncClient
+    from ._job_functions import Declared
 
 T = TypeVar("T")
 R = TypeVar("R", covariant=True)
@@ -27,7 +33,7 @@ S = TypeVar("S", "wire.Job", "wire.Workflow")
 JobState = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
 When = Literal["succeeded", "failed", "ended"]
 
-_KEEP_DEFAULT = 24 * 3600
+KEEP_DEFAULT = 24 * 3600
 # Below the minute after which many proxies close a quiet connection.
 _WAIT_SECONDS_MAX = 20
 # The least time between two polls of one wait, and between two short polls of one connection.
@@ -48,26 +54,66 @@ class WorkflowOptions(TypedDict, total=False):
     """With `park`, a dead-lettered job holds its step open until it is replayed."""
 
 
-@dataclass(frozen=True, slots=True)
+@with_default_fields
+@dataclass(frozen=True)
 class JobCall:
-    """A job with its arguments, for a step of a workflow. A job's `call` makes one."""
+    """A job with its arguments, for a workflow, a transaction or the outbox. A job's `call` makes one."""
 
     queue: str
     name: str
     arguments: Mapping[str, Any]
     options: MessageSendOptions = field(default_factory=MessageSendOptions)
 
-    def _options(self) -> MessageSendOptions:
-        return {**self.options, "attributes": {**(self.options.get("attributes") or {}), "job": self.name}}
+    def _of(self, job: Declared[...]) -> JobCall:
+        # It is no field, so that calls compare, print and pickle as plain values.
+        object.__setattr__(self, "_declared", job)
+        return self
+
+    def __getstate__(self) -> list[object]:
+        return [self.queue, self.name, self.arguments, self.options]
+
+    @property
+    def _job(self) -> Declared[...] | None:
+        return getattr(self, "_declared", None)
+
+    def _attributes(self) -> dict[str, str]:
+        return {**(self.options.get("attributes") or {}), "job": self.name}
+
+    def _retries(self) -> dict[str, Any]:
+        return self._job._retries if self._job else {}
+
+    def _item(self, attributes: Mapping[str, str] | None = None) -> dict[str, Any]:
+        """Its wire form, without the retries of its declaration."""
+        return dict(
+            message_item(self.arguments, {**self.options, "attributes": attributes or self._attributes()})
+        )
+
+    def _item_with_id(self) -> dict[str, Any]:
+        """For a transaction or the outbox, which return the job's handle before the broker has the job."""
+        item = {"keep": KEEP_DEFAULT, **self._retries(), **self._item()}
+        # A duplicate by another key would leave the id without a job.
+        if not item.keys() & {"uniqueKey", "dedupId"}:
+            item.setdefault("jobId", str(uuid.uuid4()))
+        return item
 
 
-def _workflow_job(call: JobCall) -> dict[str, Any]:
+class StepJob(NamedTuple):
+    item: dict[str, Any]
+    retries: dict[str, Any]
+
+
+async def _encode(client: AsyncClient, jobs: Iterable[StepJob]) -> list[dict[str, Any]]:
+    support = functools.cache(client._job_support)
+    return [await support(job.item["queue"]).accepted(job.retries) | job.item for job in jobs]
+
+
+def step_job(call: JobCall, **fields: str) -> StepJob:
     if not isinstance(call, JobCall):
         raise TypeError("a step takes what a job's call(...) returns")
     for name, value in call.options.items():
-        if value is not None and name not in ("delay", "priority", "attributes"):
+        if value is not None and name not in ("delay", "priority", "attributes", "max_attempts", "backoff"):
             raise TypeError(f"a job in a workflow cannot have {name!r}")
-    return {"queue": call.queue, **message_item(call.arguments, call._options())}
+    return StepJob({"queue": call.queue, **call._item(), **fields}, call._retries())
 
 
 async def _with_queues(client: AsyncClient, queues: Iterable[str], request: Callable[[], Awaitable[T]]) -> T:
@@ -82,23 +128,23 @@ async def _with_queues(client: AsyncClient, queues: Iterable[str], request: Call
     return await request()
 
 
-async def send(client: AsyncClient, call: JobCall) -> tuple[str, bool]:
+async def send(client: AsyncClient, call: JobCall, attributes: Mapping[str, str] | None) -> tuple[str, bool]:
     """Returns the job's id, and whether it is a duplicate."""
-    options = call._options()
-    if options.get("keep") is None:
-        options["keep"] = _KEEP_DEFAULT
-    queue = client.message_queue(call.queue)
-    sent = await _with_queues(client, [call.queue], lambda: queue.send(call.arguments, **options))
+    item = {"keep": KEEP_DEFAULT, **call._item(attributes)}
+    item = await client._job_support(call.queue).accepted(call._retries()) | item
+
+    async def request() -> Sent:
+        return await (await client.message_queue(call.queue)._submit(item))
+
+    sent = await _with_queues(client, [call.queue], request)
     if not sent.job_id:
         raise LanewayError(f"the job duplicates the message {sent.id}, which keeps no result", "duplicate")
     return sent.job_id, sent.duplicate
 
 
-async def add(
-    client: AsyncClient, workflow: str, step: str, receipt: str, calls: Mapping[str, JobCall]
-) -> int:
+async def add(client: AsyncClient, workflow: str, step: str, receipt: str, jobs: list[StepJob]) -> int:
     path, added = f"{_path('workflows', workflow)}/steps/{escape(step)}/jobs", 0
-    for page in _pages([{**_workflow_job(call), "key": key} for key, call in calls.items()]):
+    for page in _pages(await _encode(client, jobs)):
         body = {"receipt": receipt, "jobs": page}
         response = await _post_jobs(client, path, body, (job["queue"] for job in page))
         added += sum(not job["duplicate"] for job in response["jobs"])
@@ -124,6 +170,30 @@ def _pages(jobs: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
         total += size
     if page:
         yield page
+
+
+async def list_page(
+    transport: Transport,
+    queue: str | None,
+    name: str | None,
+    state: JobState | None,
+    since: datetime | timedelta | None,
+    cursor: str,
+) -> tuple[list[wire.Job], str | None]:
+    if isinstance(since, timedelta):
+        since = datetime.now(timezone.utc) - since
+    if since is not None and (not isinstance(since, datetime) or since.utcoffset() is None):
+        raise ValueError("since must be a timedelta, or a datetime with a time zone")
+    given = {
+        "queue": queue,
+        "name": name,
+        "state": state,
+        "since": since and since.isoformat(),
+        "cursor": cursor,
+    }
+    query = "".join(f"&{field}={escape(text)}" for field, text in given.items() if text)
+    page = await transport.call("GET", f"/v1/jobs?limit=100{query}")
+    return page["jobs"], page["nextCursor"]
 
 
 def _path(collection: str, id: str) -> str:
@@ -164,6 +234,7 @@ class _Record(Generic[S]):
         seconds = math.inf if timeout is None else _durations.seconds(timeout)
         if not seconds >= 0:
             raise ValueError("timeout must not be negative")
+        await self._transport.run_test_jobs(is_waiting=True)
         deadline = monotonic() + seconds
         # A timeout that is shorter than a request must still find what has already ended.
         if seconds < 1 and (status := await self.status())["state"] not in self._unfinished:
@@ -211,6 +282,8 @@ class AsyncJobHandle(_Record["wire.Job"], Generic[R]):
     """A job that was sent. `client.job(id)` makes one in any process."""
 
     _collection, _unfinished = "jobs", ("waiting", "ready", "running")
+    # The relay may not have sent it yet.
+    _is_in_outbox = False
 
     def __init__(
         self,
@@ -224,7 +297,7 @@ class AsyncJobHandle(_Record["wire.Job"], Generic[R]):
 
     async def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
-        job = await self._wait(timeout)
+        job = await self._wait(await self._wait_for_relay(timeout) if self._is_in_outbox else timeout)
         if job["state"] != "succeeded":
             why = "".join(f": {text}" for text in (job["reason"], job["error"]) if text)
             ended = "failed" if job["state"] == "failed" else f"was {job['state']}"
@@ -233,6 +306,26 @@ class AsyncJobHandle(_Record["wire.Job"], Generic[R]):
             error.reason, error.error = job["reason"], job["error"]
             raise error
         return self._convert(job["result"]) if self._convert else cast(R, job["result"])
+
+    async def _wait_for_relay(self, timeout: float | timedelta | None) -> float:
+        """Returns the time that is left. A row that was rolled back ends in `NotFoundError`."""
+        seconds, started = math.inf if timeout is None else _durations.seconds(timeout), monotonic()
+        for failures in itertools.count(1):
+            try:
+                await self.status()
+                break
+            except NotFoundError:
+                if monotonic() - started >= seconds:
+                    raise TimeoutError(
+                        f"the job {self.id} has not left the outbox after {seconds:g} s"
+                    ) from None
+                if (
+                    monotonic() - started >= self._transport.settings.delivery_timeout
+                    or self._transport.stand_in
+                ):
+                    raise
+            await asyncio.sleep(min(backoff(failures), started + seconds - monotonic()))
+        return max(0, started + seconds - monotonic())
 
 
 class AsyncWorkflowHandle(_Record["wire.Workflow"]):
@@ -288,13 +381,22 @@ class Plan:
         They are skipped unless `when` holds for those steps: all `succeeded`, one `failed`, or all `ended`.
         """
         after = [after] if isinstance(after, str) else list(after)
-        jobs = [_workflow_job(call) for call in calls]
+        jobs = [step_job(call) for call in calls]
         self._steps.append({"name": name, "after": after, "when": when, "jobs": jobs})
         return name
 
-    async def _start(self, client: AsyncClient) -> tuple[str, bool]:
-        queues = (job["queue"] for step in self._steps for job in step["jobs"])
-        workflow = await _post_jobs(client, "/v1/workflows", {**self._settings, "steps": self._steps}, queues)
+    def _copy(self) -> tuple[list[dict[str, Any]], list[StepJob]]:
+        """The steps and all their jobs, for middleware to change."""
+        steps = [
+            step | {"jobs": [StepJob(dict(job.item), job.retries) for job in step["jobs"]]}
+            for step in self._steps
+        ]
+        return steps, [job for step in steps for job in step["jobs"]]
+
+    async def _start(self, client: AsyncClient, steps: list[dict[str, Any]]) -> tuple[str, bool]:
+        steps = [step | {"jobs": await _encode(client, step["jobs"])} for step in steps]
+        queues = (job["queue"] for step in steps for job in step["jobs"])
+        workflow = await _post_jobs(client, "/v1/workflows", {**self._settings, "steps": steps}, queues)
         # Without a key, a duplicate is this call's own earlier attempt.
         return workflow["id"], workflow["duplicate"] and "key" in self._settings
 
@@ -308,4 +410,8 @@ class AsyncWorkflow(Plan):
 
     async def start(self) -> AsyncWorkflowHandle:
         """Creates the workflow, wholly or not at all. It can start with 1,000 jobs, which can add more."""
-        return AsyncWorkflowHandle(self._client._transport, *await self._start(self._client))
+        client, (steps, jobs) = self._client, self._copy()
+        await _middleware.prepare_async(client._middleware, (job.item for job in jobs))
+        handle = AsyncWorkflowHandle(client._transport, *await self._start(client, steps))
+        await client._transport.run_test_jobs()
+        return handle

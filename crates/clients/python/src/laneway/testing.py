@@ -1,4 +1,4 @@
-"""A throwaway broker, and transactions without one. With pytest, the fixture `laneway_url` is a broker."""
+"""Jobs and transactions without a broker, and a throwaway broker. pytest gets fixtures for them."""
 
 from __future__ import annotations
 
@@ -20,16 +20,52 @@ from typing import Any
 from unittest import mock
 
 from ._async import AsyncClient
+from ._inline import InMemoryBroker, Redirect
+from ._inline_jobs import SentMessage
 from ._message import Message
 from ._sync import Client, Transaction
 from ._transaction import AsyncTransaction, Operations
-from ._transport import Transport
+from ._transport import StandIn, Transport
+from ._workflows import JobCall
 
-__all__ = ["Commit", "dev_broker", "record_transactions"]
+__all__ = ["Commit", "SentMessage", "dev_broker", "inline", "record", "record_transactions", "redirect"]
 
 _WAIT_SECONDS = 60
 _STOP_SECONDS = 5
 _ADDRESS = re.compile(r"^console: http://(127\.0\.0\.1:\d+)/", re.MULTILINE)
+
+
+@contextmanager
+def inline(*, raise_errors: bool = True) -> Iterator[list[SentMessage]]:
+    """Runs each job and workflow in its sender, before the send returns, and yields all that was sent.
+
+    It applies to every client of the process. Delays are skipped, and plain messages are only listed. With
+    `raise_errors`, the send raises the error of a job's last attempt.
+    """
+    broker = InMemoryBroker(Transport.stand_in, runs_jobs=True, raises=raise_errors)
+    with _standing_in(broker):
+        yield broker.sent
+
+
+@contextmanager
+def record() -> Iterator[list[SentMessage]]:
+    """Like `inline`, but it runs nothing."""
+    broker = InMemoryBroker(Transport.stand_in, runs_jobs=False, raises=False)
+    with _standing_in(broker):
+        yield broker.sent
+
+
+@contextmanager
+def redirect(url: str) -> Iterator[None]:
+    """Points every client of the process at this broker, without their tokens."""
+    with _standing_in(Redirect(url)):
+        yield
+
+
+@contextmanager
+def _standing_in(stand_in: StandIn) -> Iterator[None]:
+    with mock.patch.object(Transport, "stand_in", stand_in):
+        yield
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +93,17 @@ def record_transactions(
     """
     commits: list[Commit] = []
 
-    class Recording(Operations):
+    class Recording(Operations[Any]):
         _send_options: tuple[dict[str, Any], ...] = ()
 
-        def send(self, queue: Any, data: object, **options: Any) -> None:
-            super().send(queue, data, **options)
-            self._send_options += (options,)
+        def send(self, queue: Any, *data: object, **options: Any) -> Any:
+            handle = super().send(queue, *data, **options)
+            options.pop("data", None)
+            self._send_options += (dict(queue.options) if isinstance(queue, JobCall) else options,)
+            return handle
+
+        async def _create_job_queues(self, client: AsyncClient) -> None:
+            pass
 
         def ack(self, message: Message) -> None:
             self._add({"type": "ack"})
@@ -79,14 +120,14 @@ def record_transactions(
     class Async(Recording, AsyncTransaction):
         pass
 
-    def transaction() -> Operations:
-        return Blocking(client) if isinstance(client, Client) else Async(client._transport)
+    def transaction() -> Operations[Any]:
+        return Blocking(client) if isinstance(client, Client) else Async(client)
 
     with mock.patch.object(client, "transaction", transaction):
         yield commits
 
 
-def _commit_of(transaction: Operations, send_options: list[dict[str, Any]]) -> Commit:
+def _commit_of(transaction: Operations[Any], send_options: list[dict[str, Any]]) -> Commit:
     sent = [_sent(each) for each in map(json.loads, transaction._operations) if each["type"] != "ack"]
     timers = [json.loads(each) for each in transaction._timers]
     for timer in timers:

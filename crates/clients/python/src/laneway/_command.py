@@ -1,0 +1,222 @@
+"""The worker command, behind `python -m laneway work` and Django's `laneway_work`."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import logging
+import os
+import sys
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+
+from . import _handlers, _reload
+from ._async import AsyncClient
+from ._discovery import UsageError, find_jobs, imported_jobs
+from ._errors import LanewayError
+from ._handlers import DeclaredHandler
+from ._job_functions import Declared
+from ._job_worker import JobRunner
+from ._logs import set_up_logging
+from ._processes import ProcessOptions, ProcessRunner
+from ._signals import stop_on_signals
+from ._transport import Settings
+from ._worker import LEASE_SECONDS_MAX, AsyncWorker, WorkerOptions
+
+_log = logging.getLogger("laneway")
+
+ABOUT = "Runs the jobs and handlers that modules declare, until SIGTERM or Ctrl-C."
+
+_CONCURRENCY_DEFAULT = 8
+_CONCURRENCY_MAX = 10_000
+_SECONDS_MAX = 366 * 24 * 3600
+
+Queues = Mapping[str, Mapping[str, Declared[...]]]
+
+
+def _number(kind: type[float], least: float, most: float) -> Callable[[str], float]:
+    def parse(text: str) -> float:
+        with contextlib.suppress(ValueError):
+            if least <= (value := kind(text)) <= most:
+                return value
+        what = "an integer" if kind is int else "a number"
+        raise argparse.ArgumentTypeError(f"must be {what} from {least} to {most}")
+
+    return parse
+
+
+def add_flags(work: argparse.ArgumentParser) -> None:
+    work.add_argument("--queue", action="append", metavar="NAME", help="serve only this queue; repeatable")
+    modes = work.add_mutually_exclusive_group()
+    for flag, text in [
+        (
+            "--concurrency",
+            f"jobs at once for each queue, in threads or tasks (default {_CONCURRENCY_DEFAULT})",
+        ),
+        ("--processes", "jobs at once for each queue, in child processes that can be killed"),
+    ]:
+        modes.add_argument(flag, type=_number(int, 1, _CONCURRENCY_MAX), metavar="N", help=text)
+    for flag, kind, default, text in [
+        ("--timeout", _number(float, 0.001, _SECONDS_MAX), None, "fail an attempt that takes longer"),
+        ("--lease", _number(int, 1, LEASE_SECONDS_MAX), 30, "how long a crashed worker keeps its jobs (30)"),
+        (
+            "--shutdown-timeout",
+            _number(float, 0, _SECONDS_MAX),
+            25,
+            "how long jobs may run after a stop (25)",
+        ),
+        (
+            "--start-timeout",
+            _number(float, 0.001, _SECONDS_MAX),
+            120,
+            "fail an attempt whose new child process takes longer to import the modules (120)",
+        ),
+    ]:
+        work.add_argument(flag, type=kind, default=default, metavar="SECONDS", help=text)
+    for flag, unit, text in [
+        ("--max-jobs-per-process", "N", "replace a child process after this many jobs"),
+        ("--max-memory-per-process", "MIB", "replace a child process that holds more memory after a job"),
+    ]:
+        work.add_argument(flag, type=_number(int, 1, 10**9), metavar=unit, help=text)
+    for flag, text in [
+        ("--all", "also serve the other queues whose jobs the modules import"),
+        ("--prune-schedules", "delete the schedules of the served queues that no job declares any more"),
+        ("--reload", "restart when a Python file under the current folder changes"),
+    ]:
+        work.add_argument(flag, action="store_true", help=text)
+
+
+def _without_reload(args: argparse.Namespace) -> list[str]:
+    """The command line that `args` stands for."""
+    parser, words = argparse.ArgumentParser(), list(args.modules)
+    add_flags(parser)
+    for name in vars(parser.parse_args([])).keys() - {"reload"}:
+        flag, given = "--" + name.replace("_", "-"), getattr(args, name)
+        for value in given if isinstance(given, list) else [given]:
+            if value is not None and value is not False:
+                words.append(flag if value is True else f"{flag}={value}")
+    return words
+
+
+def _check(args: argparse.Namespace) -> None:
+    if args.processes and os.name != "posix":
+        raise UsageError("--processes is not available on Windows")
+    if (args.max_jobs_per_process or args.max_memory_per_process) and not args.processes:
+        raise UsageError("--max-jobs-per-process and --max-memory-per-process need --processes")
+
+
+def _choose(args: argparse.Namespace) -> tuple[Queues, list[DeclaredHandler]]:
+    queues = find_jobs(args.modules, args.all)
+    served = dict.fromkeys([*queues, *(handler.queue for handler in _handlers.declared)])
+    for name in args.queue or []:
+        if name not in served:
+            raise UsageError(f"the modules have no jobs for the queue {name!r}, only for {', '.join(served)}")
+    chosen = args.queue or served
+    handlers = [handler for handler in _handlers.declared if handler.queue in chosen]
+    return {name: jobs for name, jobs in queues.items() if name in chosen}, handlers
+
+
+def _options(args: argparse.Namespace) -> WorkerOptions:
+    return {
+        "concurrency": args.processes or args.concurrency or _CONCURRENCY_DEFAULT,
+        "lease_seconds": args.lease,
+        "shutdown_timeout": args.shutdown_timeout,
+        "timeout": args.timeout,
+    }
+
+
+def _client(settings: Settings, cleanup: contextlib.AsyncExitStack) -> AsyncClient:
+    client = AsyncClient._of(settings)
+    cleanup.push_async_callback(client.close)
+    return client
+
+
+def _job_worker(
+    queue: str,
+    jobs: Mapping[str, Declared[...]],
+    args: argparse.Namespace,
+    cleanup: contextlib.AsyncExitStack,
+) -> AsyncWorker:
+    client, options = _client(next(iter(jobs.values()))._settings, cleanup), _options(args)
+    runner: JobRunner
+    try:
+        if args.processes:
+            limits = args.max_jobs_per_process, args.max_memory_per_process
+            # The runner starts the clock once a child has begun the job.
+            timeouts, options["timeout"] = (args.timeout, args.start_timeout), None
+            runner = ProcessRunner(
+                client, queue, jobs, ProcessOptions(args.modules, args.all, *timeouts, *limits)
+            )
+            cleanup.push_async_callback(runner.end_children)
+        else:
+            runner = JobRunner(client, queue, jobs)
+    except TypeError as error:
+        raise UsageError(str(error)) from None
+    cleanup.callback(runner.close)
+    runner.source.prunes_schedules = args.prune_schedules
+    _log.info("serving the queue %r: %s", queue, ", ".join(jobs))
+    return runner.worker(options)
+
+
+def _handler_worker(
+    handler: DeclaredHandler, args: argparse.Namespace, cleanup: contextlib.AsyncExitStack
+) -> AsyncWorker:
+    try:
+        worker, close = handler.worker(_client(handler.client._settings, cleanup), _options(args))
+    except (TypeError, ValueError) as error:
+        raise UsageError(f"the handler of {handler.queue!r}: {error}") from None
+    cleanup.callback(close)
+    name = getattr(handler.function, "__name__", "")
+    _log.info("serving the queue %r with the handler %s", handler.queue, name)
+    return worker
+
+
+async def _work(queues: Queues, handlers: Sequence[DeclaredHandler], args: argparse.Namespace) -> int:
+    loop, status = asyncio.get_running_loop(), 0
+
+    def stop() -> None:
+        for worker in workers:
+            worker.stop()
+
+    async def run(worker: AsyncWorker) -> None:
+        nonlocal status
+        try:
+            await worker.run()
+        except LanewayError as error:
+            _log.error("the worker of %r cannot go on: %s", worker._source.queue, error)
+            status = 1
+        finally:
+            stop()
+
+    async with contextlib.AsyncExitStack() as cleanup:
+        clients = {job._client for jobs in queues.values() for job in jobs.values()}
+        for client in clients | {handler.client for handler in handlers}:
+            if isinstance(client, AsyncClient):
+                cleanup.push_async_callback(client.close)
+        workers = [_job_worker(queue, jobs, args, cleanup) for queue, jobs in queues.items()]
+        workers += [_handler_worker(handler, args, cleanup) for handler in handlers]
+        with stop_on_signals(lambda: loop.call_soon_threadsafe(stop)):
+            await asyncio.gather(*map(run, workers))
+    _log.info("stopped")
+    return status
+
+
+def run(args: argparse.Namespace) -> int:
+    """Returns the exit status."""
+    try:
+        _check(args)
+        if args.reload:
+            return _reload.run(_without_reload(args))
+        queues, handlers = _choose(args)
+        set_up_logging()
+        if not args.queue and (others := sorted({job.queue for job in imported_jobs()} - queues.keys())):
+            _log.info("the modules also import jobs of %s; pass --all to serve them", ", ".join(others))
+        return asyncio.run(_work(queues, handlers, args))
+    except UsageError as error:
+        if error.__cause__:
+            traceback.print_exception(error.__cause__)
+        print(f"error: {error}", file=sys.stderr)
+        return 2
+    except KeyboardInterrupt:
+        return 130

@@ -1,0 +1,55 @@
+"""Handlers of plain messages that are declared for the worker command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ._dispatcher import check_handler
+from ._middleware import around_async_handler, around_handler
+from ._send import check_names
+from ._sources import Source
+from ._threads import HandlerPool, check_blocking_handler
+from ._transport import Transport
+from ._worker import AsyncWorker, WorkerOptions, start_as_task
+
+if TYPE_CHECKING:
+    from ._async import AsyncClient
+    from ._sync import Client
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+@dataclass(frozen=True, slots=True)
+class DeclaredHandler:
+    client: Client | AsyncClient
+    queue: str
+    function: Callable[..., Any]
+    source: Callable[[Transport], Source]
+    options: WorkerOptions
+
+    def worker(self, via: AsyncClient, defaults: WorkerOptions) -> tuple[AsyncWorker, Callable[[], None]]:
+        """Also returns what ends its threads."""
+        source, options = self.source(via._transport), defaults | self.options
+        if self.client._is_async:
+            start = start_as_task(around_async_handler(self.client._middleware, self.function))
+            return via._worker(source, start, options), lambda: None
+        pool = HandlerPool(around_handler(self.client._middleware, self.function))
+        return via._worker(source, pool.start, options), pool.close
+
+
+declared: list[DeclaredHandler] = []
+
+
+def declare(
+    client: Client | AsyncClient, queue: str, source: Callable[[Transport], Source], options: WorkerOptions
+) -> Callable[[F], F]:
+    check_names(options, WorkerOptions)
+
+    def register(function: F) -> F:
+        (check_handler if client._is_async else check_blocking_handler)(function)
+        declared.append(DeclaredHandler(client, queue, function, source, options))
+        return function
+
+    return register

@@ -1,0 +1,347 @@
+"""What takes the broker's place in a test. It sits behind the transport, so all encoding is the real one."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import graphlib
+import json
+import re
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from time import monotonic
+from typing import Any
+from urllib.parse import parse_qsl, unquote
+
+from ._async import JOB_ATTEMPTS
+from ._dispatcher import fail
+from ._errors import InvalidRequestError, LanewayError, NotFoundError
+from ._inline_jobs import UNFINISHED, Job, SentMessage, Step, Workflow, now
+from ._job_functions import Declared, with_handlers
+from ._message import Message
+from ._threads import run_async_job
+from ._transport import Settings, StandIn, Transport
+
+# A job that sends itself again and again would never end without its delay.
+_ATTEMPTS_MAX = 10_000
+_NOT_OPTIONS = {"queue", "type", "body", "payload", "attributes", "headers", "groupId", "partition", "key"}
+
+
+class Redirect:
+    is_in_memory = False
+
+    def __init__(self, url: str) -> None:
+        self._settings = Settings(url, "", "", 10, 60)
+
+    async def request(self, method: str, path: str, body: bytes | None, **options: Any) -> Any:
+        # Clients have different event loops, so they cannot share connections.
+        transport = _Direct(self._settings)
+        try:
+            return await transport.request(method, path, body, **options)
+        finally:
+            await transport.close()
+
+    def run_jobs(self, is_waiting: bool) -> None:
+        """Workers do."""
+
+    async def run_jobs_async(self, is_waiting: bool) -> None:
+        """Workers do."""
+
+
+class _Direct(Transport):
+    stand_in = None
+
+
+@dataclass
+class _Run:
+    """The attempts that one send of a test leads to."""
+
+    attempts: int = 0
+    error: BaseException | None = None
+
+
+_run: contextvars.ContextVar[_Run | None] = contextvars.ContextVar("laneway_run", default=None)
+
+
+class InMemoryBroker:
+    """Takes sends, jobs and workflows. Other requests go to the broker of an outer `redirect`, or fail."""
+
+    is_in_memory = True
+
+    def __init__(self, outer: StandIn | None, runs_jobs: bool, raises: bool) -> None:
+        self._redirect: StandIn | None = outer._redirect if isinstance(outer, InMemoryBroker) else outer
+        self._runs_jobs, self._raises = runs_jobs, raises
+        self.sent: list[SentMessage] = []
+        self._jobs: dict[str, Job] = {}
+        self._workflows: dict[str, Workflow] = {}
+        # By queue, lane, and the name and value of a key that marks duplicates.
+        self._keyed: dict[tuple[object, ...], Job] = {}
+        self._ready: deque[Job] = deque()
+        self._lock = threading.RLock()
+        self._routes: dict[str, Callable[..., Any]] = {
+            "POST /v1/(?:queues|topics)/([^/]+)/messages": self._send,
+            "POST /api/v1/push": self._push,
+            "POST /api/v1/transaction": self._commit,
+            "GET /v1/jobs/([^/]+)": lambda query, id: self._read(self._job(id), query),
+            "POST /v1/jobs/([^/]+)/cancel": self._cancel_job,
+            "POST /v1/workflows": self._start,
+            "GET /v1/workflows/([^/]+)": lambda query, id: self._read(self._workflow(id), query),
+            "POST /v1/workflows/([^/]+)/cancel": self._cancel_workflow,
+            "GET /v1/workflows/([^/]+)/steps/([^/]+)/jobs": self._list_step,
+            "POST /v1/workflows/([^/]+)/steps/([^/]+)/jobs": self._add,
+        }
+
+    async def request(self, method: str, path: str, body: bytes | None, **options: Any) -> Any:
+        target, _, query = path.partition("?")
+        for route, respond in self._routes.items():
+            if found := re.fullmatch(route, f"{method} {target}"):
+                with self._lock:
+                    given = json.loads(body) if body else dict(parse_qsl(query))
+                    if (response := respond(given, *map(unquote, found.groups()))) is not None:
+                        # A copy, as from a real broker.
+                        return json.loads(json.dumps(response))
+        if self._redirect:
+            return await self._redirect.request(method, path, body, **options)
+        text = f"{method} {target} needs a broker, but this test has none: add the fixture laneway_broker"
+        raise LanewayError(text, "test_mode")
+
+    def _store(self, queue: str, item: dict[str, Any]) -> tuple[Job, bool]:
+        """Also returns whether it is a duplicate."""
+        body = item["body"] if "body" in item else json.dumps(item["payload"])
+        lane, attributes = (
+            item.get("groupId") or item.get("partition"),
+            item.get("attributes") or item.get("headers") or {},
+        )
+        keys = [(queue, lane, name, item[name]) for name in ("dedupId", "transactionId") if name in item]
+        unique = (queue, None, "uniqueKey", item.get("uniqueKey"))
+        if (first := self._keyed.get(unique)) and first.sent.state in UNFINISHED:
+            if item.get("onDuplicate") == "replace" and first.sent.state != "running":
+                first.body, first.sent.data = body, json.loads(body)
+            return first, True
+        if first := self._jobs.get(item.get("jobId", "")) or next(
+            filter(None, map(self._keyed.get, keys)), None
+        ):
+            return first, True
+        options = {name: value for name, value in item.items() if name not in _NOT_OPTIONS}
+        name = attributes.get("job") if "body" in item else None
+        job = Job(SentMessage(queue, name, json.loads(body), lane, attributes, options), body)
+        job.sent.id = item.get("jobId", job.sent.id)
+        self._keyed.update(dict.fromkeys(keys + [unique] * ("uniqueKey" in item), job))
+        self._jobs[job.sent.id] = job
+        self.sent.append(job.sent)
+        self._ready.append(job)
+        return job, False
+
+    def _send(self, request: Any, queue: str) -> object:
+        results = []
+        for job, duplicate in (self._store(queue, item) for item in request["messages"]):
+            id = job.sent.id
+            results.append(
+                {"messageId": id, "duplicate": duplicate, "jobId": id if "keep" in job.sent.options else None}
+            )
+        return {"messages": results}
+
+    def _push(self, request: Any) -> object:
+        stored = (self._store(item["queue"], item) for item in request["items"])
+        return [
+            {"message_id": job.sent.id, "status": "duplicate" if duplicate else "queued"}
+            for job, duplicate in stored
+        ]
+
+    def _commit(self, request: Any) -> object:
+        if request.keys() != {"operations"}:
+            return None
+        for each in request["operations"]:
+            if each["type"] in ("push", "sendMessage"):
+                self._store(each["queue"], each.get("message", each))
+        return {"success": True}
+
+    def _job(self, id: str) -> Job:
+        if id not in self._jobs:
+            raise NotFoundError(f"this test has sent no job {id!r}", "job_not_found", 404)
+        return self._jobs[id]
+
+    def _workflow(self, id: str) -> Workflow:
+        if id not in self._workflows:
+            raise NotFoundError(f"this test has started no workflow {id!r}", "workflow_not_found", 404)
+        return self._workflows[id]
+
+    def _step(self, id: str, name: str) -> Step:
+        if name not in (steps := self._workflow(id).steps):
+            raise NotFoundError(f"the workflow has no step {name!r}", "step_not_found", 404)
+        return steps[name]
+
+    def _read(self, record: Job | Workflow, query: dict[str, str]) -> object:
+        status = record.status()
+        if "waitTime" in query and status["state"] in UNFINISHED:
+            # Only another thread could still end it.
+            running = sum(each.state == "running" for each in self.sent)
+            if running <= (_run.get() is not None):
+                why = "no imported function handles it" if self._runs_jobs else "record() runs nothing"
+                raise LanewayError(f"the wait for {status['id']} would never end: {why}", "test_mode")
+        return status
+
+    def _cancel_job(self, _: object, id: str) -> object:
+        job = self._job(id)
+        if job.sent.state == "succeeded":
+            raise LanewayError("the job has succeeded", "job_ended", 409)
+        if job.sent.state in UNFINISHED:
+            self._end(job, "cancelled")
+        return job.status()
+
+    def _cancel_workflow(self, _: object, id: str) -> object:
+        workflow = self._workflow(id)
+        if workflow.state == "succeeded":
+            raise LanewayError("the workflow has succeeded", "job_ended", 409)
+        if workflow.state != "failed":
+            workflow.cancel()
+        return workflow.status()
+
+    def _start(self, request: Any) -> object:
+        key = request.get("key")
+        if key and (first := next((each for each in self._workflows.values() if each.key == key), None)):
+            return {"id": first.id, "duplicate": True}
+        steps = {each["name"]: Step(each["name"], each["after"], each["when"]) for each in request["steps"]}
+        _check_steps(steps, len(request["steps"]))
+        workflow = Workflow(key, request.get("onFailure") == "park", steps)
+        self._workflows[workflow.id] = workflow
+        for each in request["steps"]:
+            self._add({"jobs": each["jobs"]}, workflow.id, each["name"])
+        self._ready += workflow.advance()
+        return {"id": workflow.id, "duplicate": False}
+
+    def _add(self, request: Any, id: str, name: str) -> object:
+        step, results = self._step(id, name), []
+        if step.state not in UNFINISHED:
+            raise LanewayError(f"the step {name!r} has ended", "conflict", 409)
+        for item in request["jobs"]:
+            results.append({"duplicate": item.get("key") in step.jobs})
+            if not results[-1]["duplicate"]:
+                job, _ = self._store(item["queue"], item)
+                job.workflow, job.step = self._workflows[id], name
+                job.sent.state = "ready" if step.state == "running" else "waiting"
+                step.jobs[item.get("key", job.sent.id)] = job
+        return {"jobs": results}
+
+    def _list_step(self, query: dict[str, str], id: str, name: str) -> object:
+        jobs = [
+            job for job in self._step(id, name).jobs.values() if query.get("state") in (None, job.sent.state)
+        ]
+        return {"jobs": [job.status() for job in jobs], "nextCursor": None}
+
+    def _end(self, job: Job, state: str) -> None:
+        job.end(state)
+        if job.workflow:
+            self._ready += job.workflow.advance()
+
+    def run_jobs(self, is_waiting: bool) -> None:
+        with self._running(is_waiting) as attempts:
+            for job, function, message in attempts:
+                handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_progress, job))
+                with self._attempt(job, message):
+                    run_async_job(message, handle) if function._is_async else handle()
+
+    async def run_jobs_async(self, is_waiting: bool) -> None:
+        with self._running(is_waiting) as attempts:
+            for job, function, message in attempts:
+                handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_progress, job))
+                with self._attempt(job, message):
+                    await (handle() if function._is_async else asyncio.to_thread(handle))
+
+    @contextmanager
+    def _running(self, is_waiting: bool) -> Iterator[Iterator[tuple[Job, Declared[...], Message]]]:
+        """Only the test's own send raises a job's error, so that a job that sent it does not fail too."""
+        if outer := _run.get():
+            yield self._attempts(outer) if is_waiting else iter(())
+            return
+        token = _run.set(run := _Run())
+        try:
+            yield self._attempts(run)
+        finally:
+            _run.reset(token)
+        if run.error and self._raises:
+            raise run.error
+
+    def _attempts(self, run: _Run) -> Iterator[tuple[Job, Declared[...], Message]]:
+        while self._runs_jobs and (attempt := self._take()):
+            run.attempts += 1
+            if run.attempts > _ATTEMPTS_MAX:
+                raise RuntimeError(f"one send has led to {_ATTEMPTS_MAX} attempts; inline() skips all delays")
+            yield attempt
+
+    def _take(self) -> tuple[Job, Declared[...], Message] | None:
+        with self._lock:
+            while self._ready:
+                job = self._ready.popleft()
+                sent = job.sent
+                functions = [
+                    each
+                    for each in with_handlers.values()
+                    if (each.queue, each.name) == (sent.queue, sent.name)
+                ]
+                if sent.state != "ready" or not functions:
+                    continue
+                sent.state, sent.attempts, job.started_at = "running", sent.attempts + 1, now()
+                message = Message(
+                    body=job.body,
+                    id=sent.id,
+                    queue=sent.queue,
+                    lane=sent.lane,
+                    attempt=sent.attempts,
+                    attributes=dict(sent.attributes),
+                )
+                message._job, message._started = job.context(), monotonic()
+                message._last_attempt = sent.options.get("maxAttempts", JOB_ATTEMPTS)
+                # An earlier test may have declared the same name.
+                functions[-1]._set_limits(message)
+                return job, functions[-1], message
+            return None
+
+    @contextmanager
+    def _attempt(self, job: Job, message: Message) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self._fail(job, message, error)
+        else:
+            with self._lock:
+                if job.sent.state == "running":
+                    job.sent.result = json.loads(message._result or "null")
+                    self._end(job, "succeeded")
+
+    def _fail(self, job: Job, message: Message, error: Exception) -> None:
+        failure = fail(message, error, None)
+        with self._lock:
+            if job.sent.state != "running":
+                return
+            if failure.verb == "release":
+                job.sent.attempts -= 1
+            else:
+                job.sent.error, job.error = error, failure.error
+            if failure.verb == "dead-letter" or job.sent.attempts >= (message._last_attempt or JOB_ATTEMPTS):
+                self._end(job, "failed")
+                if run := _run.get():
+                    run.error = run.error or error
+            else:
+                job.sent.state = "ready"
+                self._ready.append(job)
+
+
+def _keep_progress(job: Job, message: Message, progress: bytes) -> None:
+    job.progress = json.loads(progress)
+
+
+def _check_steps(steps: dict[str, Step], count: int) -> None:
+    try:
+        names = set(
+            graphlib.TopologicalSorter({name: step.after for name, step in steps.items()}).static_order()
+        )
+    except graphlib.CycleError:
+        names = set()
+    if not steps or len(steps) != count or names != steps.keys():
+        text = "steps must have different names, and wait only for existing steps, without a cycle"
+        raise InvalidRequestError(text, "invalid_request", 400)

@@ -1,0 +1,70 @@
+"""The schedules that a worker keeps for its jobs, each named `QUEUE.JOB`."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from ._errors import LanewayError, NotFoundError
+from ._job_functions import Declared
+from ._workflows import KEEP_DEFAULT
+
+if TYPE_CHECKING:
+    from ._async import AsyncClient
+
+_log = logging.getLogger("laneway.jobs")
+
+
+async def put(client: AsyncClient, job: Declared[...]) -> None:
+    declared, support = job._declared, client._job_support(job.queue)
+    await support.read()
+    retries = await support.accepted(job._retries)
+    try:
+        await client.schedule(f"{job.queue}.{job.name}").put(
+            {},
+            queue=job.queue,
+            cron=declared.get("cron"),
+            every=declared.get("every"),
+            time_zone=declared.get("time_zone"),
+            attributes={"job": job.name},
+            keep=KEEP_DEFAULT if support.has_level_5 else None,
+            max_attempts=retries.get("maxAttempts"),
+            backoff=declared.get("backoff") if "backoff" in retries else None,
+        )
+    except LanewayError as error:
+        error.args = (f"cannot put the schedule of the job {job.name!r}: {error}",)
+        raise
+
+
+async def review(client: AsyncClient, queue: str, jobs: Mapping[str, Declared[...]], prunes: bool) -> None:
+    """Names or deletes the schedules that a removed or renamed job has left behind."""
+    known = {name for name, job in jobs.items() if job._is_scheduled}
+    known |= {name for job in jobs.values() for of, name in job._client._foreign_jobs if of == queue}
+    try:
+        schedules = await client.schedules()
+    except LanewayError as error:
+        if prunes:
+            error.args = (f"cannot list the schedules to prune: {error}",)
+            raise
+        # A key may be allowed to work, and not to read schedules.
+        return
+    for schedule in schedules:
+        name = schedule["name"].removeprefix(f"{queue}.")
+        is_of_job = (
+            schedule.get("messageHidden") or schedule["message"].get("attributes", {}).get("job") == name
+        )
+        if schedule["queue"] != queue or name == schedule["name"] or name in known or not is_of_job:
+            continue
+        # Without its message, it may be a schedule that someone made by hand.
+        if prunes and not schedule.get("messageHidden"):
+            # Another worker may be doing the same.
+            with contextlib.suppress(NotFoundError):
+                await client.schedule(schedule["name"]).delete()
+            _log.warning("deleted the schedule %r, which no job declares", schedule["name"])
+        else:
+            remedy = "--prune-schedules deletes it" + (
+                " if the key may peek" if schedule.get("messageHidden") else ""
+            )
+            _log.warning("no job declares the schedule %r; %s", schedule["name"], remedy)
