@@ -16,6 +16,7 @@ const PYTHON: &str = "crates/clients/python";
 const TYPESCRIPT: &str = "crates/clients/typescript";
 const AGENTS: &str = "chaos-tests/clients/libraries";
 
+const DJANGO_PYTHONS: [&str; 3] = ["python3.12", "python3.13", "python3.14"];
 const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
 const NPM_OPTIONS: [&str; 5] = [
     "--prefer-offline",
@@ -105,6 +106,28 @@ fn install_python() -> Result<()> {
     run(python_module("pip").args(PIP_INSTALL).args(packages))
 }
 
+/// Returns a Python with Django 6, or nothing if the path has no interpreter that is new enough. The tests of
+/// the Django project are then skipped, or fail if `REQUIRE_DJANGO` is set.
+fn install_django() -> Result<Option<PathBuf>> {
+    let environment = folder().join("django");
+    let python = environment.join("bin/python");
+    let creates_it = |interpreter: &str| {
+        let mut command = Command::new(interpreter);
+        command.args(["-m", "venv", "--without-pip"]).arg(&environment);
+        command.output().is_ok_and(|output| output.status.success())
+    };
+    if !python.exists() && !DJANGO_PYTHONS.into_iter().any(creates_it) {
+        say(format_args!("Python: Django 6 needs python3.12 or later"));
+        return Ok(None);
+    }
+    run(python_module("pip")
+        .arg("--python")
+        .arg(&python)
+        .args(PIP_INSTALL)
+        .args(["--requirement", "requirements-django.txt", "--editable", "."]))?;
+    Ok(Some(python))
+}
+
 fn check_python(binary: &Path) -> Result<()> {
     run_generator(python_module("scripts.generate"), binary, &["--check"])?;
     let agent = repo::root().join(AGENTS).join("agent.py");
@@ -118,8 +141,12 @@ fn check_python(binary: &Path) -> Result<()> {
         .args(["--strict", "--cache-dir"])
         .args([folder().join("mypy"), agent])
         .args(["src", "examples", "scripts"]))?;
+    let mut pytest = python_module("pytest");
+    if let Some(python) = install_django()? {
+        pytest.env("DJANGO_PYTHON", python);
+    }
     // Each process starts its own broker. A file stays in one process, so that its fixtures start once.
-    run(python_module("pytest")
+    run(pytest
         .args(["--quiet", "-p", "no:cacheprovider"])
         .args(["--numprocesses", "3", "--dist", "loadfile"])
         .env("LANEWAY_BINARY", binary))?;
