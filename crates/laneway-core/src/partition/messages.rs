@@ -7,6 +7,7 @@
 //! record, and [`Engine::refresh`] follows every change of a lane. Indexes are a function of the rows alone.
 
 mod checkpoint;
+mod controls;
 mod dead_letter;
 mod edit;
 mod expiring;
@@ -42,8 +43,9 @@ use super::history::Histories;
 use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
-use crate::messages::jobs::{Job, JobQueue, KeyRate, SlotKey};
-use crate::messages::workflows::{JobEnd, JobId, JobRecord, Workflow, WorkflowId};
+use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
+use crate::messages::jobs::{JobEnd, JobId, JobPack, JobRecord};
+use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
     Position, QueueState, Rejection,
@@ -70,12 +72,13 @@ pub struct MessageTables {
     acks: Expiring<u128>,
     replies: Expiring<MessageReply>,
     parking: BTreeMap<LaneId, Parking>,
-    jobs: BTreeMap<Position, Job>,
-    job_queues: BTreeMap<QueueId, JobQueue>,
+    controls: BTreeMap<Position, Controls>,
+    control_states: BTreeMap<QueueId, ControlState>,
     key_rates: BTreeMap<SlotKey, KeyRate>,
     sources: BTreeMap<SlotKey, u64>,
     records: BTreeMap<JobId, Box<JobRecord>>,
     workflows: BTreeMap<WorkflowId, Workflow>,
+    packs: BTreeMap<u32, Box<JobPack>>,
     /// Derived: the weight of all corrected payloads.
     correction_bytes: u64,
     index: Index,
@@ -140,9 +143,11 @@ impl PartitionMachine {
         let mut engine = self.message_engine();
         engine.pass_deadlines();
         engine.pass_key_deadlines();
+        engine.release_successors();
         engine.update_parking();
         engine.forget_old_replies();
-        debug_assert!(engine.changes.is_empty(), "a deadline deletes no message");
+        // A deadline deletes a job that has no attempt left. The entry's first command reports that.
+        engine.state.changes.append(&mut engine.changes);
         effects.append(&mut engine.effects);
     }
 
@@ -173,6 +178,7 @@ impl Engine<'_> {
             MessageCommand::PutQueue(queue) => self.put_queue(queue),
             MessageCommand::Trim => self.trim(),
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
+            MessageCommand::PackJobs(packs) => packs.iter().for_each(|pack| self.pack_jobs(pack)),
             MessageCommand::Workflow(command) => return Ok(self.run_workflow(command)),
             MessageCommand::Queue {
                 queue,
@@ -194,7 +200,9 @@ impl Engine<'_> {
         match operation {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
             Operation::Receive(receive) => {
-                return self.receive(queue, receive, None).map(MessageReply::Received);
+                return self
+                    .receive(queue, receive, None, None)
+                    .map(MessageReply::Received);
             }
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.purge(queue))),
@@ -205,7 +213,7 @@ impl Engine<'_> {
                 return self.import(queue, import, true, &[]).map(MessageReply::Imported);
             }
             Operation::Transfer(transfers) => return self.transfer(queue, &transfers, &[]),
-            Operation::Job(operation) => return self.run_job(queue, operation),
+            Operation::Control(operation) => return self.run_control(queue, operation),
             Operation::Intervene(actions) => {
                 return self.intervene(queue, actions).map(MessageReply::Intervened);
             }

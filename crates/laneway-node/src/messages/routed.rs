@@ -3,21 +3,23 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use laneway_core::ids::Slot;
-use laneway_core::internal::jobs::{
-    Flag, JobItem, JobOperation, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
+use laneway_core::ids::{MessageId, QueueId, Slot};
+use laneway_core::internal::controls::{
+    ControlItem, ControlOp, Flag, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
 };
-use laneway_core::internal::workflows::JOB_RECORD_BYTES;
-use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane};
+use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId, Keep};
+use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane, Sent, uuid_v7};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 
+use super::controls::request::{Controls, Unique, tenant_hash};
 use super::header::Header;
 use super::idempotency::{hash64, hash128};
-use super::jobs::job::{Job, Unique, tenant_hash};
+use super::jobs::request::Described;
 use super::leader::Apply;
 use super::payloads::write_block;
-use super::{DedupScope, Error, Messages, NewMessage, Queue, WallTime, send_order, validate};
+use super::send::{Accepted, Outgoing};
+use super::{DedupScope, Error, Messages, NewMessage, Queue, SentMessage, WallTime, send_order, validate};
 use crate::routing::Route;
 
 /// A valid message and where it goes.
@@ -28,8 +30,10 @@ pub(super) struct Routed<'a> {
     pub(super) duplicates: Vec<usize>,
     pub(super) lane: (Slot, Cow<'a, str>),
     pub(super) item: SendItem,
-    pub(super) job: JobItem,
-    pub(super) keep_seconds: Option<u32>,
+    pub(super) controls: ControlItem,
+    keep_seconds: Option<u32>,
+    described: Option<Box<Described>>,
+    chosen_id: Option<u128>,
     pub(super) envelope: Envelope,
     body: Cow<'a, [u8]>,
 }
@@ -38,12 +42,15 @@ impl<'a> Routed<'a> {
     pub(super) fn new(
         owner: &Messages,
         queue: &Queue,
-        (index, message, job): (usize, &'a NewMessage, &Job),
+        (index, outgoing): (usize, &'a Outgoing),
         idempotency: Option<Idempotency>,
         batch_hash: u64,
     ) -> Result<Self, Error> {
+        let (message, controls) = (&outgoing.message, &outgoing.controls);
         let group = message.group_id.as_deref();
-        let dedup_id = dedup_id(queue, message, job);
+        let chosen_id = outgoing.keep_seconds.and(outgoing.job.chosen_id);
+        let chosen = chosen_id.map(|chosen| JobId::of_chosen(&queue.project, chosen));
+        let dedup_id = dedup_id(queue, outgoing);
         let scope = group
             .filter(|_| queue.settings.dedup_scope == DedupScope::Group)
             .unwrap_or_default();
@@ -53,68 +60,112 @@ impl<'a> Routed<'a> {
         let retry_key = idempotency.map(|given| hash128(&(given, index as u64)));
         let key = group.or(message.tenant.as_deref());
         // It does not depend on the queue, so that a redrive to another one keeps it.
-        let unique_key = job
+        let unique_key = controls
             .unique
             .as_ref()
             .map(|unique| hash128(&("unique", key, &unique.key)));
         let is_keyed = !queue.is_fifo() && key.is_some() && (queue.has(Flag::Keys) || unique_key.is_some());
         let by_key = unique_key
             .or(dedup_key)
-            .or_else(|| job.once.map(|once| once.source));
-        let slot = match (key, by_key) {
+            .or_else(|| controls.once.map(|once| once.source));
+        let slot = match (key, by_key, chosen) {
             _ if queue.is_fifo() => queue.group_slot(group.unwrap_or_default()),
-            (Some(tenant), _) if is_keyed || by_key.is_none() => queue.hashed_slot(tenant_hash(tenant)),
-            (_, by_key) => queue.hashed_slot(by_key.map_or(batch_hash, |key| hash64(&key))),
+            (Some(tenant), ..) if is_keyed || by_key.is_none() => queue.hashed_slot(tenant_hash(tenant)),
+            (.., Some(id)) if !queue.single_slot => id.slot(),
+            _ => queue.hashed_slot(by_key.map_or(batch_hash, |key| hash64(&key))),
         };
         // A dedup row has no room for an id, so a repeat must be able to derive it.
-        let id_seed = unique_key
-            .or(dedup_key)
-            .or(retry_key)
-            .unwrap_or_else(rand::random);
-        let due = job.due.filter(|due| {
+        let known_seed = chosen.map(|id| id.0).or(unique_key).or(dedup_key).or(retry_key);
+        let id_seed = known_seed.unwrap_or_else(rand::random);
+        let due = controls.due.filter(|due| {
             let now = owner.now();
             due.resolve(now) > now
         });
         // A message's own time replaces the queue's delay, except that it cannot shorten that of a FIFO queue
         // to nothing.
-        let own_delay = job.due.map(|_| 0).or(message.delay_seconds);
+        let own_delay = controls.due.map(|_| 0).or(message.delay_seconds);
         let delay_seconds = own_delay.filter(|_| !queue.is_fifo() || due.is_some());
-        let encrypts = job.encrypts || queue.is_encrypted();
+        let encrypts = controls.encrypts || queue.is_encrypted();
         let sealed = owner.keyring.seal_body(&queue.name, &message.body, encrypts)?;
         Ok(Self {
             index,
             duplicates: Vec::new(),
-            lane: (slot, group_of(due.is_some(), job, key.unwrap_or_default())),
+            lane: (slot, group_of(due.is_some(), controls, key.unwrap_or_default())),
             item: SendItem {
                 delay_seconds,
                 dedup_key,
                 retry_key,
                 known: None,
             },
-            job: JobItem {
+            controls: ControlItem {
                 seed: id_seed,
                 due,
-                unique: job.unique.as_ref().map(on_duplicate),
-                ttl_ms: job.ttl_ms,
-                once: job.once,
+                unique: controls.unique.as_ref().map(on_duplicate),
+                ttl_ms: controls.ttl_ms,
+                once: controls.once,
             },
-            keep_seconds: job.keep_seconds,
+            keep_seconds: outgoing.keep_seconds,
+            described: described(owner, queue, outgoing)?,
+            chosen_id,
             envelope: Envelope {
                 id_seed,
                 dedup_id,
-                ..envelope(message, job, is_keyed, job.keep_seconds.is_some())
+                ..envelope(message, controls, is_keyed, outgoing.keep_seconds.is_some())
             },
             body: sealed.map_or(Cow::Borrowed(&message.body[..]), Cow::Owned),
         })
     }
 
-    /// Whether its partition decides if it is stored.
-    pub(super) fn is_conditional(&self) -> bool {
-        self.job.unique.is_some() || self.job.once.is_some()
+    pub(super) fn origin(&self, queue: &Queue) -> Origin {
+        Origin {
+            id_seed: self.envelope.id_seed,
+            job: self.keep_seconds.map(|_| (self.lane.0, queue.queue_id())),
+            chosen_id: self.chosen_id,
+        }
     }
 
-    fn needs_job_item(&self) -> bool {
-        self.is_conditional() || self.job.due.is_some() || self.job.ttl_ms.is_some()
+    /// Appends a job's arguments to `blob`.
+    pub(super) fn keep(&self, blob: &mut Vec<u8>) -> Keep {
+        match (self.keep_seconds, &self.described) {
+            (None, _) => Keep::No,
+            (Some(seconds), None) => Keep::Seconds(seconds),
+            (Some(seconds), Some(job)) => Keep::Detailed(seconds, Box::new(job.write(blob))),
+        }
+    }
+
+    /// Whether its partition decides if it is stored.
+    pub(super) fn is_conditional(&self) -> bool {
+        self.controls.unique.is_some() || self.controls.once.is_some() || self.chosen_id.is_some()
+    }
+
+    fn needs_control_item(&self) -> bool {
+        self.is_conditional() || self.controls.due.is_some() || self.controls.ttl_ms.is_some()
+    }
+}
+
+/// What the ids of a message and its job derive from, beside the time of the send.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    id_seed: u128,
+    /// Where it goes, if it is a job.
+    job: Option<(Slot, QueueId)>,
+    /// With one, the seed is the job's id in any slot.
+    chosen_id: Option<u128>,
+}
+
+impl Origin {
+    /// `is_repeat`: an earlier message of the request has its dedup id.
+    pub(super) fn accepted(self, sent: Sent, is_repeat: bool) -> Accepted {
+        let id = MessageId(uuid_v7(sent.wall, self.id_seed));
+        let (seq, duplicate) = (sent.offset.0, sent.duplicate || is_repeat);
+        Accepted {
+            sent: SentMessage { id, seq, duplicate },
+            job: self.job.map(|(slot, queue)| match self.chosen_id {
+                Some(_) => JobId(self.id_seed).in_slot(slot),
+                None => JobId::of(slot, queue, id),
+            }),
+            chosen_id: self.chosen_id,
+        }
     }
 }
 
@@ -126,17 +177,32 @@ fn on_duplicate(unique: &Unique) -> OnDuplicate {
     }
 }
 
-fn dedup_id(queue: &Queue, message: &NewMessage, job: &Job) -> Option<String> {
-    // The runs of a schedule have equal bodies, and are no duplicates.
-    let by_content = queue.settings.content_based_dedup && job.once.is_none();
+fn described(owner: &Messages, queue: &Queue, outgoing: &Outgoing) -> Result<Option<Box<Described>>, Error> {
+    if outgoing.keep_seconds.is_none() || !(owner.has_details() || outgoing.job.is_set()) {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(owner.describe(queue, outgoing)?)))
+}
+
+fn dedup_id(
+    queue: &Queue,
+    Outgoing {
+        message,
+        controls,
+        job,
+        ..
+    }: &Outgoing,
+) -> Option<String> {
+    // The runs of a schedule have equal bodies, and are no duplicates. Nor are jobs with different ids.
+    let by_content = queue.settings.content_based_dedup && controls.once.is_none() && job.chosen_id.is_none();
     message
         .dedup_id
         .clone()
         .or_else(|| by_content.then(|| sha256_hex(&message.body)))
 }
 
-fn group_of<'a>(is_scheduled: bool, job: &Job, key: &'a str) -> Cow<'a, str> {
-    match (&job.dead_letter, job.priority) {
+fn group_of<'a>(is_scheduled: bool, controls: &Controls, key: &'a str) -> Cow<'a, str> {
+    match (&controls.dead_letter, controls.priority) {
         _ if is_scheduled => SCHEDULED_GROUP.into(),
         (Some(info), _) => dead_letter_group(info.source.queue_id(), key).into(),
         (None, 0) => key.into(),
@@ -144,23 +210,23 @@ fn group_of<'a>(is_scheduled: bool, job: &Job, key: &'a str) -> Cow<'a, str> {
     }
 }
 
-pub(super) fn envelope(message: &NewMessage, job: &Job, is_keyed: bool, is_job: bool) -> Envelope {
+pub(super) fn envelope(message: &NewMessage, controls: &Controls, is_keyed: bool, is_job: bool) -> Envelope {
     let header = Header {
-        priority: job.priority,
-        unique_key: job.unique.as_ref().map(|unique| unique.key.clone()),
-        replaces: job.unique.as_ref().is_some_and(|unique| unique.replaces),
+        priority: controls.priority,
+        unique_key: controls.unique.as_ref().map(|unique| unique.key.clone()),
+        replaces: controls.unique.as_ref().is_some_and(|unique| unique.replaces),
         is_keyed,
         is_job,
     };
     let mut attributes = message.stored_attributes();
-    attributes.extend(job.reserved.iter().cloned().chain(header.to_attribute()));
+    attributes.extend(controls.reserved.iter().cloned().chain(header.to_attribute()));
     Envelope {
         ttl_ms: message.ttl_ms,
         group_id: message.group_id.clone().or_else(|| message.tenant.clone()),
         sender: message.sender.clone(),
         trace_header: message.trace_header.clone(),
         attributes,
-        dead_letter: job.dead_letter.as_deref().cloned(),
+        dead_letter: controls.dead_letter.as_deref().cloned(),
         ..Envelope::default()
     }
 }
@@ -172,7 +238,11 @@ pub(super) fn sizes<'a>(
     parts.values().flatten().map(|routed| {
         // The quota on lanes never rejects a dead letter.
         let is_dead_letter = routed.envelope.dead_letter.is_some();
-        let record_bytes = routed.keep_seconds.map_or(0, |_| JOB_RECORD_BYTES);
+        let arguments = routed
+            .described
+            .as_ref()
+            .map_or(0, |job| job.arguments.len() as u64);
+        let record_bytes = routed.keep_seconds.map_or(0, |_| JOB_RECORD_BYTES + arguments);
         (
             (routed.lane.0, if is_dead_letter { "" } else { &*routed.lane.1 }),
             validate::message_bytes(&routed.body, &routed.envelope.attributes) as u64 + record_bytes,
@@ -193,12 +263,12 @@ pub(super) fn command(
             .sum(),
     );
     let send = batch(queue, part, idempotency, label_time, &mut blob);
-    let jobs = || part.iter().map(|routed| routed.job).collect();
-    let keeps = part.iter().map(|routed| routed.keep_seconds);
+    let controls = || part.iter().map(|routed| routed.controls).collect();
     let operation = if part.iter().any(|routed| routed.keep_seconds.is_some()) {
-        Operation::Job(JobOperation::SendKept(send, jobs(), keeps.collect()))
-    } else if part.iter().any(Routed::needs_job_item) {
-        Operation::Job(JobOperation::Send(send, jobs()))
+        let keeps = part.iter().map(|routed| routed.keep(&mut blob)).collect();
+        Operation::Control(ControlOp::SendKept(send, controls(), keeps))
+    } else if part.iter().any(Routed::needs_control_item) {
+        Operation::Control(ControlOp::Send(send, controls()))
     } else {
         Operation::Send(send)
     };

@@ -1,0 +1,397 @@
+//! A dispatcher's account of what a queue's partitions hold and may deliver.
+//!
+//! **Invariant.** A partition has at most `in_flight + granted + lost` messages in flight, because only this
+//! ledger's grants can add one. Tokens are spent when a grant's outcome is known, and count as taken until
+//! then. A partition that it has not fenced has at most its share in the catalog: see [`super::shares`].
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use laneway_core::ids::{CatalogVersion, PartitionId};
+use laneway_core::internal::controls::{FencingToken, Grant, Limit};
+use rand::seq::IteratorRandom;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Duration, Instant};
+
+/// A partition's response to a survey.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(super) fence: FencingToken,
+    pub(super) in_flight: u64,
+    pub(super) visible: u64,
+    /// `None` if it has nothing to deliver.
+    pub(super) top_priority: Option<u8>,
+    pub(super) debt_us: u64,
+}
+
+#[derive(Debug, Default)]
+struct Share {
+    /// It has accepted this ledger's fence, so no other dispatcher's grant can still take effect.
+    is_fenced: bool,
+    round: u64,
+    in_flight: u64,
+    /// Messages of grants that are under way.
+    granted: u32,
+    /// Messages of grants whose outcome is unknown. The next fence ends those grants.
+    lost: u32,
+    /// All messages that grants have leased, which tells what a survey may have missed.
+    leased: u64,
+    visible: u64,
+    top_priority: Option<u8>,
+    /// The most messages that it may have in flight, as the catalog records.
+    recorded: u64,
+    /// The most that it has used since shares were last lowered.
+    peak: u64,
+}
+
+impl Share {
+    /// The most messages that it can have in flight.
+    fn used(&self) -> u64 {
+        if self.is_fenced {
+            self.in_flight + u64::from(self.granted + self.lost)
+        } else {
+            self.recorded
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wanted {
+    pub(super) messages_max: u32,
+    /// The receive cannot fill its batch from a second partition.
+    pub(super) in_one_grant: bool,
+}
+
+impl Wanted {
+    pub(super) fn up_to(messages_max: u32) -> Self {
+        Self {
+            messages_max,
+            in_one_grant: false,
+        }
+    }
+}
+
+/// One partition's part of a survey that is under way.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Question {
+    pub(super) partition: PartitionId,
+    pub(super) fence: Option<FencingToken>,
+    leased: u64,
+    lost: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Grant(PartitionId, u32, Grant),
+    /// The limit has room, but the catalog must first record these shares.
+    Borrow(Vec<u64>),
+    Empty,
+    /// The rate has no token for this long.
+    Rate(Duration),
+    InFlight,
+    /// The partition has not been fenced, so its messages in flight are unknown.
+    Unfenced(PartitionId),
+}
+
+#[derive(Debug)]
+pub(super) struct Ledger {
+    pub(super) version: CatalogVersion,
+    limit: Limit,
+    pub(super) token: FencingToken,
+    shares: BTreeMap<PartitionId, Share>,
+    /// When the rate's bucket is full again.
+    busy_until: Instant,
+    /// When the last survey began. `None` once it is known to be out of date.
+    pub(super) surveyed: Option<Instant>,
+    /// The epoch of a later dispatcher that a partition has reported.
+    pub(super) superseded_by: Option<u64>,
+    /// The catalog records its shares, so it need not fence every partition.
+    pub(super) has_shares: bool,
+    /// The catalog has named it as the queue's dispatcher.
+    pub(super) is_claimed: bool,
+    has_predecessor: bool,
+    /// When the bucket is full again if the predecessor emptied it. It counts while a partition's debt is
+    /// unknown.
+    assumed_busy_until: Option<Instant>,
+}
+
+impl Ledger {
+    pub(super) fn new(
+        version: CatalogVersion,
+        limit: Limit,
+        epoch: u64,
+        partitions: impl Iterator<Item = PartitionId>,
+    ) -> Self {
+        let share = || Share {
+            is_fenced: !limit.is_set(),
+            ..Share::default()
+        };
+        Self {
+            version,
+            limit,
+            token: FencingToken {
+                epoch,
+                owner: rand::random(),
+                round: 0,
+            },
+            shares: partitions.map(|partition| (partition, share())).collect(),
+            busy_until: Instant::now(),
+            surveyed: None,
+            superseded_by: None,
+            has_shares: false,
+            is_claimed: false,
+            has_predecessor: false,
+            assumed_busy_until: None,
+        }
+    }
+
+    pub(super) fn partitions(&self) -> usize {
+        self.shares.len()
+    }
+
+    pub(super) fn misses_partition(&self) -> bool {
+        self.shares.values().any(|share| !share.is_fenced)
+    }
+
+    fn debt_us(&self, now: Instant) -> u64 {
+        let assumed = self.assumed_busy_until.filter(|_| self.misses_partition());
+        let busy_until = assumed.map_or(self.busy_until, |assumed| assumed.max(self.busy_until));
+        u64::try_from(busy_until.saturating_duration_since(now).as_micros()).unwrap_or(u64::MAX)
+    }
+
+    fn spend(&mut self, tokens: u32, now: Instant) {
+        if let Some(rate) = self.limit.rate.filter(|_| tokens > 0) {
+            self.busy_until = now + Duration::from_micros(rate.spend(self.debt_us(now), tokens));
+        }
+    }
+
+    fn share(&mut self, partition: PartitionId) -> &mut Share {
+        self.shares
+            .get_mut(&partition)
+            .expect("a ledger is for one slot table")
+    }
+
+    /// No grant may be made until each question has been passed to [`Self::report`].
+    pub(super) fn begin_survey(&mut self, now: Instant) -> Vec<Question> {
+        self.surveyed = Some(now);
+        let questions = self.shares.iter_mut().map(|(&partition, share)| {
+            let fences = self.limit.is_set() && (!share.is_fenced || share.lost > 0);
+            share.round += u64::from(fences);
+            share.top_priority = None;
+            Question {
+                partition,
+                fence: fences.then_some(FencingToken {
+                    round: share.round,
+                    ..self.token
+                }),
+                leased: share.leased,
+                lost: share.lost,
+            }
+        });
+        questions.collect()
+    }
+
+    /// A partition that does not respond keeps its messages in flight, and gets no grant.
+    pub(super) fn report(&mut self, question: Question, status: Status, now: Instant) {
+        let (ours, theirs) = (
+            self.token,
+            FencingToken {
+                round: 0,
+                ..status.fence
+            },
+        );
+        if self.limit.is_set() && theirs != ours {
+            // A lower token means that a recovery took the partition back in time.
+            self.superseded_by = Some(theirs.epoch.max(ours.epoch));
+            return;
+        }
+        let share = self.share(question.partition);
+        let was_fenced = std::mem::replace(&mut share.is_fenced, true);
+        share.in_flight = status.in_flight + (share.leased - question.leased);
+        share.lost -= question.lost;
+        (share.visible, share.top_priority) = (status.visible, status.top_priority);
+        self.spend(question.lost, now);
+        if let Some(rate) = self.limit.rate.filter(|_| !was_fenced) {
+            // The debt may be that of an earlier, slower rate.
+            let debt = Duration::from_micros(status.debt_us.min(rate.capacity_us()));
+            self.busy_until = self.busy_until.max(now + debt);
+            if self.has_predecessor {
+                let emptied = Duration::from_micros(rate.debt_us_max());
+                self.assumed_busy_until.get_or_insert(now + emptied);
+            }
+        }
+    }
+
+    /// Takes over from the dispatcher in the catalog, if there is one, and returns the shares to record.
+    pub(super) fn inherit(
+        &mut self,
+        epoch: Option<u64>,
+        share_of: impl Fn(PartitionId) -> Option<u64>,
+    ) -> Vec<u64> {
+        // Fences must have the order of the claims, or a predecessor could take a partition back.
+        self.token.epoch = self.token.epoch.max(epoch.map_or(0, |epoch| epoch + 1));
+        self.has_predecessor = epoch.is_some();
+        let Some(limit) = self.limit.in_flight_max else {
+            return Vec::new();
+        };
+        // Without a record, a partition holds only what it delivered before the limit was set.
+        let even = u64::from(limit) / self.shares.len() as u64;
+        for (id, share) in &mut self.shares {
+            share.recorded = share_of(*id).unwrap_or(even);
+        }
+        self.shares.values().map(|share| share.recorded).collect()
+    }
+
+    /// The share that a partition has without borrowing. `None` if no shares are recorded.
+    fn even_share(&self) -> Option<u64> {
+        let limit = self.limit.in_flight_max.filter(|_| self.has_shares)?;
+        Some(u64::from(limit).div_ceil(self.shares.len() as u64))
+    }
+
+    pub(super) fn has_borrowed(&self) -> bool {
+        self.even_share().is_some_and(|even| {
+            let mut fenced = self.shares.values().filter(|share| share.is_fenced);
+            fenced.any(|share| share.recorded.max(share.used()) > even)
+        })
+    }
+
+    /// The shares that cover the use since the last call, unless those are recorded already.
+    pub(super) fn lowered_shares(&mut self) -> Option<Vec<u64>> {
+        let (even, mut shares, mut differ) = (self.even_share()?, Vec::new(), false);
+        for share in self.shares.values_mut() {
+            let used = share.used();
+            let peak = std::mem::replace(&mut share.peak, used).max(used);
+            let needed = if share.is_fenced { peak.max(even) } else { used };
+            differ |= needed != share.recorded;
+            shares.push(needed);
+        }
+        differ.then_some(shares)
+    }
+
+    /// Combines each recorded share with its new value.
+    pub(super) fn set_shares(&mut self, shares: &[u64], combine: fn(u64, u64) -> u64) {
+        for (share, new) in self.shares.values_mut().zip(shares) {
+            share.recorded = combine(share.recorded, *new);
+        }
+    }
+
+    /// The shares with which a partition can take `count` more messages. Its share at least doubles, which
+    /// saves writes.
+    fn raised_shares(&self, partition: PartitionId, count: u32, even: u64) -> Vec<u64> {
+        let limit = u64::from(self.limit.in_flight_max.unwrap_or(u32::MAX));
+        let shares = self.shares.iter().map(|(id, share)| {
+            let (used, recorded) = (share.used(), share.recorded);
+            if *id == partition {
+                (used + u64::from(count)).max(limit.min(2 * recorded)).max(even)
+            } else if share.is_fenced {
+                recorded.max(used).max(even)
+            } else {
+                recorded
+            }
+        });
+        shares.collect()
+    }
+
+    /// Chooses among the partitions of the top priority, and returns how many messages it may get without
+    /// borrowing. That is `None` if borrowing is the only way to fill the batch.
+    fn choose(&self, wanted: Wanted) -> Option<(PartitionId, &Share, Option<u64>)> {
+        let top = self
+            .shares
+            .values()
+            .filter_map(|share| share.top_priority)
+            .max()?;
+        let best = || {
+            self.shares
+                .iter()
+                .filter(|(_, share)| share.top_priority == Some(top))
+        };
+        if let Some(even) = self.even_share().filter(|_| !wanted.in_one_grant) {
+            let room = |share: &Share| share.recorded.max(even).saturating_sub(share.used());
+            let with_room = || best().filter(|(_, share)| room(share) > 0);
+            if let Some((id, share)) = with_room().choose(&mut rand::rng()) {
+                return Some((*id, share, with_room().nth(1).map(|_| room(share))));
+            }
+        }
+        let (id, share) = best().choose(&mut rand::rng())?;
+        Some((*id, share, None))
+    }
+
+    /// Follow a grant with [`Self::reserve`], and later [`Self::complete`].
+    pub(super) fn decide(&self, wanted: Wanted, now: Instant) -> Verdict {
+        let ready = || {
+            self.shares
+                .iter()
+                .filter(|(_, share)| share.top_priority.is_some())
+        };
+        let unfenced = self.shares.iter().find(|(_, share)| !share.is_fenced);
+        if let Some((&partition, _)) = unfenced.filter(|_| !self.is_claimed) {
+            return Verdict::Unfenced(partition);
+        }
+        let Some((partition, share, share_room)) = self.choose(wanted) else {
+            return Verdict::Empty;
+        };
+        let open: u32 = self.shares.values().map(|share| share.granted + share.lost).sum();
+        let in_flight: u64 = self.shares.values().map(Share::used).sum();
+        let room = self
+            .limit
+            .in_flight_max
+            .map_or(u64::MAX, |max| u64::from(max).saturating_sub(in_flight));
+        let mut count = u32::try_from(room.min(share.visible).min(share_room.unwrap_or(u64::MAX)))
+            .unwrap_or(u32::MAX)
+            .min(wanted.messages_max);
+        if room == 0 {
+            return Verdict::InFlight;
+        }
+        let mut debt_us = 0;
+        if let Some(rate) = self.limit.rate {
+            count = count.min(rate.available(self.debt_us(now)).saturating_sub(open));
+            if count == 0 {
+                let wait_us = rate.wait_us(rate.spend(self.debt_us(now), open));
+                return Verdict::Rate(Duration::from_micros(wait_us));
+            }
+            debt_us = rate.spend(self.debt_us(now), open + count);
+        }
+        if let Some(even) = self.even_share()
+            && share.used() + u64::from(count) > share.recorded
+        {
+            return Verdict::Borrow(self.raised_shares(partition, count, even));
+        }
+        let others = ready().filter(|(other, _)| **other != partition);
+        let grant = Grant {
+            version: self.version,
+            token: self.limit.is_set().then_some(FencingToken {
+                round: share.round,
+                ..self.token
+            }),
+            priority_min: others
+                .filter_map(|(_, share)| share.top_priority)
+                .max()
+                .unwrap_or(0),
+            debt_us,
+        };
+        Verdict::Grant(partition, count, grant)
+    }
+
+    pub(super) fn reserve(&mut self, partition: PartitionId, count: u32) {
+        let share = self.share(partition);
+        share.granted += count;
+        share.peak = share.peak.max(share.used());
+        share.visible -= u64::from(count);
+        share.top_priority.take_if(|_| share.visible == 0);
+    }
+
+    /// `leased` is `None` if the outcome is unknown.
+    pub(super) fn complete(&mut self, partition: PartitionId, count: u32, leased: Option<u32>, now: Instant) {
+        let share = self.share(partition);
+        share.granted -= count;
+        share.lost += if leased.is_none() { count } else { 0 };
+        share.in_flight += u64::from(leased.unwrap_or(0));
+        share.leased += u64::from(leased.unwrap_or(0));
+        self.spend(leased.unwrap_or(0), now);
+        if leased != Some(count) {
+            self.surveyed = None;
+        }
+    }
+}
