@@ -18,9 +18,6 @@ import laneway
 from laneway.testing import dev_broker
 
 SETTINGS = """# config/settings.py
-import sentry_sdk
-
-sentry_sdk.init(%r, auto_enabling_integrations=False, auto_session_tracking=False, send_client_reports=False)
 DATABASES["default"]["CONN_MAX_AGE"] = None
 TASKS["atomic"] = {"BACKEND": "laneway.django.tasks.Backend", "OPTIONS": {"ATOMIC": True}}
 """
@@ -129,11 +126,12 @@ def project(tmp_path_factory):
         with psycopg.connect(database.url, autocommit=True) as connection:
             connection.execute("CREATE DATABASE shop")
         variables = {"PGHOST": "127.0.0.1", "PGPORT": str(database.port), "PGUSER": "postgres"}
+        variables["SENTRY_DSN"] = f"http://dummy@127.0.0.1:{sentry.server_port}/1"
         reader = Reader(tmp_path_factory.mktemp("django"), url, stack, python, **variables)
         stack.callback(lambda: print(reader.log.read_text()))
         reader.follow((ROOT / "docs/django.md").read_text())
 
-        for code in (SETTINGS % f"http://dummy@127.0.0.1:{sentry.server_port}/1", JOBS, TASKS, URLS):
+        for code in (SETTINGS, JOBS, TASKS, URLS):
             reader.python(code)
         project = Project(reader, database, sentry, stack.enter_context(laneway.Client(url)))
         worker = reader.running["python manage.py laneway_work  # keeps running\n"]
