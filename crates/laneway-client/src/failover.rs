@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::jobs::waits::Waits;
+use crate::middleware::Middleware;
 use crate::{Client, ClientError};
 
 pub use error::LanewayError;
@@ -32,6 +33,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub struct Cluster {
     nodes: Arc<Nodes>,
     pub(crate) request_timeout: Duration,
+    pub(crate) middleware: Arc<Middleware>,
 }
 
 struct Nodes {
@@ -61,6 +63,7 @@ impl Cluster {
         Ok(Self {
             nodes: Arc::new(nodes),
             request_timeout: REQUEST_TIMEOUT_DEFAULT,
+            middleware: Arc::default(),
         })
     }
 
@@ -273,4 +276,17 @@ fn random() -> u16 {
 pub(crate) fn unique_id() -> String {
     let state = RandomState::new();
     format!("{:016x}{:016x}", state.hash_one(0), state.hash_one(1))
+}
+
+/// A random UUID of version 4.
+pub(crate) fn random_uuid() -> String {
+    let id = unique_id();
+    format!(
+        "{}-{}-4{}-8{}-{}",
+        &id[..8],
+        &id[8..12],
+        &id[13..16],
+        &id[17..20],
+        &id[20..]
+    )
 }

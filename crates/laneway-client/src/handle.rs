@@ -42,6 +42,16 @@ impl Cluster {
 }
 
 impl Queue {
+    /// The queue's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether it is a lane queue, whose messages have no attributes and no controls.
+    pub fn is_lane_queue(&self) -> bool {
+        self.kind == Kind::Lane
+    }
+
     /// The path of one of a message queue's routes.
     pub(crate) fn path(&self, verb: &str) -> String {
         let mut path = String::from("/v1/queues");

@@ -1,5 +1,6 @@
 //! Jobs with results, and workflows. This file has the routes, and the modules have the typed API.
 
+pub(crate) mod error_rules;
 pub(crate) mod handle;
 pub(crate) mod named;
 pub(crate) mod records;

@@ -26,8 +26,8 @@ impl Client {
 }
 
 impl Cluster {
-    /// What has happened to the message with this id, whichever queue it is in. `None` if nothing is known of
-    /// it, as after its ack in a message queue.
+    /// What has happened to the message or job with this id, whichever queue it is in. `None` if nothing is
+    /// known of it, as after its ack in a message queue.
     pub async fn find_message(&self, id: &str) -> Result<Option<FoundMessage>, LanewayError> {
         self.find_in(id, None, None).await
     }
@@ -54,7 +54,7 @@ impl Queue {
             .await
     }
 
-    /// Delivers a dead letter again. `id` is the one that the send returned, or the dead letter's own.
+    /// Delivers a dead letter again. `id` is that of the message, of its job or of the dead letter.
     pub async fn replay(&self, id: &str) -> Result<(), LanewayError> {
         let (kind, options) = (Some(self.kind_name()), &LetterReplay::default());
         let replay =

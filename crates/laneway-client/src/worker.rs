@@ -12,10 +12,12 @@ mod prefetch;
 mod protocol;
 mod recording;
 mod reports;
+mod retries;
 mod run;
 mod schedule;
 mod transaction;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ use tokio::sync::mpsc;
 use crate::handle::{Kind, whole_seconds};
 use crate::{LanewayError, Queue, Start};
 
+pub(crate) use details::SOURCES_MAX;
 pub use job::Job;
 pub use message::{Failure, Message};
 pub use named::JobWorker;
@@ -52,6 +55,8 @@ pub struct Worker {
     retry_delay: Option<Duration>,
     timeout: Option<Duration>,
     shutdown_timeout: Duration,
+    /// The attempt limits of its named jobs, by name, for the deliveries that come without one.
+    attempt_limits: BTreeMap<String, u32>,
     /// Set once it runs.
     identity: Option<Arc<str>>,
     confirmed_acks: Option<mpsc::UnboundedSender<usize>>,
@@ -70,6 +75,7 @@ impl Queue {
             retry_delay: None,
             timeout: None,
             shutdown_timeout: Duration::from_secs(25),
+            attempt_limits: BTreeMap::new(),
             identity: None,
             confirmed_acks: None,
         }
@@ -126,6 +132,7 @@ impl Worker {
     }
 
     /// Sets how long running handlers may take after a stop, before they are cancelled. The default is 25 s.
+    /// A cancelled job that allows only one attempt fails, and other messages are delivered again.
     pub fn shutdown_timeout(mut self, timeout: Duration) -> Self {
         self.shutdown_timeout = timeout;
         self

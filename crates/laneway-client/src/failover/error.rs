@@ -53,8 +53,8 @@ impl LanewayError {
         self.transient && (self.status.is_none() || is_other_site(&self.code))
     }
 
-    /// A final failure that changed nothing.
-    pub(crate) fn new(code: &str, message: impl Into<String>) -> Self {
+    /// A final failure that changed nothing, such as a middleware's refusal of a message.
+    pub fn new(code: &str, message: impl Into<String>) -> Self {
         Self {
             code: code.to_owned(),
             message: message.into(),

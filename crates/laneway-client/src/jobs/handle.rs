@@ -10,12 +10,17 @@ use serde_json::value::RawValue;
 
 use crate::{Client, Cluster, LanewayError};
 
+/// The broker does not hold a long poll for a job that it lacks.
+const UNSENT_PAUSE: Duration = Duration::from_millis(250);
+
 /// A job whose result is an `R`.
 #[derive(Clone, Debug)]
 pub struct JobHandle<R> {
     cluster: Cluster,
     id: String,
     pub(super) is_duplicate: bool,
+    /// The job may reach the broker later, from a transaction or the outbox.
+    pub(super) may_be_unsent: bool,
     result: PhantomData<fn() -> R>,
 }
 
@@ -46,6 +51,7 @@ impl Cluster {
             cluster: self.clone(),
             id: id.to_owned(),
             is_duplicate: false,
+            may_be_unsent: false,
             result: PhantomData,
         }
     }
@@ -82,11 +88,17 @@ impl<R> JobHandle<R> {
         R: DeserializeOwned,
     {
         let has_ended = |job: &Job| job.state.has_ended();
-        let job = self
-            .cluster
-            .waits()
-            .until(has_ended, |wait| self.read(wait))
-            .await?;
+        let read = |wait: Duration| async move {
+            match self.read(wait).await {
+                Err(error) if self.may_be_unsent && error.code() == "job_not_found" => {
+                    tokio::time::sleep(wait.min(UNSENT_PAUSE)).await;
+                    // Its state is `waiting`.
+                    Ok(Job::default())
+                }
+                result => result,
+            }
+        };
+        let job = self.cluster.waits().until(has_ended, read).await?;
         match job.state {
             JobState::Succeeded => Ok(result_of(&job)?),
             _ => Err(JobError::Unsuccessful(Box::new(job))),

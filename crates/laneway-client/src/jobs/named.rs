@@ -1,22 +1,26 @@
 //! Named jobs. The attribute `job` has the name and the body has the arguments, as in the other libraries.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use laneway_wire::Given;
 use laneway_wire::queues::{Backoff, QueueSettings, RedrivePolicy, RetryPolicy};
+use laneway_wire::schedules::ScheduleMessage;
 use laneway_wire::workflows::WorkflowJob;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
+use super::error_rules::ErrorRules;
 use super::handle::JobHandle;
 use crate::encode::to_json;
-use crate::failover::RETRY_TIMEOUT;
+use crate::failover::{RETRY_TIMEOUT, random_uuid};
 use crate::handle::{Kind, whole_seconds};
+use crate::producer::exponential_backoff;
 use crate::{Client, Cluster, LanewayError, NewMessage, Producer, Queue};
 
 pub(crate) const NAME_ATTRIBUTE: &str = "job";
@@ -36,13 +40,19 @@ pub struct NamedJob<A, R> {
     pub(crate) queue: Queue,
     name: Arc<str>,
     producer: Arc<OnceLock<Producer>>,
+    pub(crate) attempts_max: Option<u32>,
+    backoff: Option<(Duration, Duration)>,
+    pub(crate) error_rules: ErrorRules,
     types: PhantomData<fn(A) -> R>,
 }
 
 /// A job with its arguments, for a step of a workflow. An error in making it fails the request that gets it.
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is in a workflow"]
-pub struct Call(pub(crate) Result<WorkflowJob, LanewayError>);
+pub struct Call {
+    queue: String,
+    message: Result<NewMessage, LanewayError>,
+}
 
 impl Queue {
     /// Names a job of this message queue. It sends no request.
@@ -51,6 +61,9 @@ impl Queue {
             queue: self.clone(),
             name: name.into(),
             producer: Arc::default(),
+            attempts_max: None,
+            backoff: None,
+            error_rules: ErrorRules::default(),
             types: PhantomData,
         }
     }
@@ -115,6 +128,40 @@ impl<A, R> NamedJob<A, R> {
     pub fn name(&self) -> &str {
         &self.name
     }
+
+    /// Sets [`NewMessage::max_attempts`] for every send and call. In a queue with a dead-letter queue, a
+    /// worker also applies it to the jobs that were sent without a limit.
+    #[must_use]
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.attempts_max = Some(attempts);
+        self
+    }
+
+    /// Sets [`NewMessage::backoff`] for every send and call.
+    #[must_use]
+    pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
+        self.backoff = Some((first, max));
+        self
+    }
+
+    /// Dead-letters the job at once if its handler's error, or one of that error's sources, is an `E` that
+    /// `matches`. It can be given several times, and wins over [`Self::retry_on`].
+    ///
+    /// Both apply to the errors that `?` or `into` converts in the handler's own task. So a panic, a timeout
+    /// and a [`Failure`](crate::Failure) that the handler builds keep their meaning.
+    #[must_use]
+    pub fn give_up_on<E: Error + 'static>(mut self, matches: fn(&E) -> bool) -> Self {
+        self.error_rules.give_up_on.push(ErrorRules::rule(matches));
+        self
+    }
+
+    /// The opposite of [`Self::give_up_on`]: an error that no `retry_on` matches dead-letters the job at
+    /// once.
+    #[must_use]
+    pub fn retry_on<E: Error + 'static>(mut self, matches: fn(&E) -> bool) -> Self {
+        self.error_rules.retry_on.push(ErrorRules::rule(matches));
+        self
+    }
 }
 
 impl<A: Serialize, R> NamedJob<A, R> {
@@ -130,12 +177,13 @@ impl<A: Serialize, R> NamedJob<A, R> {
         options: impl FnOnce(NewMessage) -> NewMessage,
     ) -> Result<JobHandle<R>, LanewayError> {
         let message = options(self.message(arguments)?);
-        let (cluster, producer) = (
-            &self.queue.cluster,
-            self.producer.get_or_init(|| self.queue.producer()),
-        );
-        let send = || producer.send(message.clone());
-        let sent = cluster.creating_queues([&*self.queue.name].into(), send).await?;
+        let producer = self.producer.get_or_init(|| self.queue.producer());
+        let (producer, queue) = (producer.clone(), self.queue.clone());
+        let send = |message: NewMessage| async move {
+            let send = || async { producer.buffer(message.clone()).await?.await };
+            queue.cluster.creating_queues([queue.name()].into(), send).await
+        };
+        let sent = self.queue.send_with_middleware(message, send).await?;
         let Some(id) = &sent.job_id else {
             let text = format!(
                 "this is a duplicate of message {}, which has no job record",
@@ -143,7 +191,7 @@ impl<A: Serialize, R> NamedJob<A, R> {
             );
             return Err(LanewayError::new("job_not_found", text));
         };
-        let mut handle = cluster.job(id);
+        let mut handle = self.queue.cluster.job(id);
         handle.is_duplicate = sent.duplicate;
         Ok(handle)
     }
@@ -151,18 +199,49 @@ impl<A: Serialize, R> NamedJob<A, R> {
     /// The job as a message, for a [`Transaction`](crate::Transaction) or a [`Producer`]. These create no
     /// queue.
     pub fn message(&self, arguments: &A) -> Result<NewMessage, LanewayError> {
-        let message = NewMessage::raw(self.encode(arguments)?);
-        Ok(message.attribute(NAME_ATTRIBUTE, self.name()).keep(KEEP))
+        Ok(self.declared(arguments)?.keep(KEEP))
+    }
+
+    /// Like [`Self::message`], with a new [job id](NewMessage::job_id) and the handle for it. So a
+    /// transaction or an [outbox row](NewMessage::into_outbox_row) can store the id before it commits.
+    ///
+    /// The handle's `result` also waits while the broker has no such job, so give it a timeout.
+    pub fn prepare(&self, arguments: &A) -> Result<(NewMessage, JobHandle<R>), LanewayError> {
+        let mut handle = self.queue.cluster.job(&random_uuid());
+        handle.may_be_unsent = true;
+        Ok((self.message(arguments)?.job_id(handle.id()), handle))
+    }
+
+    /// The job as the message of a schedule for its queue, so that each run has a record. Needs feature
+    /// level 5.
+    pub fn schedule_message(&self, arguments: &A) -> Result<ScheduleMessage, LanewayError> {
+        let mut message = ScheduleMessage::new(self.encode(arguments)?.get());
+        message
+            .attributes
+            .insert(NAME_ATTRIBUTE.to_owned(), self.name().to_owned());
+        (message.keep, message.max_attempts) = (Some(whole_seconds(KEEP)), self.attempts_max);
+        message.backoff = self.backoff.map(|(first, max)| exponential_backoff(first, max));
+        Ok(message)
     }
 
     /// The job for a step of a workflow. It sends no request.
     pub fn call(&self, arguments: &A) -> Call {
-        let job = self.encode(arguments).map(|body| {
-            let mut job = WorkflowJob::default();
-            (job.queue, job.body) = (self.queue.name.to_string(), body.get().to_owned());
-            job
-        });
-        Call(job).attribute(NAME_ATTRIBUTE, self.name())
+        Call {
+            queue: self.queue.name.to_string(),
+            message: self.declared(arguments),
+        }
+    }
+
+    /// The message with the job's name and retry settings.
+    fn declared(&self, arguments: &A) -> Result<NewMessage, LanewayError> {
+        let mut message = NewMessage::raw(self.encode(arguments)?).attribute(NAME_ATTRIBUTE, self.name());
+        if let Some(attempts) = self.attempts_max {
+            message = message.max_attempts(attempts);
+        }
+        if let Some((first, max)) = self.backoff {
+            message = message.backoff(first, max);
+        }
+        Ok(message)
     }
 
     fn encode(&self, arguments: &A) -> Result<Box<RawValue>, LanewayError> {
@@ -178,8 +257,11 @@ impl<A: Serialize, R> NamedJob<A, R> {
 impl<A, R> Clone for NamedJob<A, R> {
     fn clone(&self) -> Self {
         Self {
+            queue: self.queue.clone(),
+            name: Arc::clone(&self.name),
             producer: Arc::clone(&self.producer),
-            ..self.queue.job(&self.name)
+            error_rules: self.error_rules.clone(),
+            ..*self
         }
     }
 }
@@ -187,23 +269,29 @@ impl<A, R> Clone for NamedJob<A, R> {
 impl Call {
     /// Delays the job from the start of its step, in whole seconds, rounded up.
     pub fn delay(self, delay: Duration) -> Self {
-        self.with(|job| job.delay = Some(whole_seconds(delay)))
+        self.with(|message| message.delay(delay))
     }
 
     /// Sets the priority: 0, the default, to 9, which is delivered first.
     pub fn priority(self, priority: u8) -> Self {
-        self.with(|job| job.priority = Some(priority))
+        self.with(|message| message.priority(priority))
     }
 
     /// Adds an attribute.
     pub fn attribute(self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.with(|job| drop(job.attributes.insert(name.into(), value.into())))
+        self.with(|message| message.attribute(name, value))
     }
 
-    fn with(mut self, change: impl FnOnce(&mut WorkflowJob)) -> Self {
-        if let Ok(job) = &mut self.0 {
-            change(job);
-        }
+    pub(crate) async fn into_job(self, cluster: &Cluster) -> Result<WorkflowJob, LanewayError> {
+        let queue = cluster.message_queue(&self.queue);
+        queue
+            .apply_middleware(self.message?)
+            .await?
+            .into_workflow_job(self.queue)
+    }
+
+    fn with(mut self, change: impl FnOnce(NewMessage) -> NewMessage) -> Self {
+        self.message = self.message.map(change);
         self
     }
 }

@@ -72,7 +72,9 @@ impl Workflow {
     /// Creates the workflow, wholly or not at all, and returns when it is durable.
     pub async fn start(mut self) -> Result<WorkflowHandle, LanewayError> {
         for Step { mut request, calls } in self.steps {
-            request.jobs = calls.into_iter().map(|call| call.0).collect::<Result<_, _>>()?;
+            for call in calls {
+                request.jobs.push(call.into_job(&self.cluster).await?);
+            }
             self.request.steps.push(request);
         }
         let (cluster, request) = (&self.cluster, &self.request);

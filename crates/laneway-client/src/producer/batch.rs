@@ -188,10 +188,12 @@ impl Batch {
     }
 }
 
-/// One invalid message, or one new lane over a quota, makes the broker reject all. An earlier attempt with
-/// invalid content stored nothing either, but one before the quota was reached may have.
+/// The broker rejects all for one message that is invalid, needs a higher feature level, or makes a lane over
+/// a quota. An earlier attempt with invalid content stored nothing either, but in the other cases it may
+/// have.
 fn may_blame_one_message(error: &LanewayError) -> bool {
-    matches!(error.status(), Some(400 | 413)) || error.code() == "limit_reached" && !error.outcome_unknown()
+    matches!(error.status(), Some(400 | 413))
+        || matches!(error.code(), "conflict" | "limit_reached") && !error.outcome_unknown()
 }
 
 /// The fields of a push's result that a producer needs.

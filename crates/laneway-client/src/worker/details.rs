@@ -10,15 +10,17 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, Location};
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use serde_json::Value;
+
+use super::Failure;
 
 /// The broker keeps no more.
 const CLASS_BYTES_MAX: usize = 256;
 const STACK_BYTES_MAX: usize = 4_096;
 
 /// A chain of sources may have a cycle.
-const SOURCES_MAX: usize = 16;
+pub(crate) const SOURCES_MAX: usize = 16;
 
 tokio::task_local! {
     /// The last error that the running handler converted, with its text.
@@ -51,16 +53,31 @@ impl Details {
         });
     }
 
-    /// Runs a handler. Returns its output unless it panicked, and the text and details of its last error or
-    /// its panic.
-    pub(super) async fn watch<T>(handler: impl Future<Output = T>) -> (Option<T>, Option<(String, Self)>) {
-        let watched = async {
-            match AssertUnwindSafe(handler).catch_unwind().await {
-                Ok(output) => (Some(output), CONVERTED.with(Cell::take)),
-                Err(panic) => (None, Some((String::new(), Self::of_panic(&*panic)))),
-            }
+    /// Runs a handler. A failure comes with the details of the error or panic that caused it.
+    pub(super) async fn watch(
+        handler: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), (Failure, Option<Self>)> {
+        let describe = |failure: Failure| {
+            // The handler may have recovered from the error that it converted last.
+            let last = CONVERTED.with(Cell::take).filter(
+                |(last, _)| matches!(&failure, Failure::Error(text) | Failure::DeadLetter(text) if text == last),
+            );
+            (failure, last.map(|(_, details)| details))
         };
+        let watched = Self::catch_panic(handler).map_err(describe);
         CONVERTED.scope(Cell::new(None), watched).await
+    }
+
+    pub(super) fn catch_panic(
+        handler: impl Future<Output = Result<(), Failure>>,
+    ) -> impl Future<Output = Result<(), Failure>> {
+        AssertUnwindSafe(handler).catch_unwind().map(|result| {
+            result.unwrap_or_else(|panic| {
+                let text = "the handler panicked".to_owned();
+                let _ = CONVERTED.try_with(|last| last.set(Some((text.clone(), Self::of_panic(&*panic)))));
+                Err(Failure::Error(text))
+            })
+        })
     }
 
     fn of_panic(panic: &(dyn Any + Send)) -> Self {

@@ -34,10 +34,14 @@ impl From<Message> for Job {
 }
 
 impl Job {
-    /// The job's id. A message that was sent without `keep`, as by a schedule, has no id and stores no
-    /// result.
+    /// The id of the job's record. A message that was sent without `keep` has none, and stores no result.
     pub fn id(&self) -> Option<&str> {
         self.record().map(|record| record.id.as_str())
+    }
+
+    /// An id that is the same in every attempt, for a dedup id: the record's, or else the message's.
+    pub fn stable_id(&self) -> &str {
+        self.id().unwrap_or_else(|| self.0.id())
     }
 
     /// The id of its workflow.
@@ -96,7 +100,7 @@ impl Job {
     ) -> Result<usize, LanewayError> {
         let (mut page, mut bytes, mut added) = (Vec::new(), 0, 0);
         for (key, call) in calls {
-            let mut job = call.0?;
+            let mut job = call.into_job(self.cluster()).await?;
             job.key = Some(key.to_string());
             let attributes = job
                 .attributes

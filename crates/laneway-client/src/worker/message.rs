@@ -12,6 +12,7 @@ use super::Worker;
 use super::details::Details;
 use super::recording::Recording;
 use super::reports::Reports;
+use crate::jobs::error_rules::ErrorRules;
 use crate::{NewMessage, Queue};
 
 /// A delivered message.
@@ -171,6 +172,7 @@ impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for Failure {
         let error = error.into();
         let text = error.to_string();
         Details::note::<E>(&*error, &text);
+        ErrorRules::note(&*error, &text);
         Self::Error(text)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, TryFutureExt, ready};
 use serde::Serialize;
@@ -10,6 +11,7 @@ use serde::de::DeserializeOwned;
 use super::job::Job;
 use super::run::Handler;
 use super::{Failure, Message, Worker, stop_signal};
+use crate::jobs::error_rules::ErrorRules;
 use crate::jobs::named::{NAME_ATTRIBUTE, decode_arguments};
 use crate::{LanewayError, NamedJob};
 
@@ -72,7 +74,10 @@ impl JobWorker {
                 }
             })
         });
-        let name = job.name();
+        let (name, handle) = (job.name(), with_rules(job.error_rules.clone(), handle));
+        if let Some(attempts) = job.attempts_max {
+            self.worker.attempt_limits.insert(name.to_owned(), attempts);
+        }
         if job.queue.name != self.worker.queue.name {
             self.problem = Some(format!(
                 "the job {name:?} belongs to the queue {:?}",
@@ -92,7 +97,7 @@ impl JobWorker {
     /// Like [`Worker::run`]. It first creates the queue if that is missing.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), LanewayError> {
         let Self {
-            worker,
+            mut worker,
             handlers,
             problem,
         } = self;
@@ -107,6 +112,10 @@ impl JobWorker {
             () = &mut stop => return Ok(()),
         };
         if !can_dead_letter {
+            // The broker's hints allow prefetching here, but a crash would use up the limited attempts.
+            if !std::mem::take(&mut worker.attempt_limits).is_empty() {
+                worker.prefetch.get_or_insert(0);
+            }
             tracing::warn!(queue = %worker.queue.name, "the queue has no dead-letter queue, so failing jobs keep retrying");
         }
         let dispatch = move |message: Message| {
@@ -135,6 +144,14 @@ impl std::fmt::Debug for JobWorker {
             .field("jobs", &self.handlers.keys())
             .finish_non_exhaustive()
     }
+}
+
+fn with_rules(rules: ErrorRules, handler: Handler) -> Handler {
+    let handler = Arc::new(handler);
+    Box::new(move |message| {
+        let handler = Arc::clone(&handler);
+        Box::pin(rules.clone().apply(async move { handler(message).await }))
+    })
 }
 
 fn fail(failure: Failure) -> BoxFuture<'static, Result<(), Failure>> {

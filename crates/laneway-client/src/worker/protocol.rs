@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 
 use super::details::Details;
 use super::message::{Content, Lease};
+use super::retries::RETRY_REASON;
 use super::{Failure, SECONDS_MAX, Worker};
 use crate::failover::unique_id;
 use crate::handle::{Kind, whole_seconds};
@@ -299,7 +300,12 @@ impl Worker {
         }
     }
 
-    fn runs_of(self: &Arc<Self>, deliveries: Vec<Delivery>, hints: Option<WorkerHints>) -> Vec<Run> {
+    fn runs_of(self: &Arc<Self>, deliveries: Vec<Delivery>, mut hints: Option<WorkerHints>) -> Vec<Run> {
+        // A crash would cost each prefetched job one of its limited attempts.
+        let mut jobs = deliveries.iter().filter_map(|delivery| delivery.job.as_ref());
+        if let Some(hints) = &mut hints {
+            hints.may_prefetch &= jobs.all(|job| job.max_attempts.is_none());
+        }
         let mut runs = Vec::new();
         for Delivery { message, job, .. } in deliveries {
             let content = Content {
@@ -484,6 +490,6 @@ fn reason(failure: &Failure) -> &str {
         Failure::Error(text) | Failure::DeadLetter(text) => {
             &text[..text.floor_char_boundary(REASON_BYTES_MAX)]
         }
-        Failure::RetryAfter(_) | Failure::Postpone(_) => "the handler asked for a retry",
+        Failure::RetryAfter(_) | Failure::Postpone(_) => RETRY_REASON,
     }
 }

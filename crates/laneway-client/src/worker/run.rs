@@ -16,10 +16,11 @@ use super::details::Details;
 use super::message::{Content, Lease};
 use super::prefetch::Usage;
 use super::protocol::{Ack, Run};
+use super::retries::Retries;
 use super::{Failure, Message, SECONDS_MAX, Worker};
 use crate::failover::jittered;
 use crate::handle::Kind;
-use crate::{Client, LanewayError};
+use crate::{Client, LanewayError, Next};
 
 /// Messages that have waited this long for a handler go back, so that other workers can have them.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -87,7 +88,7 @@ impl Shared {
                 lease: Arc::new(run.lease),
                 give_up_at: received + WAIT_MAX,
                 stall_timeout,
-                attempt: 0,
+                retries: Retries::default(),
                 handled: 0,
                 acked: 0,
                 acks: Vec::new(),
@@ -141,24 +142,18 @@ impl Shared {
         }
     }
 
-    async fn handle_and_describe(
-        &self,
-        message: Message,
-        lease: &Lease,
-    ) -> Result<(), (Failure, Option<Details>)> {
-        match Details::watch(self.handle(message, lease)).await {
-            (Some(Ok(())), _) => Ok(()),
-            // The handler may have recovered from the error that it converted last.
-            (Some(Err(Failure::Error(text))), last) => {
-                let details = last.filter(|(last, _)| *last == text);
-                Err((Failure::Error(text), details.map(|(_, details)| details)))
-            }
-            (Some(Err(failure)), _) => Err((failure, None)),
-            (None, panic) => Err((
-                Failure::Error("the handler panicked".to_owned()),
-                panic.map(|(_, details)| details),
-            )),
+    async fn handle_in_middleware(self: &Arc<Self>, message: Message, lease: &Lease) -> Result<(), Failure> {
+        let queue = &self.worker.queue;
+        let layers = &queue.cluster.middleware.handlers;
+        if layers.is_empty() {
+            return self.handle(message, lease).await;
         }
+        let shared = Arc::clone(self);
+        let handle = |message: Message| async move {
+            let lease = Arc::clone(&message.lease);
+            Details::catch_panic(shared.handle(message, &lease)).await
+        };
+        Next::chain(layers, queue, handle).run(message).await
     }
 
     async fn handle(&self, message: Message, lease: &Lease) -> Result<(), Failure> {
@@ -187,8 +182,8 @@ struct Runner {
     give_up_at: Instant,
     /// `None` if the run waits however long it takes, also beyond `give_up_at`.
     stall_timeout: Option<Duration>,
-    /// That of the message that started last.
-    attempt: u32,
+    /// Those of the message that started last.
+    retries: Retries,
     /// How many messages were handled with success, and how many of those are acknowledged or in `acks`.
     handled: usize,
     acked: usize,
@@ -250,13 +245,13 @@ impl Runner {
             if is_late || *lost.borrow() || *shared.phase.borrow() > Phase::Running {
                 break;
             }
-            self.attempt = content.attempt;
+            self.retries = content.retries(&shared.worker);
             let message = Message {
                 content,
                 lease: Arc::clone(&lease),
                 index,
             };
-            let mut handling = pin!(shared.handle_and_describe(message, &lease));
+            let mut handling = pin!(Details::watch(shared.handle_in_middleware(message, &lease)));
             let mut may_cancel = true;
             let result = loop {
                 tokio::select! {
@@ -284,13 +279,9 @@ impl Runner {
                 Some(Ok(())) => {}
                 Some(Err((failure, details))) => {
                     self.details = details;
-                    return Some(failure);
+                    return Some(self.retries.enforce(failure));
                 }
-                None => {
-                    tracing::warn!(queue = %shared.worker.queue.name, lane = lease.lane, "handler was cancelled");
-                    lease.lose();
-                    break;
-                }
+                None => return self.interrupt(),
             }
             self.handled = index + 1;
             lease.handled.store(self.handled, SeqCst);
@@ -299,6 +290,20 @@ impl Runner {
             }
         }
         None
+    }
+
+    /// Gives up a cancelled handler's message. That uses no attempt, unless the job must not run twice.
+    fn interrupt(&self) -> Option<Failure> {
+        let (queue, lease) = (&self.shared.worker.queue, &self.lease);
+        tracing::warn!(queue = %queue.name, lane = lease.lane, "handler was cancelled");
+        lease.lose();
+        let reason = match *self.shared.phase.borrow() {
+            Phase::Cancelling => "interrupted by shutdown",
+            _ => "the worker lost its lease",
+        };
+        self.retries
+            .allows_one_attempt()
+            .then(|| Failure::DeadLetter(reason.to_owned()))
     }
 
     /// A transaction has acknowledged this message. Only in a lane does that cover the messages before it.
@@ -334,8 +339,8 @@ impl Runner {
         let delay = match failure {
             Some(Failure::RetryAfter(delay)) => Some(delay),
             Some(Failure::Postpone(delay)) => Some(delay.min(POSTPONE_MAX)),
-            Some(Failure::Error(_)) if lease.hints.needs_backoff => {
-                Some(backoff(worker.first_retry_delay(), self.attempt))
+            Some(Failure::Error(_)) if lease.hints.needs_backoff && !self.retries.has_backoff => {
+                Some(backoff(worker.first_retry_delay(), self.retries.attempt))
             }
             _ => None,
         };

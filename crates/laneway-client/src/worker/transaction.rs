@@ -22,8 +22,7 @@ use crate::{Client, Conflict, Expiry, LanewayError, NewMessage, NewTimer, Permit
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction<'a> {
     message: &'a Message,
-    /// A message that its kind of queue cannot store fails the commit.
-    sends: Vec<Result<Outgoing, LanewayError>>,
+    sends: Vec<(Queue, NewMessage)>,
     /// A value that has no JSON form fails the commit.
     kv: Vec<Result<KvOperation, LanewayError>>,
     timers: Vec<TimerOperation>,
@@ -91,6 +90,18 @@ enum Operation<'a> {
 }
 
 impl Outgoing {
+    /// Fails if the middleware refuses the message, or its kind of queue cannot store it.
+    async fn new(queue: &Queue, message: NewMessage) -> Result<Self, LanewayError> {
+        let message = queue.apply_middleware(message).await?;
+        match queue.kind {
+            Kind::Lane => message.into_push(&queue.name).map(Self::Push),
+            Kind::Message => Ok(Self::Message {
+                queue: queue.name.to_string(),
+                message: message.for_transaction(),
+            }),
+        }
+    }
+
     fn operation(&self) -> Operation<'_> {
         match self {
             Self::Push(push) => Operation::Push {
@@ -117,16 +128,12 @@ impl Outgoing {
                 options: serde_json::json!({ "dedupId": push.transaction_id }),
             },
             Self::Message { queue, message } => {
-                let mut options = serde_json::to_value(message.encode())?;
-                if let Some(fields) = options.as_object_mut() {
-                    fields.retain(|name, _| name != "body" && name != "groupId");
-                }
-                let (body, lane, _) = message.into_delivered();
+                let row = message.into_outbox_row()?;
                 RecordedSend {
                     queue,
-                    lane,
-                    body: body.into(),
-                    options,
+                    lane: row.key,
+                    body: row.body,
+                    options: row.options,
                 }
             }
         })
@@ -136,21 +143,15 @@ impl Outgoing {
 impl<'a> Transaction<'a> {
     /// Adds a message to push. If only a message queue has the name, it goes there, with its lane as the
     /// group.
-    pub fn push(mut self, push: Push) -> Self {
-        self.sends.push(Ok(Outgoing::Push(push)));
-        self
+    pub fn push(self, push: Push) -> Self {
+        let queue = self.message.lease.worker.queue.cluster.lane_queue(&push.queue);
+        self.send(&queue, NewMessage::from_push(push))
     }
 
     /// Adds a message for a queue of either kind. A dedup id that the queue already has fails the commit with
     /// `duplicate`.
     pub fn send(mut self, queue: &Queue, message: NewMessage) -> Self {
-        self.sends.push(match queue.kind {
-            Kind::Lane => message.into_push(&queue.name).map(Outgoing::Push),
-            Kind::Message => Ok(Outgoing::Message {
-                queue: queue.name.to_string(),
-                message: message.for_transaction(),
-            }),
-        });
+        self.sends.push((queue.clone(), message));
         self
     }
 
@@ -238,7 +239,10 @@ impl<'a> Transaction<'a> {
                 receipt,
             },
         };
-        let sends = self.sends.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let mut sends = Vec::new();
+        for (queue, message) in self.sends {
+            sends.push(Outgoing::new(&queue, message).await?);
+        }
         let kv = self.kv.into_iter().collect::<Result<_, _>>()?;
         if let Some(recording) = &lease.recording {
             let sent = sends.into_iter().map(Outgoing::into_recorded);

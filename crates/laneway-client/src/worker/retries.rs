@@ -1,0 +1,51 @@
+//! The attempt limit and backoff of a delivered job.
+
+use super::message::Content;
+use super::{Failure, Worker};
+use crate::jobs::named::NAME_ATTRIBUTE;
+
+pub(super) const RETRY_REASON: &str = "the handler asked for a retry";
+
+/// How a delivered message is retried.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Retries {
+    pub(super) attempt: u32,
+    /// The limit that the job was sent with, which the broker enforces.
+    sent_limit: Option<u32>,
+    /// The limit that the worker declares and enforces, if the job was sent without one.
+    declared_limit: Option<u32>,
+    /// The broker applies the job's own backoff.
+    pub(super) has_backoff: bool,
+}
+
+impl Content {
+    pub(super) fn retries(&self, worker: &Worker) -> Retries {
+        let sent_limit = self.job.as_ref().and_then(|job| job.max_attempts);
+        let name = self
+            .attributes
+            .get(NAME_ATTRIBUTE)
+            .filter(|_| sent_limit.is_none());
+        Retries {
+            attempt: self.attempt,
+            sent_limit,
+            declared_limit: name.and_then(|name| worker.attempt_limits.get(name)).copied(),
+            has_backoff: self.job.as_ref().is_some_and(|job| job.has_backoff),
+        }
+    }
+}
+
+impl Retries {
+    /// Turns the failure of the last attempt that the worker allows into a dead letter.
+    pub(super) fn enforce(self, failure: Failure) -> Failure {
+        match failure {
+            _ if self.declared_limit.is_none_or(|limit| self.attempt < limit) => failure,
+            Failure::Error(text) => Failure::DeadLetter(text),
+            Failure::RetryAfter(_) => Failure::DeadLetter(RETRY_REASON.to_owned()),
+            failure => failure,
+        }
+    }
+
+    pub(super) fn allows_one_attempt(self) -> bool {
+        self.sent_limit.or(self.declared_limit) == Some(1)
+    }
+}
