@@ -334,7 +334,6 @@ impl Run {
             let filter = JobFilter {
                 project: DEFAULT_PROJECT.to_owned(),
                 queue: Some(self.queue.clone()),
-                state: Some(status.job.state),
                 ..JobFilter::default()
             };
             let page = until("listing jobs", STEP_MAX, async || {
