@@ -377,7 +377,7 @@ async fn invalid_requests_name_their_cause_and_create_nothing() {
         (
             "PUT",
             "/v1/schedules/s",
-            json!({"every": "1d", "queue": "q", "message": message}),
+            json!({"every": "1d", "queue": "q", "message": {"body": "x", "maxAttempts": 2}}),
         ),
     ] {
         let response = broker
