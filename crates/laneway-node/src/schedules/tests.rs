@@ -5,6 +5,8 @@ mod timing;
 
 use laneway_core::access::AuditAction;
 
+use laneway_storage::codec;
+
 use super::progress::Progress;
 use super::*;
 

@@ -424,7 +424,7 @@ async fn replace(node: &Node, definition: Definition, meanwhile: impl Fn()) {
 async fn edit_stored(node: &Node, edit: impl FnOnce(&mut Stored)) {
     let (mut stored, revision) = node.schedules().find("", "q").await.unwrap();
     edit(&mut stored);
-    let value = Some(codec::encode(&stored).into());
+    let value = Some(stored.encode().into());
     assert_eq!(
         node.schedules().write(key_of("", "q"), value, revision).await,
         Ok(true)
