@@ -4,7 +4,6 @@ mod runs;
 mod timing;
 
 use laneway_core::access::AuditAction;
-
 use laneway_storage::codec;
 
 use super::progress::Progress;
