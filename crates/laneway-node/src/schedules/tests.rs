@@ -4,6 +4,7 @@ mod runs;
 mod timing;
 
 use laneway_core::access::AuditAction;
+use laneway_storage::codec;
 
 use super::progress::Progress;
 use super::*;
