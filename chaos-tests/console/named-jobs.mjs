@@ -56,7 +56,7 @@ export async function namedJobs(cluster, tab) {
       await page.keyboard.insertText(id.toUpperCase());
       await page.keyboard.press('Enter');
       for (const text of ['Attempt 1 failed', 'gateway timeout', 'Attempt 2 failed', 'On web-1:4242']) await tab.sees(text, '.timeline');
-      for (const text of [`Job ${name} in shop`, `order 7 ${MARKUP}`, '2 of 2', 'in charge, line 12']) await tab.sees(text);
+      for (const text of [`Job ${name} in shop`, `order 7 ${MARKUP}`, 'Attempt limit', 'in charge, line 12']) await tab.sees(text);
     });
     await tab.audit('dead-job');
     assert.equal(await page.locator('#injected, [onerror]').count(), 0);
