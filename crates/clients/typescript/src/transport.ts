@@ -227,14 +227,14 @@ export class Transport {
         if (!(error instanceof LanewayError) || error instanceof OutcomeUnknownError) throw error;
         outcomeUnknown ||= !retry.isRead && error instanceof UnavailableError && error.maybeApplied;
         if (error.code === 'certificate') untrusted++;
+        if (!this.#hasWarned && this.outage) {
+          this.#hasWarned = true;
+          this.#warn(this.outage);
+        }
         const delayMs = backoffMs(failures);
         const transient = error instanceof UnavailableError && untrusted < this.#nodes.length;
         if (!transient || (outcomeUnknown && retry.atMostOnce) || performance.now() + delayMs >= deadline) {
           throw outcomeUnknown ? new OutcomeUnknownError(error, retry.repeatable) : error;
-        }
-        if (!this.#hasWarned && this.outage) {
-          this.#hasWarned = true;
-          this.#warn(this.outage);
         }
         await sleep(delayMs);
       }

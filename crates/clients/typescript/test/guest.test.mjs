@@ -109,8 +109,9 @@ for (const nodes of [1, 2]) {
     const urls = gone.map(({ url }) => url);
     const explains = (text) => [...urls, '`laneway dev`', 'LANEWAY_URL'].every((part) => text.includes(part));
     const warnings = [];
-    const options = { urls, deliveryTimeoutMs: 500, logger: { warn: (text) => warnings.push(text) } };
+    const options = { urls, deliveryTimeoutMs: 200, logger: { warn: (text) => warnings.push(text) } };
     const queue = connect(t, options).laneQueue('nowhere');
+    await until(() => queue.send(0).catch(({ message }) => explains(message)));
     // The later ones wait behind the first request of their lane.
     for (const { reason } of await Promise.allSettled(range(1_001).map((n) => queue.send(n))))
       assert(explains(reason.message), reason.message);
