@@ -19,10 +19,14 @@ test('the README prints the result of its job', async () => {
   assert.deepEqual(await node('--input-type=module', '--eval', program), { stdout: '5\n', stderr: '' });
 });
 
-test("the manual's test passes", async () => {
-  const [, program] = /^## Test your.*?^```js\n(.*?)^```/ms.exec(readFileSync('../../../docs/typescript.md', 'utf8'));
-  const { stdout } = await node('--test-reporter=tap', '--input-type=module', '--eval', program);
-  assert.match(stdout, /^# pass 1$/m);
+test("the manual's tests pass", async () => {
+  const [, section] = readFileSync('../../../docs/typescript.md', 'utf8').split('## Test your application');
+  const programs = [...section.matchAll(/^```js\n(.*?)^```/gms)];
+  assert.equal(programs.length, 2);
+  for (const [, program] of programs) {
+    const { stdout } = await node('--test-reporter=tap', '--input-type=module', '--eval', program);
+    assert.match(stdout, /^# pass 1$/m);
+  }
 });
 
 test('orders', async () => {
