@@ -148,6 +148,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                 if (is_ready or on_message) and (meta := self._meta(record)):
                     if on_message:
                         on_message(meta)
+                    if on_interval and record["state"] in states.PROPAGATE_STATES:
+                        # As with Redis, the error of a chord's member is raised instead of `ChordError`.
+                        on_interval()
                     if is_ready:
                         del numbers[key]
                         yield ids[key], meta
