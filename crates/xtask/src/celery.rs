@@ -19,17 +19,15 @@ const VERSION: &str = "5.7.0";
 
 const PACKAGE: &str = "crates/clients/python";
 
-/// Has the further requirements, and a `sitecustomize.py` that imports `laneway.celery`.
+/// Has the further requirements, a pytest plugin, and a `sitecustomize.py` that imports `laneway.celery`.
 const SUPPORT: &str = "chaos-tests/clients/celery";
 
-const LEFT_OUT: [&str; 4] = [
+/// `suite_plugin.py` has the single tests that are left out.
+const LEFT_OUT: [&str; 2] = [
     // It tests only Azure's backend, and cannot be imported without that SDK.
     "--ignore=t/integration/test_backend.py",
-    // These two use no broker of the test run, but connect to fixed addresses.
+    // It uses no broker of the test run, but connects to a fixed address.
     "--ignore=t/integration/test_request_backend_down.py",
-    "--deselect=t/integration/test_worker.py::test_run_worker",
-    // It expects a worker to hold a task until its ETA, which Laneway does instead.
-    "--deselect=t/integration/test_inspect.py::test_Inspect::test_scheduled",
 ];
 
 #[derive(Args)]
@@ -138,12 +136,15 @@ fn run_suite(work: &Path, binary: &Path, pytest: &mut Command) -> Result<()> {
         .chain(env::split_paths(&path));
     pytest
         .current_dir(source)
-        .args(["-p", "celery.contrib.pytest", "--timeout=300", "t/integration"])
+        .args(["-p", "celery.contrib.pytest", "-p", "suite_plugin"])
+        .args(["--timeout=300", "t/integration"])
         .args(LEFT_OUT)
         .envs([("TEST_BROKER", &url), ("TEST_BACKEND", &url)])
         .envs([("REDIS_HOST", "127.0.0.1"), ("REDIS_PORT", &port.to_string())])
         .env("PYTHONPATH", repo::root().join(SUPPORT))
         .env("PATH", env::join_paths(programs)?)
+        // Some tests read the log.
+        .env("WORKER_LOGLEVEL", "INFO")
         // Some tests accept pickles, which Celery otherwise refuses for root.
         .env("C_FORCE_ROOT", "1");
     run(pytest).with_context(|| format!("log of the broker:\n{}", broker.log()))
