@@ -312,7 +312,8 @@ def test_every_task_runs_and_every_callback_is_sent_once_through_faults(tmp_path
         # Both workers still take tasks and commands.
         note.apply_async(["survivors"], queue="everyone")
         wait_until(lambda: set(site.notes("survivors")) == {"b@test", "c@test"})
-        for _ in range(40):
-            note.delay("takers", seconds=0.2)
+        # These are more than either can prefetch.
+        for _ in range(20):
+            note.delay("takers", seconds=WAIT)
         wait_until(lambda: set(site.notes("takers")) == {"b@test", "c@test"})
         assert len(site.app.control.ping(limit=2, timeout=WAIT)) == 2
