@@ -16,8 +16,8 @@ pub(crate) fn spawn(
 ) -> AbortHandle {
     // Boxed, because each wrapping future would reserve the task's size again.
     let task = Box::pin(task);
+    #[cfg(test)]
     let task = async move {
-        #[cfg(test)]
         assert_ne!(tests::PANICKING.get(), name);
         task.await
     };

@@ -300,12 +300,7 @@ impl Worker {
         }
     }
 
-    fn runs_of(self: &Arc<Self>, deliveries: Vec<Delivery>, mut hints: Option<WorkerHints>) -> Vec<Run> {
-        // A crash would cost each prefetched job one of its limited attempts.
-        let mut jobs = deliveries.iter().filter_map(|delivery| delivery.job.as_ref());
-        if let Some(hints) = &mut hints {
-            hints.may_prefetch &= jobs.all(|job| job.max_attempts.is_none());
-        }
+    fn runs_of(self: &Arc<Self>, deliveries: Vec<Delivery>, hints: Option<WorkerHints>) -> Vec<Run> {
         let mut runs = Vec::new();
         for Delivery { message, job, .. } in deliveries {
             let content = Content {

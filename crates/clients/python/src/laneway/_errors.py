@@ -73,7 +73,7 @@ class JobError(LanewayError):
     job_id: str
     state: str
     reason: str | None
-    """Why it failed: `deadLettered`, `exhausted`, `expired`, `purged` or `queueDeleted`."""
+    """Why it failed: `deadLettered`, `expired`, `purged` or `queueDeleted`."""
     error: str | None
     """The error of its last failed attempt."""
 

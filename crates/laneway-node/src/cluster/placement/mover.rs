@@ -56,10 +56,10 @@ impl Mover {
                 in_sync,
             };
             steps.push(async move {
-                if let Ok(Err(error)) = timeout(STEP_TIMEOUT, step.run()).await {
-                    if cluster.replicas.leads(id) {
-                        report_error(format_args!("cannot move a replica of partition {id}: {error}"));
-                    }
+                if let Ok(Err(error)) = timeout(STEP_TIMEOUT, step.run()).await
+                    && cluster.replicas.leads(id)
+                {
+                    report_error(format_args!("cannot move a replica of partition {id}: {error}"));
                 }
             });
         }
