@@ -61,7 +61,7 @@ fn timers_fire_while_a_worker_is_stuck_in_a_write() {
                 let _ = beat.try_send(());
             }
         });
-        let beats = Mutex::new(beats);
+        let beats = parking_lot::Mutex::new(beats);
         node.write_inline(move || beats.lock().recv_timeout(HANG / 2).unwrap());
     }
 }

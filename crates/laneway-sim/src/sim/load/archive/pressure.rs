@@ -245,7 +245,7 @@ async fn forward(broker: &mut SimBroker, jobs: &[ReceivedMessage], copies: u64) 
             .push(on(SOURCE, MessageOpAction::Ack(received.receipt.to_string())));
         for number in 0..copies {
             let mut copy = job(&name);
-            copy.0.group_id = Some(format!("{name}-{number}"));
+            copy.message.group_id = Some(format!("{name}-{number}"));
             state
                 .messages
                 .push(on(TARGET, MessageOpAction::Send(Box::new(copy))));
