@@ -9,7 +9,7 @@ use laneway_core::messages::{MessageReply, Operation, SettleAction};
 use laneway_replica::clock::Clock;
 use parking_lot::Mutex;
 
-use super::Messages;
+use super::{Messages, QueueRef};
 
 pub(crate) const INTERVAL_US: u64 = 30_000_000;
 const INTERVALS_MAX: usize = 124;
@@ -56,7 +56,13 @@ impl Messages {
         }
     }
 
-    pub(super) fn count_traffic(&self, queue: QueueId, sent: usize, acknowledged: usize) {
+    pub(super) fn count_named(&self, queue: &QueueRef, sent: usize, acknowledged: usize) {
+        if let Ok(queue) = self.find(queue) {
+            self.count_traffic(queue.queue_id(), sent, acknowledged);
+        }
+    }
+
+    fn count_traffic(&self, queue: QueueId, sent: usize, acknowledged: usize) {
         let (sent, acknowledged) = (sent as u64, acknowledged as u64);
         self.traffic.sent.fetch_add(sent, Relaxed);
         self.traffic.acknowledged.fetch_add(acknowledged, Relaxed);

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
@@ -189,12 +188,13 @@ impl Messages {
 
     /// Counts and traces the operations of a transaction that has committed.
     pub(crate) fn record_commit(&self, ops: &[MessageOp], sent: &BTreeMap<usize, Accepted>, took: Duration) {
-        let acks = ops.iter().filter(|op| !op.is_send()).count();
         let stored = sent.iter().filter(|(_, it)| !it.sent.duplicate);
-        self.traffic.acknowledged.fetch_add(acks as u64, Relaxed);
-        self.traffic
-            .sent
-            .fetch_add(stored.clone().count() as u64, Relaxed);
+        for op in ops.iter().filter(|op| !op.is_send()) {
+            self.count_named(&op.queue, 0, 1);
+        }
+        for (index, _) in stored.clone() {
+            self.count_named(&ops[*index].queue, 1, 0);
+        }
         let traced = stored.filter_map(|(index, Accepted { sent, .. })| {
             let MessageOp {
                 queue,

@@ -1,7 +1,7 @@
 //! Workflows in a partition.
 //!
-//! **Invariants.** A workflow shares its slot with its jobs, and only [`Engine::edit_workflow`] changes its row.
-//! Steps are decided by the command that ends their last job. Bounded rounds then change their messages.
+//! **Invariants.** A workflow shares its slot with its jobs, and only [`Engine::edit_workflow`] changes its
+//! row. Steps are decided by the command that ends their last job. Bounded rounds then change their messages.
 
 mod commands;
 pub(super) mod index;

@@ -1,7 +1,6 @@
 //! Creating a workflow and adding jobs to it: validation, and the stored form of its jobs.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use laneway_core::ids::CatalogVersion;
 use laneway_core::internal::controls::{Due, Flag};
@@ -130,7 +129,9 @@ impl Messages {
                 other => return Err(unexpected(&other)),
             };
             if !duplicate {
-                self.traffic.sent.fetch_add(jobs.len() as u64, Relaxed);
+                for placed in &jobs {
+                    self.count_named(&placed.job.queue, 1, 0);
+                }
             }
             let status = self.read_workflow(project, id).await.map_err(done_but_unread)?;
             Ok((status, duplicate))
@@ -167,8 +168,9 @@ impl Messages {
             };
             match self.store_jobs(project, 0, &jobs, &add).await? {
                 WorkflowReply::Added(added) => {
-                    let stored = added.iter().filter(|(_, duplicate)| !duplicate).count();
-                    self.traffic.sent.fetch_add(stored as u64, Relaxed);
+                    for (placed, _) in jobs.iter().zip(&added).filter(|(_, (_, duplicate))| !duplicate) {
+                        self.count_named(&placed.job.queue, 1, 0);
+                    }
                     Ok(added)
                 }
                 other => Err(unexpected(&other)),
