@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! plain:      "LWar" ‖ u8 version ‖ 0 ‖ zstd(content) ‖ u64 checksum
-//! encrypted:  "LWar" ‖ u8 version ‖ 1 ‖ 8 bytes key id ‖ 32 bytes salt ‖ AES-256-GCM(zstd(content)) ‖ u64 checksum
+//! encrypted:  "LWar" ‖ u8 version ‖ 1 ‖ 8 bytes key id ‖ 32 bytes salt
+//!             ‖ AES-256-GCM(zstd(content)) ‖ u64 checksum
 //! ```
 //!
 //! The checksum is the xxh3 of all before it, seeded with the xxh3 of the object's name. Every version keeps

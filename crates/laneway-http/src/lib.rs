@@ -23,6 +23,7 @@ mod failures;
 mod fuzz;
 mod gateway;
 mod inspect;
+mod job_state;
 mod json;
 mod kinds;
 mod names;

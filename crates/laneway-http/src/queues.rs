@@ -1,6 +1,7 @@
 //! Handlers of `/v1`. They parse, authorize and format; the node validates and does the work.
 
 pub(crate) mod access;
+pub(crate) mod any_id;
 pub(crate) mod call;
 mod controls;
 pub(crate) mod message;

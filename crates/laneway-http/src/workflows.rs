@@ -2,10 +2,9 @@
 //! An id does not say which queues it involves, so the caller's queue patterns are checked against the
 //! record.
 
-pub(crate) mod any_id;
 pub(crate) mod delete;
 pub(crate) mod job;
 pub(crate) mod list;
 mod params;
-pub(crate) mod view;
+mod view;
 pub(crate) mod workflow;

@@ -21,11 +21,10 @@ pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::rates::GroupRate;
 pub use crate::lanes::reports::page::Page;
-pub use crate::messages::controls::request::{Controls, Unique};
 pub use crate::messages::controls::status::{ControlCounts, ControlView, Wait};
 pub use crate::messages::jobs::context::Delivered;
+pub use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
 pub use crate::messages::receive::ReceiveMode;
-pub use crate::messages::send::{Accepted, Outgoing};
 pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::node::routing::Routing;
@@ -92,7 +91,7 @@ pub mod jobs {
     pub use crate::messages::jobs::find::JobLabel;
     pub use crate::messages::jobs::names::{JobTotals, OUTCOMES, Tally, Times, WINDOW_SECONDS};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
-    pub use crate::messages::jobs::request::{JobRequest, NAME_ATTRIBUTE};
+    pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE};
 }
 
 /// Workflows and their steps.

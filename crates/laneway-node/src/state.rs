@@ -41,7 +41,7 @@ use crate::encryption::is_sealed;
 use crate::lanes::Lanes;
 use crate::lanes::annotations::Annotations;
 use crate::messages::Messages;
-use crate::messages::send::Accepted;
+use crate::messages::outgoing::Accepted;
 use crate::messages::transaction::{MessageOp, MessageRollback};
 use crate::routing::unreadable;
 

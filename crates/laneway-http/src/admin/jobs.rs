@@ -7,7 +7,7 @@ use laneway_node::internal::jobs::OUTCOMES;
 use laneway_node::messages::{Error, Messages, Queue};
 
 use crate::exposition::{Page, Value};
-use crate::workflows::view::job_state;
+use crate::job_state::job_state;
 
 pub(super) fn ended(page: &mut Page, messages: &Messages) {
     for totals in messages.job_totals() {

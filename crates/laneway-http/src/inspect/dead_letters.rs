@@ -24,8 +24,8 @@ use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, quoted};
+use crate::queues::any_id::AnyId;
 use crate::queues::call::Call;
-use crate::workflows::any_id::AnyId;
 use crate::{failures, json, stamp};
 
 const RETRY_ADVICE: &str = "retry it: a dead letter that was already replayed is not found";

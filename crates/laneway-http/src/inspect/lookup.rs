@@ -17,9 +17,9 @@ use super::kind_name;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, quoted};
+use crate::queues::any_id::AnyId;
 use crate::queues::call::Call;
 use crate::queues::message::attributes;
-use crate::workflows::any_id::AnyId;
 use crate::{failures, json, stamp};
 
 /// `GET /v1/messages/{message}`

@@ -3,10 +3,12 @@
 //!
 //! ```text
 //! push:         "QPB1" ‖ u8 flags ‖ [u32 bytes unpacked, with PACKED] ‖ u32 groups ‖ groups
-//! transaction:  "QTB1" ‖ u8 flags ‖ u32 bytes ‖ head (its JSON body without pushes) ‖ u32 groups ‖ groups with FRAMES
+//! transaction:  "QTB1" ‖ u8 flags ‖ u32 bytes ‖ head (its JSON body without pushes)
+//!               ‖ u32 groups ‖ groups with FRAMES
 //! group:        u16 bytes ‖ queue ‖ u16 bytes ‖ lane ‖ u32 messages ‖ messages
 //! message:      [u16 bytes ‖ transaction id, with IDS] ‖ u32 bytes ‖ payload
-//! with FRAMES:  u32 bytes ‖ one zstd frame of messages: u32 bytes ‖ u8 0 ‖ 16 bytes of id ‖ u16 bytes ‖ transaction id ‖ payload
+//! with FRAMES:  u32 bytes ‖ one zstd frame of messages: u32 bytes ‖ u8 0 ‖ 16 bytes of id
+//!               ‖ u16 bytes ‖ transaction id ‖ payload
 //! ```
 //!
 //! Names and payloads are checked as those of JSON bodies are. What is unpacked counts as if it had been

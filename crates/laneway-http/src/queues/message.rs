@@ -21,8 +21,8 @@ use super::settle;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
+use crate::queues::any_id::AnyId;
 use crate::sending::{due, new_message};
-use crate::workflows::any_id::AnyId;
 use crate::{json, stamp};
 
 /// Approximate size of a received message in JSON, without its body.

@@ -13,6 +13,7 @@ use laneway_wire::workflows as wire;
 use super::{params, view};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::job_state::job_state;
 use crate::names::quoted;
 use crate::queues::call::Call;
 use crate::{json, stamp};
@@ -25,7 +26,7 @@ pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response,
         project: call.caller().project().to_owned(),
         queue: params::queue_name(&call).await?,
         name: call.query.text("name").map(str::to_owned),
-        state: params::state(&call, &view::JOB_STATES, view::job_state)?,
+        state: params::state(&call, &view::JOB_STATES, job_state)?,
         since: since(&call)?,
         before: None,
     };

@@ -8,6 +8,7 @@ use laneway_node::internal::jobs::{
 use laneway_node::internal::workflows::{StepCounts, StepState, When, WorkflowState, WorkflowStatus};
 use laneway_wire::workflows as wire;
 
+use crate::job_state::job_state;
 use crate::{json, stamp};
 
 pub(super) const JOB_STATES: [JobState; 7] = {
@@ -151,18 +152,6 @@ fn failure(end: JobEnd) -> Option<wire::JobFailure> {
         JobEnd::Purged => Some(wire::JobFailure::Purged),
         JobEnd::QueueDeleted => Some(wire::JobFailure::QueueDeleted),
         JobEnd::Succeeded | JobEnd::Cancelled | JobEnd::Skipped => None,
-    }
-}
-
-pub(crate) fn job_state(state: JobState) -> wire::JobState {
-    match state {
-        JobState::Waiting => wire::JobState::Waiting,
-        JobState::Ready => wire::JobState::Ready,
-        JobState::Running => wire::JobState::Running,
-        JobState::Succeeded => wire::JobState::Succeeded,
-        JobState::Failed => wire::JobState::Failed,
-        JobState::Cancelled => wire::JobState::Cancelled,
-        JobState::Skipped => wire::JobState::Skipped,
     }
 }
 

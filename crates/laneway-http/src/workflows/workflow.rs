@@ -20,6 +20,7 @@ use super::{job, params, view};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::job_state::job_state;
 use crate::json;
 use crate::queues::call::{Call, NoFields};
 use crate::sending::{job_retry, new_message};
@@ -171,7 +172,7 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
 pub(crate) async fn list_jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, LISTING).await?;
     let (id, step) = (params::id(&call, NOT_FOUND)?, call.segment(4)?);
-    let state = params::state(&call, &view::JOB_STATES, view::job_state)?;
+    let state = params::state(&call, &view::JOB_STATES, job_state)?;
     let (project, page) = (call.caller().project(), call.page()?);
     let (workflow, page) = Box::pin(call.messages().step_jobs(project, id, &step, state, &page)).await?;
     check_queues(&call, &workflow)?;

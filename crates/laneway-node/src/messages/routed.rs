@@ -12,13 +12,13 @@ use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLa
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 
-use super::controls::request::{Controls, Unique, tenant_hash};
+use super::controls::request::tenant_hash;
 use super::header::Header;
 use super::idempotency::{hash64, hash128};
 use super::jobs::request::Described;
 use super::leader::Apply;
+use super::outgoing::{Accepted, Controls, Outgoing, Unique};
 use super::payloads::write_block;
-use super::send::{Accepted, Outgoing};
 use super::{DedupScope, Error, Messages, NewMessage, Queue, SentMessage, WallTime, send_order, validate};
 use crate::routing::Route;
 

@@ -5,15 +5,14 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::internal::controls::{Due, Flag};
-use laneway_core::internal::jobs::{JobId, JobRef};
 use laneway_core::messages::{Idempotency, MessageReply, Rejection, Sent};
 use laneway_raft::FeatureLevel;
 use laneway_replica::spans::Stage;
 use tokio::time::Instant;
 
-use super::controls::request::Controls;
 use super::idempotency::{hash64, idempotency, slot_of_key};
-use super::jobs::request::{self, JobRequest};
+use super::jobs::request;
+use super::outgoing::{Accepted, Controls, Outgoing};
 use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{Error, ErrorCode, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime, spans};
@@ -21,48 +20,6 @@ use crate::routing::{Route, RouteTable};
 
 /// How often a send is validated again because the queue changed under it.
 const REVALIDATIONS_MAX: u32 = 8;
-
-/// A message with all that its sender asks for.
-#[derive(Clone, Debug, Default)]
-pub struct Outgoing {
-    pub message: NewMessage,
-    pub controls: Controls,
-    /// Makes it a job, whose record lasts this long after its end. Needs feature level 4.
-    pub keep_seconds: Option<u32>,
-    /// Applies only to a job. Needs feature level 5.
-    pub job: JobRequest,
-}
-
-impl From<(NewMessage, Controls)> for Outgoing {
-    fn from((message, controls): (NewMessage, Controls)) -> Self {
-        Self {
-            message,
-            controls,
-            ..Self::default()
-        }
-    }
-}
-
-/// A message that was stored, or is a duplicate.
-#[derive(Clone, Copy, Debug)]
-pub struct Accepted {
-    pub sent: SentMessage,
-    /// The id of its job. A duplicate has that of the first message.
-    pub job: Option<JobId>,
-    pub(super) chosen_id: Option<u128>,
-}
-
-impl Accepted {
-    /// The job's id for the sender.
-    pub fn job_ref(&self) -> Option<JobRef> {
-        self.job.map(|id| JobRef::new(id, self.chosen_id))
-    }
-
-    /// Whether its first message may have been no job.
-    pub(crate) fn is_duplicate_job(&self) -> bool {
-        self.sent.duplicate && self.job.is_some() && self.chosen_id.is_none()
-    }
-}
 
 type SendResult = Result<Accepted, Error>;
 

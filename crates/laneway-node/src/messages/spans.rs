@@ -3,7 +3,7 @@
 use laneway_replica::Replicas;
 use laneway_replica::spans::{Span, Stage, TRACEPARENT, TraceParent};
 
-use super::jobs::request::name_in;
+use super::outgoing::name_in;
 use super::validate::ATTRIBUTES_MAX;
 use super::{Attribute, Message, MessageId, NewMessage};
 

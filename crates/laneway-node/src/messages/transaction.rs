@@ -12,8 +12,8 @@ use laneway_core::reply::Pushed;
 use laneway_replica::spans::Stage;
 
 use super::leader::Leader;
+use super::outgoing::{Accepted, Outgoing};
 use super::routed::{Origin, Routed, batch, sizes};
-use super::send::{Accepted, Outgoing};
 use super::{Error, ErrorCode, Messages, Queue, QueueRef, SettleError, spans};
 use crate::api::RequestError;
 use crate::quotas::Reservation;

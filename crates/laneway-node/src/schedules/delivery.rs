@@ -22,8 +22,7 @@ use super::{Content, Schedules, Stored, invalid, wall_time};
 use crate::api::{ErrorClass, PushItem, RequestError};
 use crate::encryption::is_sealed;
 use crate::lanes::annotations::Annotations;
-use crate::messages::controls::request::{Controls, Unique};
-use crate::messages::send::{Accepted, Outgoing};
+use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
 use crate::messages::{self, Attribute, ErrorCode, NewMessage, Queue, QueueKey, QueueRef};
 use crate::routing::unreadable;
 

@@ -2,10 +2,13 @@
 //! and out of it again.
 //!
 //! ```text
-//! "QPF1" ‖ u8 1 ‖ u32 bytes ‖ own keys as JSON ‖ u16 bytes ‖ queue ‖ u16 bytes ‖ lease id ‖ u16 bytes ‖ group ‖ u32 lanes ‖ lanes
-//! lane:     u64 id ‖ u16 bytes ‖ name ‖ u64 first offset ‖ u64 last offset ‖ u32 attempt ‖ u32 records ‖ records
+//! "QPF1" ‖ u8 1 ‖ u32 bytes ‖ own keys as JSON ‖ u16 bytes ‖ queue ‖ u16 bytes ‖ lease id
+//!           ‖ u16 bytes ‖ group ‖ u32 lanes ‖ lanes
+//! lane:     u64 id ‖ u16 bytes ‖ name ‖ u64 first offset ‖ u64 last offset ‖ u32 attempt
+//!           ‖ u32 records ‖ records
 //! record:   u64 first offset ‖ i64 µs of its push ‖ u32 messages ‖ u8 0 (not packed) ‖ u32 bytes ‖ messages
-//! message:  u32 bytes ‖ u8 flags ‖ 16 bytes of id ‖ [16 bytes of trace id] ‖ u16 bytes ‖ transaction id ‖ [u16 bytes ‖ producer] ‖ payload
+//! message:  u32 bytes ‖ u8 flags ‖ 16 bytes of id ‖ [16 bytes of trace id]
+//!           ‖ u16 bytes ‖ transaction id ‖ [u16 bytes ‖ producer] ‖ payload
 //! ```
 //!
 //! All integers are little-endian; ids are in the order of their text. A record has messages of one push,

@@ -1,48 +1,20 @@
-//! The job controls of one message, as a sender asks for them.
+//! Checks a message's job controls, and turns on what they need in its queue.
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::controls::{ControlOp, Due, Flag, Once, PRIORITY_MAX};
+use laneway_core::internal::controls::{ControlOp, Due, Flag, PRIORITY_MAX};
 use laneway_core::messages::{AdminAction, Operation, QueueAction};
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
-use serde::Serialize;
 use tokio::time::timeout_at;
 
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::idempotency::hash64;
 use crate::messages::leader::Apply;
-use crate::messages::send::Outgoing;
-use crate::messages::{
-    Attribute, DeadLetterInfo, Error, Messages, Queue, QueuePatch, WallTime, jobs, validate,
-};
+use crate::messages::outgoing::Outgoing;
+use crate::messages::{Error, Messages, Queue, QueuePatch, WallTime, jobs, validate};
 
 /// How far ahead a message can be due.
 const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
-
-/// The job controls of a message to send. All need feature level 3.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Controls {
-    pub due: Option<Due>,
-    pub priority: u8,
-    pub unique: Option<Unique>,
-    /// Counted from when the message is due.
-    pub ttl_ms: Option<u64>,
-    /// Encrypts the body even if the queue does not.
-    pub encrypts: bool,
-    pub once: Option<Once>,
-    /// Attributes of the broker's own, which may have the reserved prefix and do not count towards the limit.
-    pub reserved: Vec<Attribute>,
-    /// Stores the message as a dead letter of another queue. Needs feature level 4, which the caller checks.
-    /// With the time 0 it failed when it is appended, so that each lane stays in the order of failures.
-    #[serde(skip)]
-    pub dead_letter: Option<Box<DeadLetterInfo>>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Unique {
-    pub key: String,
-    pub replaces: bool,
-}
 
 /// Selects the one standard lane of a tenant. Per-key limits rely on there being only one.
 pub(in crate::messages) fn tenant_hash(tenant: &str) -> u64 {

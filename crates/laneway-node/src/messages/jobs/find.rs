@@ -8,10 +8,10 @@ use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
 use super::records::Response;
-use super::request::name_in;
 use crate::api::RequestError;
 use crate::messages::Messages;
 use crate::messages::leader::Leader;
+use crate::messages::outgoing::name_in;
 use crate::routing::AtLeader;
 
 /// The job that a message or dead letter is.

@@ -17,7 +17,7 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::budget;
 use crate::messages::Messages;
 use crate::messages::leader::Leader;
-use crate::messages::send::Accepted;
+use crate::messages::outgoing::Accepted;
 use crate::routing::AtLeader;
 
 pub const RESULT_BYTES_MAX: usize = 64 << 10;

@@ -1,19 +1,14 @@
-//! What a sender asks of a job beside `keep`, and what the job's record takes from its message.
+//! Checks what a sender asks of a job, and takes the job's details from its message.
 
-use laneway_core::internal::jobs::{JobOptions, JobRetry, JobSpec, clipped};
+use laneway_core::internal::jobs::{JobOptions, JobSpec};
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
-use serde::Serialize;
 
 use crate::api::RequestError;
+use crate::messages::outgoing::{JobRequest, Outgoing, name_in};
 use crate::messages::payloads::write_block;
-use crate::messages::send::Outgoing;
-use crate::messages::{Attribute, Error, Messages, Queue, validate};
+use crate::messages::{Error, Messages, Queue, validate};
 
-/// The attribute that holds a job's name.
-pub const NAME_ATTRIBUTE: &str = "job";
-
-const NAME_BYTES_MAX: usize = 128;
 pub(super) const ARGUMENT_BYTES_MAX: usize = 4 << 10;
 
 /// Precedes the stored arguments, which could otherwise pass for an encrypted payload.
@@ -21,19 +16,6 @@ pub(super) const ARGUMENTS_MARK: &[u8] = b" ";
 
 /// The fields that need feature level 5.
 pub(crate) const FIELDS: &str = "jobId, maxAttempts or backoff";
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct JobRequest {
-    /// A UUID, which is the job's id and makes a repeat a duplicate.
-    pub chosen_id: Option<u128>,
-    pub retry: JobRetry,
-}
-
-impl JobRequest {
-    pub(crate) fn is_set(&self) -> bool {
-        *self != Self::default()
-    }
-}
 
 /// A job's options, before its arguments have their place in a blob.
 pub(crate) struct Described {
@@ -51,11 +33,6 @@ impl Described {
             }),
         }
     }
-}
-
-pub(crate) fn name_in(attributes: &[Attribute]) -> Option<&str> {
-    let name = attributes.iter().find(|it| it.name == NAME_ATTRIBUTE)?;
-    Some(clipped(str::from_utf8(&name.value).ok()?, NAME_BYTES_MAX))
 }
 
 pub(crate) fn check(

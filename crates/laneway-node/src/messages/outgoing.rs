@@ -1,0 +1,98 @@
+//! What a sender gives the broker with a message, and what it gets back.
+
+use laneway_core::internal::controls::{Due, Once};
+use laneway_core::internal::jobs::{JobId, JobRef, JobRetry, clipped};
+use serde::Serialize;
+
+use super::{Attribute, DeadLetterInfo, NewMessage, SentMessage};
+
+/// The attribute that holds a job's name.
+pub const NAME_ATTRIBUTE: &str = "job";
+
+const NAME_BYTES_MAX: usize = 128;
+
+/// A message with all that its sender asks for.
+#[derive(Clone, Debug, Default)]
+pub struct Outgoing {
+    pub message: NewMessage,
+    pub controls: Controls,
+    /// Makes it a job, whose record lasts this long after its end. Needs feature level 4.
+    pub keep_seconds: Option<u32>,
+    /// Applies only to a job. Needs feature level 5.
+    pub job: JobRequest,
+}
+
+impl From<(NewMessage, Controls)> for Outgoing {
+    fn from((message, controls): (NewMessage, Controls)) -> Self {
+        Self {
+            message,
+            controls,
+            ..Self::default()
+        }
+    }
+}
+
+/// The job controls of a message to send. All need feature level 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Controls {
+    pub due: Option<Due>,
+    pub priority: u8,
+    pub unique: Option<Unique>,
+    /// Counted from when the message is due.
+    pub ttl_ms: Option<u64>,
+    /// Encrypts the body even if the queue does not.
+    pub encrypts: bool,
+    pub once: Option<Once>,
+    /// Attributes of the broker's own, which may have the reserved prefix and do not count towards the limit.
+    pub reserved: Vec<Attribute>,
+    /// Stores the message as a dead letter of another queue. Needs feature level 4, which the caller checks.
+    /// With the time 0 it failed when it is appended, so that each lane stays in the order of failures.
+    #[serde(skip)]
+    pub dead_letter: Option<Box<DeadLetterInfo>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Unique {
+    pub key: String,
+    pub replaces: bool,
+}
+
+/// What a sender asks of a job beside `keep`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct JobRequest {
+    /// A UUID, which is the job's id and makes a repeat a duplicate.
+    pub chosen_id: Option<u128>,
+    pub retry: JobRetry,
+}
+
+impl JobRequest {
+    pub(crate) fn is_set(&self) -> bool {
+        *self != Self::default()
+    }
+}
+
+/// A message that was stored, or is a duplicate.
+#[derive(Clone, Copy, Debug)]
+pub struct Accepted {
+    pub sent: SentMessage,
+    /// The id of its job. A duplicate has that of the first message.
+    pub job: Option<JobId>,
+    pub(super) chosen_id: Option<u128>,
+}
+
+impl Accepted {
+    /// The job's id for the sender.
+    pub fn job_ref(&self) -> Option<JobRef> {
+        self.job.map(|id| JobRef::new(id, self.chosen_id))
+    }
+
+    /// Whether its first message may have been no job.
+    pub(crate) fn is_duplicate_job(&self) -> bool {
+        self.sent.duplicate && self.job.is_some() && self.chosen_id.is_none()
+    }
+}
+
+pub(crate) fn name_in(attributes: &[Attribute]) -> Option<&str> {
+    let name = attributes.iter().find(|it| it.name == NAME_ATTRIBUTE)?;
+    Some(clipped(str::from_utf8(&name.value).ok()?, NAME_BYTES_MAX))
+}
