@@ -51,7 +51,7 @@ pub struct NamedJob<A, R> {
 #[must_use = "a call does nothing until it is in a workflow"]
 pub struct Call {
     queue: String,
-    message: Result<NewMessage, LanewayError>,
+    pub(crate) message: Result<NewMessage, LanewayError>,
 }
 
 impl Queue {
