@@ -45,7 +45,7 @@ class JobSupport:
                 await self.read()
         if not self.has_level_5:
             return {}
-        # Without a dead-letter queue the broker would delete the job, which has always kept retrying there.
+        # Without a dead-letter queue a job keeps retrying, so no worker may take an attempt for its last.
         return {
             name: value for name, value in retries.items() if name != "maxAttempts" or self._can_dead_letter
         }

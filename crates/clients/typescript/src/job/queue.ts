@@ -61,7 +61,7 @@ export class JobQueue {
 
   /**
    * Whether a job is sent with its declared attempts and backoff. If not, its worker applies them. Without a dead-letter
-   * queue, the broker would delete a job that has spent its attempts. It makes one attempt.
+   * queue, a job keeps retrying, so no worker may take an attempt for its last. This sends one request.
    */
   async takesRetries(): Promise<boolean> {
     if (testMode.standIn) return true;
