@@ -10,26 +10,26 @@
 //! directory it was given, and ends only processes that it started. Requests and answers are written from the
 //! wire contract and share no type with the broker.
 
-mod api;
+pub mod api;
 pub mod backup;
 pub mod clock;
 pub mod cluster;
 mod harness;
 mod held;
 pub mod host;
-mod http;
+pub mod http;
 pub mod jobs;
-mod journals;
+pub mod journals;
 mod judge;
 pub mod kill9;
 pub mod leases;
 pub mod matrix;
 pub mod messages;
 mod platform;
-mod recorder;
+pub mod recorder;
 mod relay;
 pub mod scale;
-mod sched;
+pub mod sched;
 pub mod server;
 pub mod split_pause;
 pub mod state;
