@@ -676,6 +676,7 @@ export interface components {
       error?: string | null;
       hasDeadLetter?: boolean;
       id: string;
+      lastError?: string | null;
       maxAttempts?: number | null;
       messageId: string;
       name?: string | null;
@@ -714,7 +715,7 @@ export interface components {
       throttledBy: components['schemas']['WaitingFor'][];
     };
     /** @enum {string} */
-    JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted' | 'exhausted';
+    JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted';
     JobNameStats: {
       cancelled: number;
       failed: number;
@@ -1417,6 +1418,7 @@ export interface components {
       dedupScope: components['schemas']['DedupScope'];
       delay: number;
       encryptionEnabled?: boolean;
+      expiresAfter?: number | null;
       id: string;
       jobs?: components['schemas']['JobCounts'] | null;
       limits?: components['schemas']['QueueLimits'] | null;
@@ -1479,6 +1481,7 @@ export interface components {
     QueueHistory: {
       missingPartitions?: string[];
       points: components['schemas']['HistoryPoint'][];
+      throughput?: components['schemas']['QueueRates'][];
     };
     QueueLimits: {
       maxInFlight?: number | null;
@@ -1544,12 +1547,18 @@ export interface components {
       nextCursor?: string | null;
       queues: components['schemas']['Queue'][];
     };
+    QueueRates: {
+      completedPerSecond: number;
+      sentPerSecond: number;
+      timeMs: number;
+    };
     QueueRequest: {
       contentBasedDeduplication?: boolean | null;
       deadLetterOnExpiry?: boolean | null;
       dedupScope?: components['schemas']['DedupScope'] | null;
       delay?: number | null;
       encryptionEnabled?: boolean | null;
+      expiresAfter?: number | null;
       limits?: components['schemas']['QueueLimits'] | null;
       maxMessageBytes?: number | null;
       name?: string | null;
@@ -4664,6 +4673,7 @@ export type QueueList = components['schemas']['QueueList'];
 export type QueueOptions = components['schemas']['QueueOptions'];
 export type QueueOptionsPatch = components['schemas']['QueueOptionsPatch'];
 export type QueuePage = components['schemas']['QueuePage'];
+export type QueueRates = components['schemas']['QueueRates'];
 export type QueueRequest = components['schemas']['QueueRequest'];
 export type QueueRouting = components['schemas']['QueueRouting'];
 export type QueueRow = components['schemas']['QueueRow'];

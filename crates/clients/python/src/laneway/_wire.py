@@ -496,7 +496,7 @@ class JobAttempt(TypedDict):
     worker: NotRequired[str | None]
 
 
-JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted", "exhausted"]
+JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted"]
 
 
 JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
@@ -1037,11 +1037,6 @@ class QueueFigures(TypedDict):
     task: str
 
 
-class QueueHistory(TypedDict):
-    missingPartitions: NotRequired[list[str]]
-    points: list[HistoryPoint]
-
-
 class QueueOptions(TypedDict):
     completedRetentionSeconds: int
     deadLetterQueue: bool
@@ -1088,6 +1083,12 @@ class QueueOptionsPatch(TypedDict):
     task: NotRequired[str | None]
     ttl: NotRequired[int | None]
     windowBuffer: NotRequired[int | None]
+
+
+class QueueRates(TypedDict):
+    completedPerSecond: float
+    sentPerSecond: float
+    timeMs: int
 
 
 class QueueRouting(TypedDict):
@@ -2281,6 +2282,7 @@ class Job(TypedDict):
     error: NotRequired[str | None]
     hasDeadLetter: NotRequired[bool]
     id: str
+    lastError: NotRequired[str | None]
     maxAttempts: NotRequired[int | None]
     messageId: str
     name: NotRequired[str | None]
@@ -2563,6 +2565,12 @@ class QueueHead(TypedDict):
     task: str
 
 
+class QueueHistory(TypedDict):
+    missingPartitions: NotRequired[list[str]]
+    points: list[HistoryPoint]
+    throughput: NotRequired[list[QueueRates]]
+
+
 class QueueLimits(TypedDict):
     maxInFlight: NotRequired[int | None]
     perKey: NotRequired[KeyLimits | None]
@@ -2575,6 +2583,7 @@ class QueueRequest(TypedDict):
     dedupScope: NotRequired[DedupScope | None]
     delay: NotRequired[int | None]
     encryptionEnabled: NotRequired[bool | None]
+    expiresAfter: NotRequired[int | None]
     limits: NotRequired[QueueLimits | None]
     maxMessageBytes: NotRequired[int | None]
     name: NotRequired[str | None]
@@ -3042,6 +3051,7 @@ class Queue(TypedDict):
     dedupScope: DedupScope
     delay: int
     encryptionEnabled: NotRequired[bool]
+    expiresAfter: NotRequired[int | None]
     id: str
     jobs: NotRequired[JobCounts | None]
     limits: NotRequired[QueueLimits | None]
