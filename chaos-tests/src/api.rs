@@ -97,13 +97,6 @@ pub struct TransactionResult {
     pub duplicate: bool,
 }
 
-/// Body of a call that failed as a whole.
-#[derive(Clone, Debug, Deserialize)]
-pub struct Failure {
-    /// Which failure.
-    pub code: String,
-}
-
 /// What a pop asks for.
 #[derive(Clone, Debug)]
 pub struct PopQuery<'a> {
