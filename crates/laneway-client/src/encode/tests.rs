@@ -80,7 +80,7 @@ fn a_value_arrives_as_it_was_sent_or_fails_at_the_sender() {
         let bodies = [
             NewMessage::json(&data).map(push).ok(),
             Push::new("q", &data).map(|push| push.payload.get().to_owned()).ok(),
-            job.call(&data).message.map(|job| job.body).ok(),
+            job.call(&data).message.map(push).ok(),
         ];
         for body in bodies {
             let received = body.map(|body| format!("{:?}", decode_arguments::<Data>(&body)));

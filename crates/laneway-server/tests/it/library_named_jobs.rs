@@ -535,7 +535,7 @@ async fn middleware_that_skips_a_send_cannot_report_success() {
     let cluster = cluster.around_sends(|_, _, _| async { Ok(None) });
     let queue = cluster.message_queue("q");
     // These also check that middleware takes no auto trait from a released type or future.
-    let producer: Producer = released(queue.producer());
+    let producer: Producer = queue.producer();
     let call: Call = released(queue.job::<(), ()>("job").call(&()));
     let sent = shared(producer.send(released(NewMessage::json(&1).unwrap()))).await;
     let started = shared(cluster.workflow().step(released(Step::new("a", [call]))).start()).await;
