@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 
 /// What the fake was asked.
 pub(crate) struct FakeRequest {
@@ -20,6 +22,7 @@ type Respond = dyn Fn(FakeRequest) -> (u16, String) + Send + Sync;
 pub(crate) struct FakeBroker {
     address: String,
     accepted: Arc<AtomicUsize>,
+    tasks: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl FakeBroker {
@@ -29,15 +32,21 @@ impl FakeBroker {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let accepted = Arc::new(AtomicUsize::new(0));
+        let tasks = Arc::new(Mutex::new(Vec::new()));
         let respond: Arc<Respond> = Arc::new(respond);
-        let counted = Arc::clone(&accepted);
+        let (counted, kept) = (Arc::clone(&accepted), Arc::clone(&tasks));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 counted.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(serve(stream, Arc::clone(&respond)));
+                let task = tokio::spawn(serve(stream, Arc::clone(&respond)));
+                kept.lock().push(task);
             }
         });
-        Self { address, accepted }
+        Self {
+            address,
+            accepted,
+            tasks,
+        }
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -46,6 +55,12 @@ impl FakeBroker {
 
     pub(crate) fn connections(&self) -> usize {
         self.accepted.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn drop_connections(&self) {
+        for task in self.tasks.lock().drain(..) {
+            task.abort();
+        }
     }
 }
 
