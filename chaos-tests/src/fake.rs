@@ -12,8 +12,6 @@ use tokio::task::JoinHandle;
 pub(crate) struct FakeRequest {
     pub(crate) method: String,
     pub(crate) path: String,
-    pub(crate) request_id: Option<String>,
-    pub(crate) body: Vec<u8>,
 }
 
 type Respond = dyn Fn(FakeRequest) -> (u16, String) + Send + Sync;
@@ -89,25 +87,18 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<FakeRequest> 
     }
     let mut words = line.split_ascii_whitespace();
     let (method, path) = (words.next()?.to_owned(), words.next()?.to_owned());
-    let (mut length, mut request_id) = (0, None);
+    let mut length = 0;
     loop {
         let mut header = String::new();
         stream.read_line(&mut header).await.ok()?;
         let Some((name, value)) = header.trim_end().split_once(": ") else {
             break;
         };
-        match name.to_ascii_lowercase().as_str() {
-            "content-length" => length = value.parse().ok()?,
-            crate::http::REQUEST_ID_HEADER => request_id = Some(value.to_owned()),
-            _ => {}
+        if name.eq_ignore_ascii_case("content-length") {
+            length = value.parse().ok()?;
         }
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
-    Some(FakeRequest {
-        method,
-        path,
-        request_id,
-        body,
-    })
+    Some(FakeRequest { method, path })
 }
