@@ -1,10 +1,14 @@
 //! A message for a message queue, as `/v1` and transactions take it.
 
-use laneway_node::internal::jobs::{JobId, JobRequest, JobRetry};
+use futures_util::future::try_join_all;
+use laneway_node::ErrorClass;
+use laneway_node::access::Principal;
+use laneway_node::internal::jobs::{JobId, JobRef, JobRequest, JobRetry};
 use laneway_node::internal::{Controls, Due, Outgoing, Unique};
-use laneway_node::messages::{Attribute, Backoff, MessageId, NewMessage, RetryPolicy};
+use laneway_node::messages::{Attribute, Backoff, MessageId, Messages, NewMessage, RetryPolicy};
 use laneway_wire::queues as wire;
 
+use crate::error::ApiError;
 use crate::names::quoted;
 use crate::stamp;
 
@@ -71,6 +75,36 @@ fn chosen_id(text: &str, is_job: bool) -> Result<u128, String> {
     let hyphenated = |_| text.parse().map(|MessageId(uuid)| uuid);
     let uuid = text.parse().map(|JobId(uuid)| uuid).or_else(hyphenated);
     uuid.map_err(|_| format!("jobId must be a UUID, not {}", quoted(text)))
+}
+
+/// A project's queues share the chosen ids. So a key that is limited to some queues may not reuse the id of a
+/// job in another, whose readers could then get the new job's result.
+pub(crate) async fn check_chosen_ids(
+    messages: &Messages,
+    caller: &Principal,
+    ids: Vec<u128>,
+) -> Result<(), ApiError> {
+    if !caller.has_patterns() {
+        return Ok(());
+    }
+    let mut checks = Vec::new();
+    for id in ids {
+        let job = messages.job(
+            caller.project(),
+            JobRef::Chosen(id),
+            0,
+            Box::pin(std::future::pending()),
+        );
+        checks.push(async move {
+            match job.await {
+                Ok(status) => Ok(caller.check_queue(&status.job.record.queue_name)?),
+                // Below feature level 4 there are no jobs.
+                Err(error) if matches!(error.class, ErrorClass::NotFound | ErrorClass::Conflict) => Ok(()),
+                Err(error) => Err(ApiError::from(error)),
+            }
+        });
+    }
+    try_join_all(checks).await.map(drop)
 }
 
 pub(crate) fn new_message(message: wire::JobMessage) -> Result<Outgoing, String> {

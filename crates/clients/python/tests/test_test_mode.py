@@ -128,3 +128,13 @@ def test_the_fixture_points_an_existing_client_at_a_test_broker(
     assert award.send().result() == 5
     with laneway.Client(token="dummy") as other:
         assert other.kv("points").get("ada").value == 5
+
+
+def test_options_that_the_broker_would_reject_fail_at_the_sender(laneway_inline):
+    with laneway.Client("http://127.0.0.1:1") as client:
+        job = client.message_queue("q").job(name="many", max_attempts=5000)(lambda job: None)
+        id = "0b0e7f0c-52a1-4a3e-9a57-3f1b6c2d8e47"
+        for options in ({"max_attempts": 0}, {"max_attempts": 1001}, {"job_id": id, "unique_key": "k"}):
+            with pytest.raises(ValueError, match=next(iter(options))):
+                job.options(**options).send()
+        assert job.send().result() is None

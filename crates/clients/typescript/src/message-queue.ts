@@ -247,6 +247,9 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
   const { dedupId, priority, onDuplicate, jobId } = options;
   const { maxAttempts, backoff } = encodeRetries(options);
   const [groupId, uniqueKey] = [options.group?.toString(), options.uniqueKey?.toString()];
+  if (jobId !== undefined && (dedupId ?? uniqueKey) !== undefined) {
+    throw invalid('jobId cannot be combined with uniqueKey or dedupId');
+  }
   const body = codec.encode(data);
   const { delay, deliverAt } = encodeDue(options);
   return {

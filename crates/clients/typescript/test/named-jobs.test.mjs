@@ -124,6 +124,7 @@ test('a chosen id is stored once, and finds, moves, replays and cancels its job'
 
   assert.equal(await queue.cancel((await job.send({}, { delayMs: 3_600_000 })).id), true);
   await assert.rejects(job.send({}, { jobId: 'order-7' }), /jobId must be a UUID/);
+  await assert.rejects(job.send({}, { jobId: '0'.repeat(32), uniqueKey: 'k' }), /cannot be combined/);
 });
 
 test('the jobs of a transaction and of a schedule have records', async (t) => {

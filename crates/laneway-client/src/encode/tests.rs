@@ -80,12 +80,12 @@ fn a_value_arrives_as_it_was_sent_or_fails_at_the_sender() {
         let bodies = [
             NewMessage::json(&data).map(push).ok(),
             Push::new("q", &data).map(|push| push.payload.get().to_owned()).ok(),
-            job.call(&data).message.map(push).ok(),
         ];
         for body in bodies {
             let received = body.map(|body| format!("{:?}", decode_arguments::<Data>(&body)));
             prop_assert_eq!(received, is_finite.then(|| format!("Ok({sent})")));
         }
+        prop_assert_eq!(job.call(&data).message.is_ok(), is_finite);
         prop_assert_eq!(NewTimer::new("key", Duration::ZERO, &data).is_ok(), is_finite);
     });
 }

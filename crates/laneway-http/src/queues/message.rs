@@ -22,7 +22,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
 use crate::queues::any_id::AnyId;
-use crate::sending::{due, new_message};
+use crate::sending::{check_chosen_ids, due, new_message};
 use crate::{json, stamp};
 
 /// Approximate size of a received message in JSON, without its body.
@@ -40,6 +40,10 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
         call.messages().require_job_fields(outgoing.job).await?;
         outgoing.message.trace_parent = trace_parent;
         messages.push(outgoing);
+    }
+    let ids = Vec::from_iter(messages.iter().filter_map(|outgoing| outgoing.job.chosen_id));
+    if !ids.is_empty() {
+        Box::pin(check_chosen_ids(call.messages(), call.caller(), ids)).await?;
     }
     let results = call
         .messages()

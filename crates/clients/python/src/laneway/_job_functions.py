@@ -205,7 +205,7 @@ class Declared(Generic[P]):
         self._siblings: dict[str, Declared[...]] = {}
         self._check()
         # What every send carries, in its wire form.
-        self._retries = _retries.encode(options)
+        self._retries = _retries.encode({"backoff": options.get("backoff")})
         if self._attempts_max:
             self._retries["maxAttempts"] = min(self._attempts_max, _retries.ATTEMPTS_MAX)
 

@@ -29,10 +29,11 @@ class Backoff:
 
 def encode(options: Mapping[str, Any]) -> dict[str, Any]:
     """The wire form of the options `max_attempts` and `backoff`."""
-    backoff = options.get("backoff")
-    return _json.given(
-        maxAttempts=options.get("max_attempts"), backoff=None if backoff is None else _policy(backoff)
-    )
+    attempts, backoff = options.get("max_attempts"), options.get("backoff")
+    # The outbox would report it only after the commit.
+    if attempts is not None and (type(attempts) is not int or not 1 <= attempts <= ATTEMPTS_MAX):
+        raise ValueError(f"max_attempts must be a whole number from 1 to {ATTEMPTS_MAX}")
+    return _json.given(maxAttempts=attempts, backoff=None if backoff is None else _policy(backoff))
 
 
 def _policy(backoff: float | timedelta | Backoff) -> wire.RetryPolicy:

@@ -97,6 +97,8 @@ def message_item(data: object, options: MessageSendOptions) -> wire.SendMessage:
     if attributes := _tracing.add_to(options.get("attributes")):
         item["attributes"] = attributes
     if (job_id := options.get("job_id")) is not None:
+        if "dedupId" in item or "uniqueKey" in item:
+            raise ValueError("job_id cannot be combined with unique_key or dedup_id")
         item["jobId"] = _uuid_text(job_id)
     return cast("wire.SendMessage", {**item, **due, **_retries.encode(options)})
 

@@ -20,7 +20,7 @@ use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
-use crate::sending::new_message;
+use crate::sending::{check_chosen_ids, new_message};
 use crate::{json, kinds};
 
 /// The types of the operations, in lower case.
@@ -189,6 +189,7 @@ pub(super) async fn admit(gateway: &Gateway, parts: &Parts, ops: &mut [MessageOp
         return Ok(());
     }
     let (caller, trace_parent) = (caller(&parts.extensions), gateway.trace_parent(&parts.headers));
+    let mut ids = Vec::new();
     for op in ops {
         caller.project().clone_into(&mut op.queue.project);
         match &op.queue.key {
@@ -200,9 +201,10 @@ pub(super) async fn admit(gateway: &Gateway, parts: &Parts, ops: &mut [MessageOp
         }
         if let MessageOpAction::Send(send) = &mut op.action {
             send.message.trace_parent = trace_parent;
+            ids.extend(send.job.chosen_id);
         }
     }
-    Ok(())
+    Box::pin(check_chosen_ids(gateway.node.message_queues(), caller, ids)).await
 }
 
 pub(super) fn result<'a>(

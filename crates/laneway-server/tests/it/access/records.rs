@@ -285,3 +285,30 @@ async fn before_level_5_records_are_not_deleted_and_cancels_store_no_new_event()
     assert!(refusal.contains("feature level 5"), "{refusal}");
     shop.expect(200, &format!("GET {job}")).await;
 }
+
+#[tokio::test]
+async fn a_limited_key_cannot_reuse_the_id_of_a_job_in_another_queue() {
+    const ID: &str = "0b0e7f0c-52a1-4a3e-9a57-3f1b6c2d8e47";
+    let cluster = Cluster::start(1).await;
+    for queue in [json!({"name": "x"}), json!({"name": "y", "type": "fifo"})] {
+        let create = format!("POST /v1/queues {queue}");
+        cluster.admin.until(201, "", &create).await;
+    }
+    let grouped = json!({"messages": [{"body": "real", "keep": 60, "jobId": ID, "groupId": "g"}]});
+    let send = format!("POST /v1/queues/y/messages {grouped}");
+    cluster.admin.until(201, "jobId", &send).await;
+
+    let limited = cluster.key("producer", json!({"queues": ["x"]})).await;
+    let job = |id: &str| json!({"body": "other", "keep": 60, "jobId": id});
+    let send = |id: &str| format!("POST /v1/queues/x/messages {}", json!({"messages": [job(id)]}));
+    let operations = json!({"operations": [{"type": "sendMessage", "queue": "x", "message": job(ID)}]});
+    for request in [send(ID), format!("POST /api/v1/transaction {operations}")] {
+        limited.expect(403, &request).await;
+    }
+    let record = cluster.admin.expect(200, &format!("GET /v1/jobs/{ID}")).await;
+    assert_eq!(record["queue"], "y");
+    for is_repeat in [false, true] {
+        let sent = limited.expect(201, &send(&ID.replace("47", "48"))).await;
+        assert_eq!(sent["messages"][0]["duplicate"], is_repeat);
+    }
+}

@@ -170,7 +170,9 @@ class Session:
                 remedy = "give a key with the role read-write, as laneway://:TOKEN@HOST or in LANEWAY_TOKEN"
                 raise ImproperlyConfigured(f"{node.url} refused the token ({error}): {remedy}") from None
             except LanewayError as error:
-                remedy = "set LANEWAY_CA_FILE" if error.code == "certificate" else "use Laneway's HTTP port"
+                remedy = "use Laneway's HTTP port, with laneways:// if it has TLS"
+                if error.code == "certificate":
+                    remedy = "set LANEWAY_CA_FILE"
                 raise ImproperlyConfigured(f"cannot use {node.url} ({error}): {remedy}") from None
         remedy = "check that Laneway runs there, and that the URL begins with laneways:// only if it has TLS"
         raise UnavailableError(f"{'; '.join(problems)}: {remedy}", "connect", None, True)
