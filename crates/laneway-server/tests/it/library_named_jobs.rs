@@ -100,7 +100,7 @@ async fn chosen_id_is_stored_once_and_finds_and_replays_its_job() {
         queue.replay(ID).await.unwrap();
         until(async || first.status().await.unwrap().state == JobState::Succeeded).await;
         let record = first.status().await.unwrap();
-        let texts = [record.name, record.arguments, record.error].map(Option::unwrap);
+        let texts = [record.name, record.arguments, record.last_error].map(Option::unwrap);
         assert_eq!(texts, ["once", "7", "broken"]);
         assert!(
             record

@@ -11,6 +11,15 @@ use crate::deployed::{Deployed, block_on};
 
 const MARKER: &str = "<!-- The rest is generated: LANEWAY_BLESS=1 cargo test -p laneway-server --test it -- metrics_reference -->\n";
 
+const SETUP: [&str; 6] = [
+    "push orders 1",
+    "pop orders",
+    "queue create jobs --kind message",
+    "queue send jobs hello",
+    "queue create done --kind message",
+    "quotas set default --queues 10",
+];
+
 fn path(from_root: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
@@ -29,13 +38,7 @@ fn scrape() -> [(&'static str, String); 2] {
     cluster.wait_ready("https");
     let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = cluster.client("https", 1);
-    for line in [
-        "push orders 1",
-        "pop orders",
-        "queue create jobs --kind message",
-        "queue send jobs hello",
-        "quotas set default --queues 10",
-    ] {
+    for line in SETUP {
         cluster.ctl(1, line).unwrap();
     }
     let mut webhook = laneway_client::wire::queues::SubscriptionSpec::new(format!(
@@ -80,6 +83,13 @@ fn scrape() -> [(&'static str, String); 2] {
         });
         (route, page)
     };
+    // A node counts only the jobs that end in partitions that it leads.
+    eventually(|| {
+        cluster.ctl(1, "queue send done job --keep 1m").unwrap();
+        cluster.ctl(1, "--yes queue purge done").unwrap();
+        let (_, page) = page_with("/metrics/prometheus", "laneway_messages_ready");
+        page.contains("laneway_jobs_total").then_some(())
+    });
     page_with("/metrics/detailed", "laneway_topic_backlog");
     [
         page_with("/metrics/prometheus", "laneway_messages_ready"),

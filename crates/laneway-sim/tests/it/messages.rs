@@ -123,7 +123,6 @@ fn workflows_match_the_model() {
                 "QueueDeleted",
                 "Cancelled",
                 "Skipped",
-                "Exhausted",
                 "packed",
                 "replayed",
                 "result",

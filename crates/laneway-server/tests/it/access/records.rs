@@ -263,7 +263,8 @@ async fn cancelling_a_job_or_workflow_is_audited() {
         (send_job(&shop, "q").await, "job.cancel", json!("q")),
     ] {
         shop.expect(200, &format!("POST {record}/cancel")).await;
-        let event = shop.expect(200, "GET /v1/audit?limit=1").await["events"][0].take();
+        let newest = format!("GET /v1/audit?limit=1&action={action}");
+        let event = shop.expect(200, &newest).await["events"][0].take();
         assert_eq!(
             json!([event["action"], event["target"], event["detail"]]),
             json!([action, target, format!("200 POST {record}/cancel")])

@@ -166,7 +166,7 @@ async fn failing_webhook_is_retried_now_then_parks_its_group_and_resumes_in_orde
 
     http.until(200, "backoff", "GET /v1/lanes/stuck").await;
     let id = subscription["id"].as_str().unwrap();
-    let retry = format!("--token {token} queue subscriptions retry f {id}");
+    let retry = format!("queue subscriptions retry f {id}");
     ctl(&http, &retry, 0, "of 1 message");
     let parked = http
         .until(200, r#""parkedLanes":1"#, "GET /v1/lanes/parked")
