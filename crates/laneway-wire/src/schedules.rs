@@ -157,6 +157,7 @@ pub struct ScheduleMessage {
     pub max_attempts: Option<u32>,
     /// In place of the queue's `retry`. Needs `keep` and feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "backoff")]
     pub backoff: Option<crate::queues::RetryPolicy>,
 }
 
@@ -224,6 +225,13 @@ pub struct ScheduleRun {
     /// The id of its job, if the schedule's message has `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_id: Option<String>,
+}
+
+/// As an [`crate::Object`], it skips new fields in a response.
+fn backoff<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<crate::queues::RetryPolicy>, D::Error> {
+    Ok(Option::deserialize(deserializer)?.map(|crate::Object(policy)| policy))
 }
 
 /// Other durations are rounded up, but a rounded interval would be wrong at every run.
