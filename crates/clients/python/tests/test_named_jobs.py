@@ -50,6 +50,7 @@ def test_the_broker_applies_a_jobs_backoff_and_a_sends_options_come_first(queue)
     with working(queue, retry_delay=0):
         slow, quick = broken.options(max_attempts=2).send(), broken.options(max_attempts=3, backoff=0).send()
         error_of(quick)
+        wait_until(lambda: slow.status()["waitingFor"])
     assert (quick.status()["attempts"], slow.status()["attempts"], slow.status()["waitingFor"]) == (
         3,
         1,

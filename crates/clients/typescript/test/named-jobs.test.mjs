@@ -118,8 +118,8 @@ test('a chosen id is stored once, and finds, moves, replays and cancels its job'
   isBroken = false;
   await queue.replay(jobId);
   await until(async () => (await handle.status()).state === 'succeeded');
-  const { name, arguments: args, result, error, worker } = await handle.status();
-  assert.deepEqual([name, args, result, error], ['pay', '{"order":7}', jobId, 'broken']);
+  const { name, arguments: args, result, error, lastError, worker } = await handle.status();
+  assert.deepEqual([name, args, result, error, lastError], ['pay', '{"order":7}', jobId, null, 'broken']);
   assert(worker.endsWith(`:${process.pid}`));
 
   assert.equal(await queue.cancel((await job.send({}, { delayMs: 3_600_000 })).id), true);
