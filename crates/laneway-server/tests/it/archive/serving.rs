@@ -57,7 +57,9 @@ async fn every_replica_holds_the_log_through_an_outage_and_a_restart() {
     fill(&nodes[1], "second").await;
     for node in &nodes {
         node.http.until(200, "failing", "GET /admin/v1/archive").await;
-        assert!(node.metric("laneway_archive_held_bytes").await > 12.0 * MIB);
+        // A follower may still be catching up.
+        node.wait_for_metric("laneway_archive_held_bytes", |bytes| bytes > 12.0 * MIB)
+            .await;
     }
     site.ctl(&nodes[0], "archive hand-over", 1, "no_archive");
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use laneway_rig::{Process, Signal, free_port, write_cluster};
 use serde_json::Value;
@@ -166,7 +166,7 @@ impl Node {
                 "{path} after {}: {status}",
                 format_time(at)
             );
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
@@ -190,6 +190,18 @@ impl Node {
 
     pub(super) async fn page(&self, path: &str) -> String {
         self.http.page(path).await
+    }
+
+    pub(super) async fn wait_for_metric(&self, name: &str, is_expected: impl Fn(f64) -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let value = self.metric(name).await;
+            if is_expected(value) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{name} stays at {value}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     }
 
     pub(super) async fn metric(&self, name: &str) -> f64 {
