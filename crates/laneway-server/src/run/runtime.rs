@@ -13,14 +13,13 @@ mod tests;
 use std::cell::Cell;
 use std::io;
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
 
 use laneway_node::internal::{Wal, release_free_pages};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tracing::warn;
@@ -30,9 +29,10 @@ use self::policy::{Mode, Policy, Sample};
 /// A worker that is stuck holds up the node for at most two of these, which is well below a heartbeat.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Tokio cannot move a task out of a worker's LIFO slot. That slot is empty when a rest begins; this bounds
-/// the harm if not.
-const REST_MAX: Duration = Duration::from_secs(1);
+/// No other worker can take the tasks that yielded on a resting one, or the task in its LIFO slot. So a rest
+/// begins only straight from idleness. A race can still defeat that, and this keeps the harm well below an
+/// election timeout.
+const REST_MAX: Duration = Duration::from_millis(200);
 
 /// The allocator keeps a freed payload for the thread that read it from disk, until that thread works again
 /// or ends.
@@ -120,7 +120,8 @@ impl Governor {
         let shared = Arc::clone(&self.0);
         wal.offer_writes(move || shared.take_write());
         let writer = tokio::spawn(Arc::clone(&self.0).write_when_due(wal.clone())).abort_handle();
-        let (stop, stopped) = mpsc::channel();
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
         let shared = Arc::clone(&self.0);
         let thread = std::thread::Builder::new().name("governor".to_owned());
         let thread = thread
@@ -137,14 +138,14 @@ impl Governor {
 /// See [`Governor::start`].
 #[derive(Debug)]
 pub(super) struct Governing {
-    stop: mpsc::Sender<()>,
+    stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
     writer: AbortHandle,
 }
 
 impl Drop for Governing {
     fn drop(&mut self) {
-        let _ = self.stop.send(());
+        self.stop.store(true, Ordering::Relaxed);
         drop(self.thread.take().map(JoinHandle::join));
         self.writer.abort();
     }
@@ -171,7 +172,7 @@ impl Shared {
         takes
     }
 
-    /// A task that is woken here runs next on this worker, which has no other.
+    /// A task that is woken here goes to the runtime's global queue. This worker usually takes it next.
     fn before_park(self: &Arc<Self>) {
         thread_local!(static LOADS_ENDED: Cell<u64> = const { Cell::new(0) });
         let loads_ended = self.loads_ended.load(Ordering::Relaxed);
@@ -183,17 +184,24 @@ impl Shared {
         if state.write_pending {
             drop(state);
             self.write_due.notify_one();
-        } else if self.workers - state.resting > state.mode.workers {
+        } else if self.workers - state.resting > state.mode.workers
+            && Handle::current().metrics().global_queue_depth() == 0
+        {
             state.resting += 1;
             drop(state);
-            let shared = Arc::clone(self);
-            tokio::spawn(async move { shared.rest() });
+            let (shared, idle) = (Arc::clone(self), std::thread::current().id());
+            tokio::spawn(async move { shared.rest(idle) });
         }
     }
 
-    /// Blocks this worker until it is needed. The caller has counted it as resting.
-    fn rest(&self) {
+    /// Blocks the `idle` worker until it is needed. The caller has counted it as resting.
+    fn rest(&self, idle: ThreadId) {
         let mut state = self.state();
+        if std::thread::current().id() != idle {
+            // A busy worker took this task first, and would hold up its own.
+            state.resting -= 1;
+            return;
+        }
         state.count_awake(-1);
         let is_spare = |state: &mut State| self.workers - state.resting >= state.mode.workers;
         let rested = self.rest_ended.wait_timeout_while(state, REST_MAX, is_spare);
@@ -220,10 +228,11 @@ impl Shared {
         }
     }
 
-    fn govern(&self, wal: &Wal, stopped: &mpsc::Receiver<()>) {
+    fn govern(&self, wal: &Wal, stopped: &AtomicBool) {
         let mut policy = Policy::new(self.cores, self.workers);
         let (mut ticked, mut synced) = (Instant::now(), wal.syncs());
-        while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+        while !stopped.load(Ordering::Relaxed) {
+            std::thread::sleep(TICK);
             let (now, syncs) = (Instant::now(), wal.syncs());
             let sample = {
                 let mut state = self.state();

@@ -1,3 +1,5 @@
+use std::sync::mpsc;
+
 use laneway_storage::vfs::RealVfs;
 use laneway_storage::wal::WalOptions;
 use tempfile::TempDir;
@@ -95,4 +97,20 @@ fn resting_workers_return_when_one_is_not_enough() {
     for _ in 0..4 {
         assert_eq!(arrivals.recv_timeout(HANG), Ok(()));
     }
+}
+
+/// A busy worker may hold tasks that have yielded, which no other worker can take.
+#[test]
+fn only_the_worker_that_was_idle_rests() {
+    let (runtime, Governor(shared)) = build_for(NonZeroUsize::new(2).unwrap()).unwrap();
+    drop(runtime);
+    let counted = {
+        let mut state = shared.state();
+        (state.mode, state.resting) = (Mode::threaded(1), 1);
+        state.counted
+    };
+    let another = std::thread::spawn(|| ()).thread().id();
+    shared.rest(another);
+    let state = shared.state();
+    assert_eq!((state.resting, state.counted), (0, counted), "this thread rested");
 }
