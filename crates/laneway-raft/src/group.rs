@@ -401,6 +401,26 @@ impl Group {
         self.inner.snapshots.as_deref()
     }
 
+    /// Whether this replica leads, needs other voters, and has not heard from a quorum for `limit`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_quorum(&self, limit: Duration) -> bool {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let mut voters = metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .iter()
+            .flatten();
+        let first = voters.next();
+        voters.any(|voter| Some(voter) != first)
+            && metrics.last_quorum_acked.is_some_and(|at| {
+                let since_ack = at.elapsed();
+                since_ack > limit && self.inner.timers.since_quorum(metrics.vote, since_ack) > limit
+            })
+    }
+
     #[must_use]
     pub fn metrics(&self) -> GroupMetrics {
         let metrics = self.inner.raft.metrics();

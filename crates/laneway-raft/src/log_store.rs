@@ -28,6 +28,9 @@ use crate::types::{Entry, EntryBody, LogId, Payload, Types, Vote};
 /// Bytes of entries that one read of the WAL asks for; one entry may be larger.
 pub(crate) const READ_BYTES_MAX: u64 = 4 << 20;
 
+/// Bytes of the bodies that one read of entries to apply keeps, which saves reading them twice.
+const KEPT_BODY_BYTES_MAX: usize = 64 << 10;
+
 /// Writes the group's entries and votes to the WAL.
 pub(crate) struct LogStore {
     reader: LogReader,
@@ -147,7 +150,11 @@ impl RaftLogStorage<Types> for LogStore {
         let entries: Vec<_> = entries.into_iter().map(format::wal_entry).collect();
         let last = entries.last().map(|entry| entry.index);
         self.reader.unsynced.append(entries, callback);
-        self.appended.send_replace(last);
+        // Waking costs much even with nobody to wake, and only a leader's streams subscribe.
+        self.appended.send_if_modified(|appended| {
+            *appended = last;
+            self.appended.receiver_count() > 0
+        });
         Ok(())
     }
 
@@ -278,7 +285,7 @@ impl RaftLogReader<Types> for LogReader {
     }
 
     // These are the entries to apply. openraft collects them all first, without a limit on their bytes. So
-    // they come without bodies, which `Machine` reads batch by batch.
+    // only the first have their bodies, and `Machine` reads the others batch by batch.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -286,7 +293,7 @@ impl RaftLogReader<Types> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (mut left, mut entries) = (bounds(&range), Vec::new());
+        let (mut left, mut entries, mut bytes) = (bounds(&range), Vec::new(), 0);
         while !left.is_empty() {
             if !entries.is_empty() {
                 tokio::task::yield_now().await;
@@ -297,7 +304,10 @@ impl RaftLogReader<Types> for LogReader {
             };
             for mut entry in chunk {
                 if let Payload::Normal(EntryBody(body)) = &mut entry.payload {
-                    *body = Bytes::new();
+                    bytes += body.len();
+                    if bytes > KEPT_BODY_BYTES_MAX {
+                        *body = Bytes::new();
+                    }
                 }
                 left.start += 1;
                 entries.push(Ok(entry));

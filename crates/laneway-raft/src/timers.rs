@@ -10,14 +10,15 @@
 mod floor;
 mod leader;
 mod quiet;
+mod status;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
-use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::watch;
@@ -25,6 +26,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::leader::CommitWatch;
 use self::quiet::Keepalives;
+use self::status::Status;
 use crate::group::{GroupOptions, Raft};
 use crate::log_store::Unsynced;
 use crate::network::{Cadence, Pacing};
@@ -52,40 +54,6 @@ struct State {
     /// Peers whose last append failed.
     failing: BTreeSet<u64>,
     keepalives: Keepalives,
-}
-
-/// The Raft state that the timers depend on.
-struct Status {
-    vote: Vote,
-    /// When the vote last changed or its leader was last heard.
-    contact: Instant,
-    /// False for a vote that names no leader yet, or that was only read from disk.
-    has_lease: bool,
-    last_log_id: Option<LogId>,
-    is_leader: bool,
-    is_only_voter: bool,
-}
-
-impl Status {
-    async fn of(raft: &Raft) -> Result<Self, Fatal<Types>> {
-        let id = *raft.node_id();
-        raft.with_raft_state(move |state| {
-            let now = Instant::now();
-            let silence = state
-                .vote_last_modified()
-                .map_or(Duration::ZERO, |at| at.elapsed());
-            let is_leader = state.server_state == ServerState::Leader;
-            Self {
-                vote: *state.vote_ref(),
-                contact: now - silence,
-                has_lease: is_leader || state.last_leader_contact().is_some(),
-                last_log_id: state.log_ids.last().copied(),
-                is_leader,
-                is_only_voter: state.membership_state.effective().voter_ids().eq([id]),
-            }
-        })
-        .await
-    }
 }
 
 impl Timers {
@@ -195,40 +163,51 @@ impl Timers {
         if Status::of(&raft).await?.is_only_voter && self.may_campaign(&raft).await {
             raft.trigger().elect(false).await?;
         }
-        let mut quiet = self.quiet.subscribe();
+        let (mut quiet, mut metrics) = (self.quiet.subscribe(), raft.server_metrics());
+        let mut status = Status::of(&raft).await?;
         loop {
             if *quiet.borrow() {
                 // The sender is in `self`.
                 drop(quiet.wait_for(|quiet| !quiet).await);
                 commits = CommitWatch::new();
             }
-            let status = Status::of(&raft).await?;
-            if status.is_leader {
+            // The metrics are enough to go on waiting. Only the core can say that an election is due.
+            let is_current = status.update(&metrics.borrow_and_update());
+            let (now, mut due) = (Instant::now(), self.election_due(&status, timeout));
+            if !is_current || !status.is_leader && due <= now {
+                status = Status::of(&raft).await?;
+                due = self.election_due(&status, timeout);
+            }
+            if status.is_leader && status.is_only_member {
+                metrics.changed().await.map_err(|_| Fatal::Stopped)?;
+                commits = CommitWatch::new();
+            } else if status.is_leader {
                 raft.trigger().heartbeat().await?;
                 self.update_pacing(&raft);
                 // Stepping down writes a vote, which would block the core until the disk has space.
                 let disk_full = log.upgrade().is_some_and(|log| log.waits_for_room());
                 if !status.is_only_voter && !disk_full && commits.is_stuck(&self, &raft, &status) {
-                    self.step_down(&raft, &status).await?;
+                    self.step_down(&raft, status.vote).await?;
                 }
                 sleep_until(self.next_heartbeat()).await;
-                continue;
-            }
-            let lease_end = self.lease_end(&status);
-            let due = lease_end.max(self.state.lock().deferred_until) + timeout;
-            if due <= Instant::now() {
+            } else if due > now {
+                sleep_until(due.min(self.next_heartbeat())).await;
+            } else {
                 end_openraft_lease(&raft, status.vote).await?;
                 if self.may_campaign(&raft).await {
                     raft.trigger().elect(true).await?;
                 }
                 // The core may be syncing a vote, which must not count against the next timeout.
-                Status::of(&raft).await?;
+                status = Status::of(&raft).await?;
                 self.defer_election(Duration::ZERO);
                 timeout = self.random_timeout();
-            } else {
-                sleep_until(due.min(self.next_heartbeat())).await;
             }
         }
+    }
+
+    fn election_due(&self, status: &Status, timeout: Duration) -> Instant {
+        let lease_end = self.lease_end(status);
+        lease_end.max(self.state.lock().deferred_until) + timeout
     }
 }
 

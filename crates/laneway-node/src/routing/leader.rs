@@ -1,6 +1,7 @@
 //! Finds a group's leader and sends it a request. The request is retried only while it cannot have taken
 //! effect.
 
+use std::fmt;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -53,10 +54,8 @@ impl GroupView<'_> {
     /// Whether the local leader has lost its quorum, so that a proposal could wait for ever. A lone voter is
     /// its own quorum.
     fn quorum_is_lost(&self) -> bool {
-        self.group.as_ref().is_some_and(|group| {
-            let lost = |since: Duration| since > self.quorum_lost_after;
-            group.metrics().since_quorum.is_some_and(lost) && group.members().voters.len() > 1
-        })
+        let is_lost = |group: &Group| group.has_lost_quorum(self.quorum_lost_after);
+        self.group.as_ref().is_some_and(is_lost)
     }
 }
 
@@ -123,7 +122,7 @@ impl Router {
     /// Why the group cannot serve requests now, in words for users. `None` if it can.
     pub(crate) fn why_unavailable(&self, group: PartitionId) -> Option<String> {
         let view = self.view(group)?;
-        let name = group_name(group);
+        let name = fmt::from_fn(|f| f.write_str(&group_name(group)));
         if let Some(why) = &view.stopped {
             return Some(format!("{name} is stopped: {why}"));
         }

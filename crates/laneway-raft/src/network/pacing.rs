@@ -50,12 +50,12 @@ struct State {
 }
 
 impl Pacing {
-    pub(crate) fn set_voters(&self, voters: BTreeSet<u64>) {
+    pub(crate) fn set_voters(&self, voters: &BTreeSet<u64>) {
         self.0.send_if_modified(|state| {
-            let changed = state.voters != voters;
+            let changed = state.voters != *voters;
             if changed {
                 *state = State {
-                    voters,
+                    voters: voters.clone(),
                     ..State::default()
                 };
             }
@@ -64,7 +64,10 @@ impl Pacing {
     }
 
     pub(crate) fn announce(&self, index: u64) {
-        self.0.send_modify(|state| state.announced = Some(index));
+        self.0.send_if_modified(|state| {
+            state.announced = Some(index);
+            self.0.receiver_count() > 0
+        });
     }
 
     /// Records an acknowledgment, and decides whether `peer` is spare.

@@ -211,7 +211,7 @@ mod tests {
             snapshots: None,
             timers: Timers::new(crate::GroupOptions::new(PartitionId(0), 1), None),
         };
-        link.timers.pacing.set_voters([1, 2, 3].into());
+        link.timers.pacing.set_voters(&[1, 2, 3].into());
         let (respond, responses) = mpsc::channel(8);
         let requests = stream::iter(requests).chain(stream::pending()).boxed();
         let mut pipeline = Pipeline::new(link, 1, requests, Cell::new(0), responses);

@@ -3,6 +3,8 @@
 //! A leader that cannot commit steps down, because its heartbeats keep the others from replacing it. It also
 //! tells `network/pacing.rs` who the voters are.
 
+use std::collections::BTreeSet;
+
 use laneway_core::ids::PartitionId;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -68,28 +70,27 @@ impl Timers {
     /// which every node reads from its own replica.
     pub(super) fn update_pacing(&self, raft: &Raft) {
         let metrics = raft.metrics();
-        let voters = match metrics
-            .borrow_watched()
+        let metrics = metrics.borrow_watched();
+        match metrics
             .membership_config
             .membership()
             .get_joint_config()
             .as_slice()
         {
-            [voters] if self.options.partition != PartitionId::CATALOG => voters.clone(),
-            _ => Default::default(),
-        };
-        self.pacing.set_voters(voters);
+            [voters] if self.options.partition != PartitionId::CATALOG => self.pacing.set_voters(voters),
+            _ => self.pacing.set_voters(&BTreeSet::new()),
+        }
     }
 
     /// openraft has no call for this, so the leader votes for no node in the next term. Every real candidate
     /// of that term has a higher vote, so a successor is not disturbed. The request poses as this leader's
     /// own transfer, because openraft's lease would reject it otherwise.
-    pub(super) async fn step_down(&self, raft: &Raft, status: &Status) -> Result<(), Fatal<Types>> {
-        let term = status.vote.leader_id.term;
+    pub(super) async fn step_down(&self, raft: &Raft, vote: Vote) -> Result<(), Fatal<Types>> {
+        let term = vote.leader_id.term;
         let request = VoteRequest {
             vote: Vote::new(term + 1, NO_NODE),
-            last_log_id: status.last_log_id,
-            leadership_transfer_from: Some(status.vote),
+            last_log_id: Status::of(raft).await?.last_log_id,
+            leadership_transfer_from: Some(vote),
         };
         match raft.vote(request).await {
             Ok(response) if response.vote_granted => {
