@@ -12,6 +12,7 @@ use crate::options::NodeLimits;
 pub(crate) struct Admission {
     commands: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
+    commands_max: usize,
     bytes_max: u32,
 }
 
@@ -34,8 +35,13 @@ impl Admission {
         Self {
             commands: Arc::new(Semaphore::new(limits.commands_max as usize)),
             bytes: Arc::new(Semaphore::new(limits.in_flight_bytes_max as usize)),
+            commands_max: limits.commands_max as usize,
             bytes_max: limits.in_flight_bytes_max,
         }
+    }
+
+    pub(crate) fn commands_in_flight(&self) -> usize {
+        self.commands_max - self.commands.available_permits()
     }
 
     pub(crate) fn bytes_in_flight(&self) -> usize {

@@ -69,7 +69,7 @@ pub(crate) trait Replica: Sized + Send + 'static {
     /// Passes a request on to [`Driver::enqueue_within_memory`], or rejects it.
     fn on_request(&mut self, request: Self::Request, caller: Caller<Self>);
 
-    /// May send [`Msg::Flush`] again and return true, so that more requests join the next entry.
+    /// Returns true if the flush should wait behind the mailbox, so that more requests join the next entry.
     fn postpone_flush(&mut self) -> impl Future<Output = bool> + Send {
         async { false }
     }
@@ -122,7 +122,8 @@ pub(crate) enum Event<'a> {
 
 /// A message to a replica's actor.
 pub(crate) enum Msg<R: Replica> {
-    Request(R::Request, Caller<R>),
+    /// Boxed, because every message is copied several times at the size of the largest.
+    Request(Box<(R::Request, Caller<R>)>),
     /// Propose the queued requests.
     Flush,
     /// The minimum delay after the newest entry in flight may have passed (see `depth.rs`).
@@ -154,8 +155,10 @@ pub(crate) struct Driver<R: Replica> {
     queue: VecDeque<(R::Request, Option<Caller<R>>)>,
     /// How many queued requests have no caller.
     internal_queued: usize,
+    /// An entry may be proposed, at the end of this message or at the next [`Msg::Flush`].
+    flush_due: bool,
     /// A [`Msg::Flush`] is in the mailbox.
-    flush_scheduled: bool,
+    flush_mailed: bool,
     /// A timer will send [`Msg::GapPassed`].
     gap_timer_armed: bool,
     /// Oldest first.
@@ -195,7 +198,8 @@ impl<R: Replica> Driver<R> {
             serving_term: None,
             queue: VecDeque::new(),
             internal_queued: 0,
-            flush_scheduled: false,
+            flush_due: false,
+            flush_mailed: false,
             gap_timer_armed: false,
             in_flight: Vec::new(),
             depth: R::depth(&context.settings),
@@ -249,14 +253,12 @@ impl<R: Replica> Actor for ReplicaActor<R> {
         message: Msg<R>,
         replica: &mut R,
     ) -> Result<(), ActorProcessingErr> {
+        let is_flush = matches!(message, Msg::Flush);
         match message {
-            Msg::Request(request, caller) => proposals::receive(replica, request, caller),
+            Msg::Request(boxed) => proposals::receive(replica, boxed.0, boxed.1),
             Msg::Flush => {
-                if !replica.postpone_flush().await {
-                    replica.driver().flush_scheduled = false;
-                    replica.flush();
-                    replica.driver().schedule_flush();
-                }
+                replica.driver().flush_mailed = false;
+                replica.driver().schedule_flush();
             }
             Msg::GapPassed => {
                 replica.driver().gap_timer_armed = false;
@@ -267,6 +269,7 @@ impl<R: Replica> Actor for ReplicaActor<R> {
             Msg::Checkpoint(message) => checkpoint::handle(replica, message),
             Msg::Custom(message) => replica.on_message(message),
         }
+        proposals::flush_if_due(replica, is_flush).await;
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ mod purge;
 mod scrub;
 mod snapshot;
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -212,7 +212,7 @@ struct Maintainer {
     /// Segments that cannot be copied from because they are damaged.
     damaged_segments: HashSet<u64>,
     /// The last error of each step, so that a lasting failure is logged once and not in every round.
-    last_errors: HashMap<(&'static str, PartitionId), String>,
+    last_errors: BTreeMap<(&'static str, PartitionId), String>,
 }
 
 /// Why a maintenance step failed.
@@ -259,7 +259,7 @@ impl Maintainer {
             applied_indexes: VecDeque::new(),
             scrubs: Scrubs::default(),
             damaged_segments: HashSet::new(),
-            last_errors: HashMap::new(),
+            last_errors: BTreeMap::new(),
         }
     }
 
@@ -319,8 +319,9 @@ impl Maintainer {
         // More checkpoints would not shorten a log that is held for a snapshot or the archive.
         let is_urgent =
             self.is_wal_at_limit() && !self.snapshots().holds_any() && !self.holds_oldest_segment();
-        for replica in self.replicas.clone() {
-            if self.needs_checkpoint(&replica, is_urgent) {
+        for at in 0..self.replicas.len() {
+            if self.needs_checkpoint(&self.replicas[at], is_urgent) {
+                let replica = self.replicas[at].clone();
                 let outcome = self.checkpoint(&replica, None).await;
                 self.record_checkpoint(replica.id(), outcome.map(|written| written.bytes));
             }
@@ -330,6 +331,9 @@ impl Maintainer {
     /// Whether the replica has changed, and a checkpoint is urgent, worthwhile by size, or due by time.
     fn needs_checkpoint(&self, replica: &AnyReplica, is_urgent: bool) -> bool {
         let (handle, storage) = (replica.handle(), &self.work.storage);
+        if handle.applied_index.load(Ordering::Acquire) <= handle.checkpoint_index.load(Ordering::Acquire) {
+            return false;
+        }
         let mut has_grown = false;
         if let AnyReplica::Partition(partition, _) = replica {
             let stores = partition.stores();
@@ -339,8 +343,7 @@ impl Maintainer {
         }
         let interval = Duration::from_millis(storage.checkpoint_ms_max);
         let last = self.last_checkpoint.get(&handle.id);
-        handle.applied_index.load(Ordering::Acquire) > handle.checkpoint_index.load(Ordering::Acquire)
-            && (is_urgent || has_grown || last.is_none_or(|last| last.elapsed() >= interval))
+        is_urgent || has_grown || last.is_none_or(|last| last.elapsed() >= interval)
     }
 
     fn record_checkpoint(&mut self, partition: PartitionId, outcome: Result<u64, StepError>) {

@@ -132,7 +132,7 @@ pub(crate) trait Handle: WhoseOutcome + Send + 'static {
         bytes: usize,
     ) -> Result<Waiting<At<<Self::Replica as Replica>::Reply>>, RequestError> {
         let (caller, waiting) = caller(Some(self.common().link.admission.admit(bytes)?));
-        if !self.cast(Msg::Request(request, caller)) {
+        if !self.cast(Msg::Request(Box::new((request, caller)))) {
             return Err(self.not_taken_up());
         }
         Ok(waiting)

@@ -49,6 +49,11 @@ impl<R: Replica> Driver<R> {
         self.internal_queued > 0
     }
 
+    /// Whether requests may be in the mailbox. Those in flight count too, which only costs a message.
+    pub(crate) fn expects_requests(&self) -> bool {
+        self.handle.common().link.admission.commands_in_flight() > self.queue.len() - self.internal_queued
+    }
+
     pub(crate) fn has_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
     }
@@ -141,12 +146,12 @@ impl<R: Replica> Driver<R> {
     }
 
     pub(super) fn schedule_flush(&mut self) {
-        if self.flush_scheduled {
+        if self.flush_due {
             return;
         }
         let Some(wait) = self.next_entry_in() else { return };
         if wait.is_zero() {
-            self.flush_scheduled = self.myself().cast(Msg::Flush).is_ok();
+            self.flush_due = true;
         } else if !self.gap_timer_armed {
             self.gap_timer_armed = true;
             self.myself().send_after(wait, || Msg::GapPassed);
@@ -201,6 +206,21 @@ pub(super) fn receive<R: Replica>(replica: &mut R, request: R::Request, caller: 
     } else {
         replica.on_request(request, caller);
     }
+}
+
+/// Ends each message. The flush goes through the mailbox only if requests may be waiting there.
+pub(super) async fn flush_if_due<R: Replica>(replica: &mut R, has_waited: bool) {
+    let driver = replica.driver();
+    if !driver.flush_due || driver.flush_mailed {
+        return;
+    }
+    if (has_waited || !driver.expects_requests()) && !replica.postpone_flush().await {
+        replica.driver().flush_due = false;
+        replica.flush();
+        replica.driver().schedule_flush();
+    }
+    let driver = replica.driver();
+    driver.flush_mailed = driver.flush_due && driver.myself().cast(Msg::Flush).is_ok();
 }
 
 /// Raft gave up on a proposal. `definite` means that the entry is not in the log and never will be.

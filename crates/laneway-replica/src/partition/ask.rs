@@ -281,7 +281,7 @@ impl PartitionHandle {
         let release = laneway_core::command::ReleaseClaim { lease_id, lanes };
         let (caller, _) = caller(None);
         let ask = Ask::Command(Command::ReleaseClaim(release), Bytes::new());
-        self.cast(Msg::Request(ask.into(), caller));
+        self.cast(Msg::Request(Box::new((ask.into(), caller))));
     }
 
     /// Reads the machine as it is now; may miss what another leader has committed.

@@ -10,7 +10,6 @@ use laneway_core::messages::{MessageCommand, Operation};
 
 use super::ready::{group_key, messages_key};
 use super::{Ask, PushAsk, Running};
-use crate::driver::Msg;
 use crate::ready::ReadyKey;
 
 /// The most yields before one entry.
@@ -65,7 +64,7 @@ impl Running {
         self.gathering.seen = queued;
         self.gathering.rounds += 1;
         tokio::task::yield_now().await;
-        self.driver.myself().cast(Msg::Flush).is_ok()
+        !self.gathering.woken.is_empty() || self.driver.expects_requests()
     }
 
     fn wake_long_polls(&mut self) {

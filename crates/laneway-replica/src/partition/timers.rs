@@ -2,6 +2,7 @@
 //! time advances only with entries. It also proposes *sweeps*, which drop the rows of deleted queues in small
 //! steps. The timer itself changes no state. See `docs/internals/time.md`.
 
+use std::cell::LazyCell;
 use std::time::Duration;
 
 use laneway_core::command::{Command, Sweep};
@@ -81,7 +82,8 @@ impl Running {
         if self.machine.sweepable() {
             return Some(0);
         }
-        let now = self.now();
+        // Reading the clocks costs more than finding that nothing is pending.
+        let now = LazyCell::new(|| self.now());
         let first_deadline = |clock| {
             self.machine
                 .records_by_deadline(clock)
