@@ -188,6 +188,9 @@ impl Messages {
             table = self.router.slots();
             parts = self.route(&table, &queue, batch, idempotency, &mut results);
         }
+        if let Some(priority @ 1..) = batch.iter().map(|it| it.controls.priority).max() {
+            self.notice_sent(queue.queue_id(), priority);
+        }
         let results: Vec<_> = results.into_iter().flatten().collect();
         match Error::worst(failures) {
             Some(error) if results.iter().all(Result::is_err) => Err(error),
@@ -238,7 +241,7 @@ impl Messages {
         // Messages with one unique key must stay in order, whatever their lanes.
         for part in parts
             .values_mut()
-            .filter(|part| !part.iter().any(Routed::is_conditional))
+            .filter(|part| part.len() > 1 && !part.iter().any(Routed::is_conditional))
         {
             // Lanes keep the order of their first messages, which is the order in which they become ready.
             let lanes: Vec<_> = part.iter().map(|routed| routed.lane.clone()).collect();
@@ -262,6 +265,9 @@ fn has_controls(batch: &[Outgoing]) -> bool {
 
 /// A send hashes as it did in the first release that could make it, so its retry can span an upgrade.
 fn hash_request(key: Option<&str>, queue: &Queue, batch: &[Outgoing]) -> Result<Option<Idempotency>, Error> {
+    if key.is_none() {
+        return Ok(None);
+    }
     let scope = ("send", queue.id);
     let messages: Vec<_> = batch.iter().map(|it| &it.message).collect();
     let controls = || Vec::from_iter(batch.iter().map(|it| &it.controls));

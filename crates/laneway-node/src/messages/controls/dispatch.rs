@@ -141,6 +141,16 @@ impl Messages {
         Arc::clone(all.entry(queue).or_insert_with(|| Arc::new(new())))
     }
 
+    /// Lets this node's next receive find a message of `priority` that it has just stored.
+    pub(in crate::messages) fn notice_sent(&self, queue: QueueId, priority: u8) {
+        let dispatcher = self.dispatchers.0.lock().get(&queue).cloned();
+        if let Some(dispatcher) = dispatcher
+            && let Some(ledger) = dispatcher.ledger().as_mut()
+        {
+            ledger.notice_sent(priority);
+        }
+    }
+
     /// Leases through the queue's dispatcher, which waits up to `wait` while a limit is reached.
     pub(in crate::messages) async fn dispatch(
         &self,

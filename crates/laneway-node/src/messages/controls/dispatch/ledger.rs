@@ -193,6 +193,14 @@ impl Ledger {
         questions.collect()
     }
 
+    /// Ends the last survey's use if a message was stored that outranks all that it found.
+    pub(super) fn notice_sent(&mut self, priority: u8) {
+        let mut shares = self.shares.values();
+        if shares.all(|share| share.top_priority < Some(priority)) {
+            self.surveyed = None;
+        }
+    }
+
     /// A partition that does not respond keeps its messages in flight, and gets no grant.
     pub(super) fn report(&mut self, question: Question, status: Status, now: Instant) {
         let (ours, theirs) = (

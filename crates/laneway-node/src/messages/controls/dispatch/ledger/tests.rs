@@ -177,3 +177,13 @@ fn bucket_counts_as_emptied_until_every_partition_has_reported_its_debt() {
     survey(&mut ledger, [(0, Some(0)), (0, None)]);
     assert_eq!(grant(&mut ledger).1, 10);
 }
+
+#[test]
+fn only_a_send_that_outranks_the_survey_ends_it() {
+    let mut ledger = ledger(FIVE);
+    survey(&mut ledger, [(0, Some(3)), (0, None)]);
+    ledger.notice_sent(3);
+    assert!(ledger.surveyed.is_some());
+    ledger.notice_sent(4);
+    assert!(ledger.surveyed.is_none());
+}
