@@ -46,7 +46,7 @@ impl Next {
         Self { error, ..self }
     }
 
-    fn when(wait: impl Future + Send + 'static) -> Self {
+    pub(crate) fn when(wait: impl Future + Send + 'static) -> Self {
         Self {
             wait: Box::pin(wait.map(drop)),
             error: None,

@@ -1,6 +1,8 @@
 //! The background work of a partition's leader: dead-lettering, retention, trimming, the rounds of
 //! workflows, and packing the records of jobs.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +25,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// A pass visits every queue, so the pause grows with their number.
 const PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
+
+/// Pauses between two passes over a partition that has not changed.
+const IDLE_PAUSES_MAX: usize = 5;
 
 /// Dead-letter batches per queue and pass.
 const MOVES_PER_PASS_MAX: usize = 16;
@@ -83,6 +88,7 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     let catalog_version = partition.catalog_version.subscribe();
     partition.until_serving().await?;
     let leader = Leader::new(&owner.replicas, partition)?;
+    let applied = partition.applied_index.load(Ordering::Acquire);
     let work = leader.query(Work::find).await?;
     owner.parked.lock().insert(partition.id, work.parked);
     owner.count_ends(partition);
@@ -132,7 +138,24 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     if work.has_records && owner.has_details() {
         error = Box::pin(leader.pack_jobs()).await.err().or(error);
     }
-    Ok(Next::after(PAUSE + PAUSE_PER_QUEUE * work.queues).despite(error))
+    let pause = PAUSE + PAUSE_PER_QUEUE * work.queues;
+    let is_waiting = work.has_records || !work.throttled.is_empty() || !work.dead_letters.is_empty();
+    Ok(match owner.replicas.handle(partition.id) {
+        Some(handle) if !is_waiting && error.is_none() => {
+            Next::when(idle(Arc::clone(handle), applied, pause))
+        }
+        _ => Next::after(pause).despite(error),
+    })
+}
+
+/// Until an entry after `applied`, only retention can bring new work, and that need not be prompt.
+async fn idle(partition: Arc<PartitionHandle>, applied: u64, pause: Duration) {
+    for _ in 0..IDLE_PAUSES_MAX {
+        tokio::time::sleep(pause).await;
+        if partition.applied_index.load(Ordering::Acquire) != applied {
+            return;
+        }
+    }
 }
 
 impl Leader<'_> {
