@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use url::{Host, Url};
 
 use crate::error::ApiError;
+use crate::names::values;
 
 /// A web origin: scheme, host and port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,17 +24,22 @@ impl Origin {
 
 /// Checks a request that carries no credentials. Only browsers can be rejected.
 pub(crate) fn check(headers: &HeaderMap, changes_state: bool, allowed: &[Origin]) -> Result<(), ApiError> {
-    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let (origin, site) = (text("origin"), text("sec-fetch-site"));
+    let text = |name| headers.get(name).map(text_of);
+    let (origin, site) = (
+        text(header::ORIGIN),
+        values(headers, "sec-fetch-site").next().map(text_of),
+    );
     // A browser's GET over plain HTTP has neither header. Every browser's user agent contains "Gecko",
     // whereas "Mozilla" would also match PowerShell, and `Sec-Fetch-Mode` Node's fetch.
-    if origin.is_none() && site.is_none() && !text("user-agent").is_some_and(|agent| agent.contains("Gecko"))
+    if origin.is_none()
+        && site.is_none()
+        && !text(header::USER_AGENT).is_some_and(|agent| agent.contains("Gecko"))
     {
         return Ok(());
     }
-    let host = text("host").unwrap_or_default();
+    let host = text(header::HOST).unwrap_or_default();
     let page = origin
-        .or_else(|| text("referer"))
+        .or_else(|| text(header::REFERER))
         .and_then(|page| Url::parse(page).ok());
     if page.as_ref().is_some_and(|page| is_listed(page, allowed)) {
         return Ok(());
@@ -54,6 +60,10 @@ pub(crate) fn check(headers: &HeaderMap, changes_state: bool, allowed: &[Origin]
     Err(ApiError::forbidden(
         "cross-origin browser request: add the page's origin to http.allowed_origins",
     ))
+}
+
+fn text_of(value: &HeaderValue) -> &str {
+    value.to_str().unwrap_or_default()
 }
 
 fn is_listed(page: &Url, allowed: &[Origin]) -> bool {

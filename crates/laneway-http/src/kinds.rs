@@ -20,7 +20,9 @@ use crate::names::quoted;
 
 /// Whether the request has the header.
 pub(crate) fn is_checked(headers: &HeaderMap) -> bool {
-    headers.get(CHECK_KIND_HEADER).is_some_and(|value| value == "1")
+    crate::names::values(headers, CHECK_KIND_HEADER)
+        .next()
+        .is_some_and(|value| value == "1")
 }
 
 /// The message queue `name`, if no lane queue has that name and the caller may use it.

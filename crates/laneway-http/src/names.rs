@@ -14,11 +14,11 @@ const QUOTED_CHARS_MAX: usize = 60;
 
 /// Segments of a raw path; each is decoded only after the split, so that `%2F` is part of a name.
 #[derive(Debug)]
-pub(crate) struct Segments<'a>(Vec<&'a str>);
+pub(crate) struct Segments<'a>(&'a str);
 
 impl<'a> Segments<'a> {
     pub(crate) fn of(path: &'a str) -> Self {
-        Self(path.split('/').collect())
+        Self(path)
     }
 
     /// The segment after the `at`-th slash (from 0), decoded, without a trailing carriage return.
@@ -28,7 +28,7 @@ impl<'a> Segments<'a> {
 
     /// As [`Self::get`], for a transaction id, which may end in any character.
     pub(crate) fn exact(&self, at: usize) -> Result<String, ApiError> {
-        decode(self.0.get(at + 1).copied().unwrap_or_default())
+        decode(self.0.split(['/']).nth(at + 1).unwrap_or_default())
     }
 }
 
@@ -121,12 +121,22 @@ pub(crate) fn quoted(text: &str) -> String {
     }
 }
 
+/// The values of a header that is not a standard one. Most requests lack it, and comparing a request's few
+/// names costs less than parsing and hashing this one.
+pub(crate) fn values<'a>(
+    headers: &'a HeaderMap,
+    name: &str,
+) -> impl Iterator<Item = &'a HeaderValue> + use<'a> {
+    let found = headers.keys().find(|key| key.as_str().eq_ignore_ascii_case(name));
+    found.into_iter().flat_map(|key| headers.get_all(key))
+}
+
 /// The value of one of Laneway's own headers. Nobody knows which of several was meant.
 pub(crate) fn only_value<'a>(
     headers: &'a HeaderMap,
     name: &str,
 ) -> Result<Option<&'a HeaderValue>, ApiError> {
-    let mut values = headers.get_all(name).iter();
+    let mut values = values(headers, name);
     match (values.next(), values.next()) {
         (value, None) => Ok(value),
         (_, Some(_)) => Err(ApiError::bad_request(format!(

@@ -9,18 +9,12 @@ const STAMP_MAX: u64 = 253_402_300_799_999_999;
 
 /// `2026-07-30T12:34:56.789012Z`
 pub(crate) fn micros(wall: WallTime) -> String {
-    let micros = wall.0.min(STAMP_MAX);
-    format!("{}.{:06}Z", seconds_text(micros / 1_000_000), micros % 1_000_000)
+    text(wall, 6)
 }
 
 /// `2026-07-30T12:34:56.789Z`
 pub(crate) fn millis(wall: WallTime) -> String {
-    let micros = wall.0.min(STAMP_MAX);
-    format!(
-        "{}.{:03}Z",
-        seconds_text(micros / 1_000_000),
-        micros % 1_000_000 / 1000
-    )
+    text(wall, 3)
 }
 
 /// Whole seconds since a message was pushed.
@@ -28,16 +22,30 @@ pub(crate) fn age(oldest: Option<WallTime>, now: WallTime) -> u64 {
     oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0) / 1_000_000)
 }
 
-fn seconds_text(seconds: u64) -> String {
-    let seconds = i64::try_from(seconds).expect("bounded by STAMP_MAX");
+/// Every received message has three of these, and `format!` is several times slower.
+fn text(wall: WallTime, fraction_digits: usize) -> String {
+    let micros = wall.0.min(STAMP_MAX);
+    let seconds = i64::try_from(micros / 1_000_000).expect("bounded by STAMP_MAX");
     let at = OffsetDateTime::from_unix_timestamp(seconds).expect("a year of four digits");
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}",
-        at.hour(),
-        at.minute(),
-        at.second()
-    )
+    let ((year, month, day), (hour, minute, second)) = (at.to_calendar_date(), at.to_hms());
+    let mut text = *b"0000-00-00T00:00:00.000000Z";
+    for (place, mut number) in [
+        (0..4, u64::from(year.unsigned_abs())),
+        (5..7, u8::from(month).into()),
+        (8..10, day.into()),
+        (11..13, hour.into()),
+        (14..16, minute.into()),
+        (17..19, second.into()),
+        (20..26, micros % 1_000_000),
+    ] {
+        for digit in text[place].iter_mut().rev() {
+            *digit += (number % 10) as u8;
+            number /= 10;
+        }
+    }
+    let end = 20 + fraction_digits;
+    text[end] = b'Z';
+    String::from_utf8(text[..=end].to_vec()).expect("digits are ASCII")
 }
 
 /// Parses RFC 3339, or a shorter form: a date alone, no seconds, or an offset such as `+0200` or `+02`.

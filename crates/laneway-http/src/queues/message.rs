@@ -303,6 +303,7 @@ pub(crate) fn attributes(message: &Message, prefix: &str) -> wire::Attributes {
     sent.chain(reserved).collect()
 }
 
+/// The strict check is much faster than the lossy one.
 fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), str::to_owned)
 }

@@ -31,7 +31,7 @@ const FORWARDED_HEADERS: [&str; 7] = [
 static RENDERS: Semaphore = Semaphore::const_new(16);
 
 /// Boxed, because a view calls the dispatcher again.
-type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
+pub(super) type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// The response, if the request is for the console.
 pub(super) fn serve(gateway: &Gateway, request: &Request) -> Option<Pending> {

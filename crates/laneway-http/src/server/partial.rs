@@ -23,7 +23,7 @@ pub(super) fn start_handler(
     request: Request,
 ) -> BoxFuture<'static, Result<Response, ApiError>> {
     let (operation, handler) = (route.operation, route.handler);
-    if !operation.may_be_partial() {
+    if !route.may_be_partial {
         return handler(gateway, request);
     }
     Box::pin(async move {

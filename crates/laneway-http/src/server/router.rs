@@ -1,4 +1,5 @@
-//! Builds the axum router from the tables of `laneway-wire`.
+//! Finds a request's route in the tables of `laneway-wire`. It uses axum's path matcher without the services
+//! around it, which cost as much as a probe's handler and all our checks together.
 //!
 //! Paths are matched before percent-decoding; handlers decode their segments ([`crate::names::Segments`]).
 
@@ -6,16 +7,11 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::LazyLock;
 
-use axum::Router;
 use axum::extract::Request;
-use axum::http::{Method, Uri};
+use axum::http::{HeaderValue, Method, Uri};
 use axum::response::Response;
-use axum::routing::{MethodFilter, MethodRouter};
-use futures_util::FutureExt;
 use laneway_wire::Operation;
-use tower_service::Service;
 
-use super::dispatch;
 use super::guard::Permission;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -32,6 +28,7 @@ pub(crate) struct Route {
     pub(crate) permission: Permission,
     /// The `verb` of metrics and log lines.
     pub(crate) label: &'static str,
+    pub(super) may_be_partial: bool,
     pub(super) handler: Handler,
 }
 
@@ -41,6 +38,7 @@ macro_rules! bind {
             operation: operation(stringify!($method), $path),
             permission: Permission::$permission,
             label: $label,
+            may_be_partial: operation(stringify!($method), $path).may_be_partial(),
             handler: |gateway, request| Box::pin(crate::$($handler)::+(gateway, request)),
         }),*]
     };
@@ -62,23 +60,48 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     routes
 });
 
-static ROUTER: LazyLock<Router> = LazyLock::new(|| {
-    let mut by_path: BTreeMap<String, MethodRouter> = BTreeMap::new();
+/// The routes of one path, in the order of the tables.
+pub(super) struct Endpoint(Vec<(Method, &'static Route)>);
+
+impl Endpoint {
+    /// `HEAD` is served as `GET`, and hyper leaves out the body.
+    pub(super) fn route(&self, method: &Method) -> Option<&'static Route> {
+        let method = if method == Method::HEAD {
+            &Method::GET
+        } else {
+            method
+        };
+        let found = self.0.iter().find(|(own, _)| own == method);
+        found.map(|(_, route)| *route)
+    }
+
+    /// The value of the `Allow` header.
+    pub(super) fn allowed(&self) -> HeaderValue {
+        let names = self.0.iter().map(|(method, _)| match *method {
+            Method::GET => "GET,HEAD",
+            _ => method.as_str(),
+        });
+        HeaderValue::try_from(Vec::from_iter(names).join(",")).expect("methods are ASCII")
+    }
+}
+
+static ENDPOINTS: LazyLock<matchit::Router<Endpoint>> = LazyLock::new(|| {
+    let mut by_path: BTreeMap<String, Endpoint> = BTreeMap::new();
     for route in ROUTES.iter() {
         let method: Method = route.operation.method.to_uppercase().parse().expect("a method");
-        let filter = MethodFilter::try_from(method).expect("a standard method");
         for pattern in patterns(route.operation) {
-            let methods = by_path
-                .remove(&pattern)
-                .unwrap_or_else(|| MethodRouter::new().fallback(dispatch::wrong_method));
-            let handler = move |request: Request| dispatch::routed(route, request);
-            by_path.insert(pattern, methods.on(filter, handler));
+            let endpoint = by_path.entry(pattern).or_insert(Endpoint(Vec::new()));
+            assert!(endpoint.route(&method).is_none(), "two routes overlap");
+            endpoint.0.push((method.clone(), route));
         }
     }
-    let add = |router: Router, (pattern, methods): (String, _)| router.route(&pattern, methods);
-    // `with_state` builds each handler's service now, instead of for every request.
-    let router = by_path.into_iter().fold(Router::new(), add);
-    router.fallback(dispatch::unknown_path).with_state(())
+    let mut endpoints = matchit::Router::new();
+    for (pattern, endpoint) in by_path {
+        endpoints
+            .insert(pattern, endpoint)
+            .expect("no two paths conflict");
+    }
+    endpoints
 });
 
 /// All metric labels, with repeats.
@@ -90,39 +113,12 @@ pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
         .chain([UNROUTED_LABEL])
 }
 
-/// Passes the request to the function in [`dispatch`] that its path and method call for.
-pub(super) fn call(gateway: Gateway, mut request: Request) -> impl Future<Output = Response> + Send {
-    request.extensions_mut().insert(gateway);
-    let response = Router::clone(&ROUTER).call(request);
-    response.map(|Ok(response)| response)
-}
-
-/// The targets still to try for a request whose path has no route, last first.
-#[derive(Clone)]
-struct Fallbacks {
-    original: Uri,
-    remaining: Vec<Uri>,
-}
-
-/// Removes more stray slashes from the request's URI. Once none is left, it restores the URI and returns
-/// false.
-pub(super) fn remove_stray_slashes(request: &mut Request) -> bool {
-    let tried = request.extensions_mut().remove::<Fallbacks>();
-    let mut fallbacks = tried.unwrap_or_else(|| Fallbacks {
-        original: request.uri().clone(),
-        remaining: without_stray_slashes(request.uri()).into_iter().rev().collect(),
-    });
-    let Some(next) = fallbacks.remaining.pop() else {
-        *request.uri_mut() = fallbacks.original;
-        return false;
-    };
-    *request.uri_mut() = next;
-    request.extensions_mut().insert(fallbacks);
-    true
+pub(super) fn find(path: &str) -> Option<&'static Endpoint> {
+    Some(ENDPOINTS.at(path).ok()?.value)
 }
 
 /// Removes as few slashes as it can first, because an empty segment may be an empty name.
-fn without_stray_slashes(uri: &Uri) -> Vec<Uri> {
+pub(super) fn without_stray_slashes(uri: &Uri) -> Vec<Uri> {
     let path = uri.path().trim_start_matches('/');
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -174,7 +170,7 @@ mod tests {
 
     #[test]
     fn every_documented_operation_has_a_handler() {
-        assert!(ROUTER.has_routes());
+        assert_eq!(find("/livez").unwrap().allowed(), "GET,HEAD");
         for operation in laneway_wire::operations() {
             let is_bound = |route: &Route| std::ptr::eq(route.operation, operation);
             assert!(ROUTES.iter().any(is_bound), "{}", operation.path);

@@ -12,7 +12,7 @@ use super::router::Route;
 use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::names::Segments;
+use crate::names::{Segments, values};
 
 const ID_BYTES_MAX: usize = 64;
 const HOST_BYTES_MAX: usize = 255;
@@ -31,7 +31,7 @@ pub(super) fn start_handler(
     gateway: Gateway,
     request: Request,
 ) -> BoxFuture<'static, Result<Response, ApiError>> {
-    let header = request.headers().get(WORKER_HEADER);
+    let header = values(request.headers(), WORKER_HEADER).next();
     let Some(Header { worker, queue, group }) = header.and_then(|value| parse(value.as_bytes())) else {
         return partial::start_handler(route, gateway, request);
     };
