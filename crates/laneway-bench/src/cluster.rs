@@ -154,7 +154,7 @@ impl Cluster {
         self.dev.as_ref().map_or(1, |dev| dev.nodes.len() / 3)
     }
 
-    fn pids(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
         let dev_nodes = self.dev.iter().flat_map(|dev| dev.nodes.values());
         dev_nodes
             .map(|node| node.pid)

@@ -5,6 +5,7 @@ mod broker;
 mod cluster;
 #[cfg(feature = "compare")]
 mod compare;
+mod instructions;
 mod jobs;
 mod laneway;
 mod library;
@@ -57,6 +58,9 @@ enum Benchmark {
     Messages,
     /// Time, CPU and context switches of one push at a time, on one node and on three.
     Single,
+    /// The instructions that the nodes spend on common requests, counted by callgrind. It needs valgrind, but
+    /// no quiet machine.
+    Instructions(instructions::Options),
     /// The load for a profile-guided build. It reports no figures, and tolerates some failures.
     Train,
     /// The capacity of nine nodes over that of three, over HTTP and through the Rust library. Clients, lanes
@@ -135,6 +139,7 @@ async fn main() -> Result<()> {
             Benchmark::Compare(options) => compare::run(&args, options).await,
             Benchmark::Messages => messages::run(&args).await,
             Benchmark::Single => single::run(&args).await,
+            Benchmark::Instructions(options) => instructions::run(&args, options).await,
             Benchmark::Train => train::run(&args).await,
             Benchmark::Nodes => nodes::capacity(&args).await,
             Benchmark::Failover => nodes::failover(&args).await,

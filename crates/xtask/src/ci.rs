@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::Phase::{Background, Build, Heavy, Light, Lint, Source};
-use self::Program::{Cargo, Check, Xtask};
+use self::Program::{Cargo, Check, Measure, Xtask};
 use self::output::{StepFailure, run_step};
 use crate::repo::{self, say};
 
@@ -59,6 +59,8 @@ enum Program {
     /// features.
     Check(&'static str),
     Xtask(&'static str),
+    /// A task that measures, and so needs a release build instead of the shared one.
+    Measure(&'static str),
 }
 
 #[derive(Clone, Copy)]
@@ -193,7 +195,10 @@ impl Step {
                 command.env("CARGO_INCREMENTAL", "0");
                 command.env("CARGO_TARGET_DIR", crate::api::target_dir());
             }
-            Xtask(arguments) => {
+            Xtask(arguments) | Measure(arguments) => {
+                if matches!(self.program, Measure(_)) {
+                    command.env_remove(repo::PREBUILT);
+                }
                 command.arg(std::env::current_exe().context("cannot find the xtask binary")?);
                 command.args(arguments.split(' '));
                 if self.needs_build() {

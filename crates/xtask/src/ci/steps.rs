@@ -1,7 +1,7 @@
 //! What `.ci/run` and `cargo xtask release-check` run.
 
 use super::Phase::{Background, Build, Heavy, Light, Lint, Source};
-use super::Program::{Cargo, Check, Xtask};
+use super::Program::{Cargo, Check, Measure, Xtask};
 use super::Step;
 
 /// Packages and features must match those of `test`, or cargo compiles again.
@@ -82,6 +82,7 @@ pub(crate) const RELEASE: &[Step] = &[
         "determinism",
         "sim 4 --seed 1 --seconds 10 --twice --skip-regressions",
     ),
+    Step::new("instructions", Lint, Measure("bench instructions --check")),
     Step::new("mutants", Lint, Xtask("mutants")),
 ];
 

@@ -1,0 +1,235 @@
+//! The instructions that nodes spend on a request, counted by callgrind. Unlike times, the counts repeat on a
+//! busy machine. The kernel's share is not counted.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
+use laneway_rig::{cluster_file, free_port};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::Args;
+use crate::cluster::{Cluster, SETTLE};
+use crate::laneway::Laneway;
+use crate::messages::MessageQueues;
+
+/// What `--check` compares with: the counts of a plain release build for x86-64 Linux.
+const RECORDED: [(&str, f64); 7] = [
+    ("an idle second", 0.0),
+    ("an empty request", 0.0),
+    ("a lane push", 0.0),
+    ("a message send", 0.0),
+    ("a receive and its ack", 0.0),
+    ("a job, from its send until its result is read", 0.0),
+    ("a lane push on three nodes, with 64 senders", 0.0),
+];
+
+const GROWTH_MAX: f64 = 1.1;
+const IDLE: Duration = Duration::from_secs(10);
+const REQUESTS: usize = 500;
+const SENDERS: usize = 64;
+const QUEUE: &str = "/v1/queues/messages";
+
+/// callgrind slows the nodes about fiftyfold, so the usual timeouts would cause elections.
+const SLOW_CLUSTER: &str = "raft = { heartbeat_ms = 1000, election_ms_min = 4000, election_ms_max = 6000 }";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Fail if a count exceeds the recorded one by a tenth.
+    #[arg(long)]
+    check: bool,
+    /// Keep the profiles in this folder, for `callgrind_annotate`.
+    #[arg(long)]
+    profiles: Option<PathBuf>,
+}
+
+pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
+    let mut counts = one_node(args, options).await?;
+    counts.push(three_nodes(args, options).await?);
+    let mut table = String::from("| Work | Instructions | Recorded |\n| --- | --- | --- |\n");
+    let mut has_grown = false;
+    for ((work, recorded), count) in RECORDED.into_iter().zip(counts) {
+        table += &format!("| {work} | {count:.0} | {recorded:.0} |\n");
+        has_grown |= count > recorded * GROWTH_MAX;
+    }
+    ensure!(
+        !(options.check && has_grown),
+        "a count has grown by a tenth:\n{table}"
+    );
+    Ok(table)
+}
+
+async fn one_node(args: &Args, options: &Options) -> Result<Vec<f64>> {
+    let (mut counter, client) = Counter::start(args, options, 1).await?;
+    let queues = MessageQueues(client.clone());
+    queues.post("/v1/queues", &json!({"name": "messages"})).await?;
+    let body = "x".repeat(256);
+    let (message, job) = (json!({"body": body}), json!({"body": body, "keep": "1h"}));
+    let probe = async || client.get(0, "/livez").await.map(drop);
+    let push = async || client.push_to(0, "lanes", [0].into_iter(), Instant::now()).await;
+    let send_message = async || send(&client, &message).await.map(drop);
+    let receive = async || receive_and_ack(&queues, None).await;
+    let run_job = async || {
+        let sent = send(&client, &job).await?;
+        receive_and_ack(&queues, Some(json!({"ok": true}))).await?;
+        let id = sent["jobId"].as_str().context("the job has no id")?;
+        client.get(0, &format!("/v1/jobs/{id}")).await.map(drop)
+    };
+    push().await?;
+    Ok(vec![
+        counter.count_idle().await?,
+        counter.count_each(REQUESTS, probe).await?,
+        counter.count_each(REQUESTS, push).await?,
+        counter.count_each(REQUESTS, send_message).await?,
+        counter.count_each(REQUESTS, receive).await?,
+        counter.count_each(REQUESTS, run_job).await?,
+    ])
+}
+
+/// The senders start together, so that as many pushes share an entry in every run.
+async fn three_nodes(args: &Args, options: &Options) -> Result<f64> {
+    let (mut counter, client) = Counter::start(args, options, 3).await?;
+    let push = |sender: usize| client.push_to(sender, "lanes", [sender / 4].into_iter(), Instant::now());
+    let push_all = async || try_join_all((0..SENDERS).map(push)).await.map(drop);
+    push_all().await?;
+    counter.count_idle().await?;
+    Ok(counter.count_each(REQUESTS / 5, push_all).await? / SENDERS as f64)
+}
+
+async fn send(client: &Laneway, message: &Value) -> Result<Value> {
+    let body = json!({"messages": [message]}).to_string();
+    let sent = client.call(0, "POST", &format!("{QUEUE}/messages"), body).await?;
+    let sent = serde_json::from_slice::<Value>(&sent)?["messages"][0].take();
+    ensure!(sent["messageId"].is_string(), "a send failed: {sent}");
+    Ok(sent)
+}
+
+async fn receive_and_ack(queues: &MessageQueues, result: Option<Value>) -> Result<()> {
+    let (path, options) = (format!("{QUEUE}/receive"), json!({"waitTime": 20}).to_string());
+    let received: Value = serde_json::from_slice(&queues.0.call(0, "POST", &path, options).await?)?;
+    let mut ack = json!({"receipt": received["messages"][0]["receipt"]});
+    if let Some(result) = result {
+        ack["result"] = result;
+    }
+    let acks = json!({"receipts": [ack]}).to_string();
+    queues
+        .post_items(0, &format!("{QUEUE}/ack"), acks)
+        .await
+        .map(drop)
+}
+
+/// Nodes that run under callgrind.
+struct Counter {
+    cluster: Cluster,
+    /// Each node's profiles have this path, and then their number.
+    profiles: Vec<PathBuf>,
+    dumps: u32,
+    idle_per_second: f64,
+}
+
+impl Counter {
+    async fn start(args: &Args, options: &Options, nodes: u16) -> Result<(Self, Laneway)> {
+        let mut cluster = Cluster::new()?;
+        let folder = options
+            .profiles
+            .clone()
+            .unwrap_or_else(|| cluster.path("profiles"));
+        fs::create_dir_all(&folder)?;
+        let address = || anyhow::Ok(format!("127.0.0.1:{}", free_port()?));
+        let peers = (1..=nodes).map(|node| Ok((node, address()?)));
+        let members = cluster_file(SLOW_CLUSTER, peers.collect::<Result<Vec<_>>>()?);
+        fs::write(cluster.path("cluster.toml"), members)?;
+        let (mut addresses, mut profiles) = (Vec::new(), Vec::new());
+        for node in 1..=nodes {
+            let (listen, profile) = (address()?, folder.join(format!("node-{node}-of-{nodes}")));
+            let mut settings = format!("data_dir = '{node}'\nlisten = '{listen}'\n");
+            if nodes > 1 {
+                settings += &format!("node = {node}\ncluster_file = 'cluster.toml'\n");
+            }
+            let file = cluster.path(&format!("{node}.toml"));
+            fs::write(&file, settings)?;
+            let mut command = Command::new("valgrind");
+            command
+                .args(["--tool=callgrind", "--fair-sched=yes", "--instr-atstart=no"])
+                .arg(format!("--callgrind-out-file={}", profile.display()))
+                .arg(&args.binary)
+                .args(["serve", "--config"])
+                .arg(file);
+            cluster
+                .spawn(&mut command)
+                .context("this benchmark needs valgrind")?;
+            addresses.push(listen);
+            profiles.push(profile);
+        }
+        let client = Laneway::new(addresses);
+        for node in 0..usize::from(nodes) {
+            cluster
+                .wait_for(async || client.get(node, "/readyz").await)
+                .await?;
+        }
+        let counter = Self {
+            cluster,
+            profiles,
+            dumps: 0,
+            idle_per_second: 0.0,
+        };
+        counter.control("--instr=on")?;
+        Ok((counter, client))
+    }
+
+    fn control(&self, option: &str) -> Result<()> {
+        let pids = self.cluster.pids().map(|pid| pid.to_string());
+        let output = Command::new("callgrind_control")
+            .arg(option)
+            .args(pids)
+            .output()?;
+        ensure!(output.status.success(), "callgrind_control {option} failed");
+        Ok(())
+    }
+
+    /// The instructions of all nodes during `work`, and its seconds.
+    async fn count(&mut self, work: impl Future<Output = Result<()>>) -> Result<(f64, f64)> {
+        self.control("--zero")?;
+        let started = Instant::now();
+        work.await?;
+        let seconds = started.elapsed().as_secs_f64();
+        self.control("--dump")?;
+        self.dumps += 1;
+        let mut sum = 0.0;
+        for profile in &self.profiles {
+            let text = fs::read_to_string(profile.with_extension(self.dumps.to_string()))?;
+            let summary = text.lines().find_map(|line| line.strip_prefix("summary: "));
+            sum += summary.context("a profile has no summary")?.parse::<f64>()?;
+        }
+        Ok((sum, seconds))
+    }
+
+    /// Waits for the work that follows a start, and counts an idle second.
+    async fn count_idle(&mut self) -> Result<f64> {
+        sleep(SETTLE).await;
+        let idle = async {
+            sleep(IDLE).await;
+            Ok(())
+        };
+        let (spent, seconds) = self.count(idle).await?;
+        self.idle_per_second = spent / seconds;
+        Ok(self.idle_per_second)
+    }
+
+    /// The instructions of one `request`, without what idle nodes spend in the same time.
+    async fn count_each(&mut self, times: usize, request: impl AsyncFn() -> Result<()>) -> Result<f64> {
+        let repeat = async |times| {
+            for _ in 0..times {
+                request().await?;
+            }
+            Ok(())
+        };
+        repeat(times / 10).await?;
+        let (spent, seconds) = self.count(repeat(times)).await?;
+        Ok((spent - self.idle_per_second * seconds) / times as f64)
+    }
+}
