@@ -7,7 +7,7 @@ import pickle
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import pytest
 from conftest import WAIT, wait_until
@@ -208,3 +208,45 @@ def test_a_send_that_needs_a_higher_level_fails_alone(proxy, name):
     proxy.respond = lambda request: refusal if b"maxAttempts" in request.body else request.forward()
     refused, sent = asyncio.run(main())
     assert (refused.code, sent.duplicate) == ("conflict", False)
+
+
+def test_the_list_takes_an_age_in_seconds_and_a_name_of_any_length(client, queue):
+    job = queue.job(name="é" * 63 + "a€ and more")(lambda job: None)
+    handle = job.send()
+    assert [each["id"] for each in client.jobs(queue=queue.name, name=job.name, since=3600)] == [handle.id]
+    for since in (1_800_000_000, -1, float("nan"), "1h", datetime(2026, 1, 1)):
+        with pytest.raises(ValueError, match=r"since must be an age .* or a datetime with a time zone, not"):
+            next(client.jobs(since=since))
+
+
+@pytest.mark.parametrize(
+    "field", ["messages[0].jobId", "message.keep", "steps[0].jobs[1].maxAttempts", "message.backoff"]
+)
+def test_an_option_that_the_broker_does_not_know_asks_for_an_upgrade(proxy, proxied, name, field):
+    option = field.rpartition(".")[2]
+    text = f"bad body at {field}: unknown field `{option}`, expected one of `body`"
+    proxy.respond = lambda _: (
+        400,
+        json.dumps({"error": {"code": "invalid_request", "message": text}}).encode(),
+    )
+    with pytest.raises(laneway.InvalidRequestError, match=f"^a job's {option} needs release 0.5 .* upgrade"):
+        proxied.message_queue(name).send({}, keep=60, job_id=uuid.uuid4())
+
+
+def test_listing_jobs_on_an_older_broker_asks_for_an_upgrade(proxy, proxied):
+    proxy.respond = lambda _: (404, b'{"error": "not found", "code": "no_such_route"}')
+    with pytest.raises(laneway.NotFoundError, match=r"listing jobs needs release 0\.5"):
+        next(proxied.jobs())
+
+
+def test_an_async_job_fails_with_an_exception_that_is_false(queue):
+    class Problems(Exception):
+        def __len__(self):
+            return 0
+
+    @queue.job(max_attempts=1)
+    async def check(job):
+        raise Problems("none listed")
+
+    with working(queue):
+        assert "none listed" in error_of(check.send()).error

@@ -80,6 +80,17 @@ def test_a_module_that_only_imports_serves_jobs_and_lane_handlers(shop):
     assert "a lane's failure is in the log" in shop.log.read_text()
 
 
+@pytest.mark.parametrize(
+    "second", ["queue.handler()", "client.lane_queue(queue.name + '-lanes').handler(group='points')"]
+)
+def test_a_handler_cannot_share_its_messages_with_jobs_or_another_handler(shop, second):
+    text = f"from blocking import queue\nfrom points import client\n{second}(print)"
+    (shop.folder / "shared.py").write_text(text)
+    with shop.working("shared", status=2):
+        pass
+    assert "would share its messages" in shop.log.read_text()
+
+
 @pytest.mark.parametrize("flags", [[], ["--all"]])
 def test_a_module_with_jobs_of_its_own_serves_other_queues_only_on_request(shop, flags):
     (shop.folder / "both.py").write_text("from blocking import pid\nimport coroutines")

@@ -152,8 +152,16 @@ const ITEM_STATUS = new Map([
 /** With these codes the broker says that it did nothing, whatever the status. */
 const REFUSED = new Set(['no_leader', 'retry', 'overloaded', 'rate_limited', 'standby', 'superseded']);
 
+/** How an older broker rejects an option of a job. */
+const UNKNOWN_JOB_FIELD = /\b(?:message|(?:messages|jobs)\[\d+\])\.(jobId|maxAttempts|backoff|keep): unknown field/;
+
+/** @internal */
+export const NEEDS_UPGRADE = 'needs release 0.5 of the broker: upgrade the cluster, and finalize the upgrade';
+
 /** The error for a response of the broker. */
-export function errorOf(code: string, message: string, status?: number): LanewayError {
+export function errorOf(code: string, text: string, status?: number): LanewayError {
+  const field = status === 400 ? UNKNOWN_JOB_FIELD.exec(text)?.[1] : undefined;
+  const message = field ? `a job's ${field} ${NEEDS_UPGRADE}` : text;
   const details = { code, status };
   const kind = status ?? ITEM_STATUS.get(code) ?? 0;
   // These last until someone frees space or raises a quota, so a send does not wait for them.

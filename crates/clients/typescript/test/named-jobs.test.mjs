@@ -46,12 +46,15 @@ test("a job's attempts and backoff replace the queue's, and a send's replace bot
 
 test('jobs with a limit of their own are not prefetched', async (t) => {
   const proxy = await startProxy(t);
-  const queue = newQueue(connect(t, { urls: proxy.url }));
+  const client = connect(t, { urls: proxy.url });
+  const queue = newQueue(client);
   await queue.create();
   const job = queue.job('job', () => {});
   const handles = await Promise.all(range(10).map((n) => job.send(n, { maxAttempts: 1 })));
   work(queue);
   for (const handle of handles) await handle.result();
+  // Otherwise the proxy closes first, and the worker retries its last ack for ten seconds.
+  await client.close();
   const receives = proxy.requests.filter(({ path }) => path.endsWith('/receive'));
   assert.deepEqual(new Set(receives.map(({ body }) => JSON.parse(body).maxMessages)), new Set([1]));
 });
@@ -179,4 +182,32 @@ test("another service's job is sent with its checks, and is never served", async
   other.job('resize', ({ url }) => `small-${url}`);
   work(other);
   assert.equal(await handle.result(), 'small-a.png');
+});
+
+test('the list takes a name of any length', async (t) => {
+  const client = connect(t);
+  const queue = newQueue(client);
+  const job = queue.job(`${'é'.repeat(63)}a€ and more`, fail);
+  const { id } = await job.send();
+  assert.equal((await client.jobs({ queue: queue.name, name: job.name }).next()).value?.id, id);
+  await assert.rejects(client.jobs({ since: 3600 }).next(), /since must be a valid Date, such as/);
+});
+
+test('what an older broker does not know asks for an upgrade', async (t) => {
+  let message;
+  const proxy = await startProxy(t, ({ path }) =>
+    path.startsWith('/v1/jobs')
+      ? { status: 404, body: { error: 'not found', code: 'no_such_route' } }
+      : { status: 400, body: { error: { code: 'invalid_request', message } } },
+  );
+  const client = connect(t, { urls: proxy.url });
+  for (const field of ['messages[0].jobId', 'message.keep', 'steps[0].jobs[1].maxAttempts', 'message.backoff']) {
+    const option = field.split('.').at(-1);
+    message = `bad body at ${field}: unknown field \`${option}\`, expected one of \`body\``;
+    await assert.rejects(newQueue(client).send({}, { keepMs: 60_000, jobId: randomUUID() }), {
+      name: 'InvalidRequestError',
+      message: new RegExp(`^a job's ${option} needs release 0.5 .* upgrade`),
+    });
+  }
+  await assert.rejects(client.jobs().next(), { name: 'NotFoundError', message: /listing jobs needs release 0.5/ });
 });

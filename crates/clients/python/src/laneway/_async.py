@@ -173,9 +173,9 @@ class AsyncClient:
         queue: str | None = None,
         name: str | None = None,
         state: JobState | None = None,
-        since: datetime | timedelta | None = None,
+        since: datetime | float | timedelta | None = None,
     ) -> AsyncIterator[wire.Job]:
-        """The `status` of each job that the broker keeps, newest first."""
+        """The `status` of each job that the broker keeps, newest first. `since` is a time or an age."""
         cursor: str | None = ""
         while cursor is not None:
             jobs, cursor = await _workflows.list_page(self._transport, queue, name, state, since, cursor)
@@ -338,7 +338,7 @@ class AsyncLaneQueue(BaseLaneQueue):
     ) -> Callable[[F], F]:
         """Declares a handler for the worker command, whose flags these options replace."""
         return _handlers.declare(
-            self._client, self.name, lambda via: LaneSource(via, self.name, group, start), options
+            self._client, self.name, lambda via: LaneSource(via, self.name, group, start), options, group
         )
 
     async def create(self, **settings: Unpack[LaneQueueSettings]) -> None:

@@ -114,6 +114,14 @@ def _choose(args: argparse.Namespace) -> tuple[Queues, list[DeclaredHandler]]:
             raise UsageError(f"the modules have no jobs for the queue {name!r}, only for {', '.join(served)}")
     chosen = args.queue or served
     handlers = [handler for handler in _handlers.declared if handler.queue in chosen]
+    # Each message would reach only one of them, and a plain handler would acknowledge jobs that never ran.
+    taken: set[tuple[str, str | None]] = {(name, None) for name in queues}
+    for handler in handlers:
+        if (handler.queue, handler.group) in taken:
+            raise UsageError(
+                f"a handler of {handler.queue!r} would share its messages with another handler or with jobs"
+            )
+        taken.add((handler.queue, handler.group))
     return {name: jobs for name, jobs in queues.items() if name in chosen}, handlers
 
 

@@ -28,6 +28,8 @@ class DeclaredHandler:
     function: Callable[..., Any]
     source: Callable[[Transport], Source]
     options: WorkerOptions
+    # Only a lane queue's handler has one.
+    group: str | None
 
     def worker(self, via: AsyncClient, defaults: WorkerOptions) -> tuple[AsyncWorker, Callable[[], None]]:
         """Also returns what ends its threads."""
@@ -43,13 +45,17 @@ declared: list[DeclaredHandler] = []
 
 
 def declare(
-    client: Client | AsyncClient, queue: str, source: Callable[[Transport], Source], options: WorkerOptions
+    client: Client | AsyncClient,
+    queue: str,
+    source: Callable[[Transport], Source],
+    options: WorkerOptions,
+    group: str | None = None,
 ) -> Callable[[F], F]:
     check_names(options, WorkerOptions)
 
     def register(function: F) -> F:
         (check_handler if client._is_async else check_blocking_handler)(function)
-        declared.append(DeclaredHandler(client, queue, function, source, options))
+        declared.append(DeclaredHandler(client, queue, function, source, options, group))
         return function
 
     return register

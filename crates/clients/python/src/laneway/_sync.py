@@ -118,9 +118,9 @@ class Client:
         queue: str | None = None,
         name: str | None = None,
         state: JobState | None = None,
-        since: datetime | timedelta | None = None,
+        since: datetime | float | timedelta | None = None,
     ) -> Iterator[wire.Job]:
-        """The `status` of each job that the broker keeps, newest first."""
+        """The `status` of each job that the broker keeps, newest first. `since` is a time or an age."""
 
         def page(cursor: str) -> tuple[list[wire.Job], str | None]:
             return self._run(
@@ -372,7 +372,7 @@ class LaneQueue(BaseLaneQueue):
     ) -> Callable[[F], F]:
         """Declares a handler for the worker command, whose flags these options replace."""
         return _handlers.declare(
-            self._client, self.name, lambda via: LaneSource(via, self.name, group, start), options
+            self._client, self.name, lambda via: LaneSource(via, self.name, group, start), options, group
         )
 
     def create(self, **settings: Unpack[LaneQueueSettings]) -> None:

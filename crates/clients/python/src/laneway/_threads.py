@@ -151,7 +151,7 @@ def run_async_job(message: Message, job: Callable[[], Awaitable[T]]) -> T:
         if _job_loops.setdefault(pid, spare) is not spare:
             spare.close()
     result, error = _job_loops[pid].run(run())
-    if error:
+    if error is not None:
         raise error
     return cast(T, result)
 

@@ -15,7 +15,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar, cast
 
 from . import _durations, _json, _middleware
-from ._errors import JobError, LanewayError, NotFoundError
+from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError
 from ._message import Sent
 from ._pickles import with_default_fields
 from ._send import MessageSendOptions, check_names, message_item
@@ -34,6 +34,10 @@ JobState = Literal["waiting", "ready", "running", "succeeded", "failed", "cancel
 When = Literal["succeeded", "failed", "ended"]
 
 KEEP_DEFAULT = 24 * 3600
+# The broker keeps this much of a job's name.
+_NAME_BYTES_MAX = 128
+# A larger number is probably a Unix time, and would list every job.
+_AGE_SECONDS_MAX = 10 * 366 * 24 * 3600
 # Below the minute after which many proxies close a quiet connection.
 _WAIT_SECONDS_MAX = 20
 # The least time between two polls of one wait, and between two short polls of one connection.
@@ -177,23 +181,36 @@ async def list_page(
     queue: str | None,
     name: str | None,
     state: JobState | None,
-    since: datetime | timedelta | None,
+    since: datetime | float | timedelta | None,
     cursor: str,
 ) -> tuple[list[wire.Job], str | None]:
-    if isinstance(since, timedelta):
-        since = datetime.now(timezone.utc) - since
-    if since is not None and (not isinstance(since, datetime) or since.utcoffset() is None):
-        raise ValueError("since must be a timedelta, or a datetime with a time zone")
     given = {
         "queue": queue,
-        "name": name,
+        "name": name and name.encode()[:_NAME_BYTES_MAX].decode(errors="ignore"),
         "state": state,
-        "since": since and since.isoformat(),
+        "since": None if since is None else _time_of(since).isoformat(),
         "cursor": cursor,
     }
     query = "".join(f"&{field}={escape(text)}" for field, text in given.items() if text)
-    page = await transport.call("GET", f"/v1/jobs?limit=100{query}")
+    try:
+        page = await transport.call("GET", f"/v1/jobs?limit=100{query}")
+    except NotFoundError as error:
+        if error.code == "no_such_route":
+            error.args = (f"listing jobs {NEEDS_UPGRADE}",)
+        raise
     return page["jobs"], page["nextCursor"]
+
+
+def _time_of(since: datetime | float | timedelta) -> datetime:
+    if isinstance(since, datetime) and since.utcoffset() is not None:
+        return since
+    age = since.total_seconds() if isinstance(since, timedelta) else since
+    if isinstance(age, (int, float)) and 0 <= age <= _AGE_SECONDS_MAX:
+        return datetime.now(timezone.utc) - timedelta(seconds=age)
+    raise ValueError(
+        "since must be an age of up to ten years, in seconds or as a timedelta, or a datetime with a time "
+        f"zone, not {since!r}"
+    )
 
 
 def _path(collection: str, id: str) -> str:

@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
-import { JobError, LanewayError, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
+import { JobError, LanewayError, NEEDS_UPGRADE, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
 import { testMode } from '../testing/switches.js';
 import type { Transport } from '../transport.js';
 import type * as wire from '../wire.js';
@@ -11,6 +11,8 @@ import { Statuses } from './statuses.js';
 
 const PAGE_SIZE = 100;
 const PENDING_POLL_MS = 250;
+/** The broker keeps this much of a job's name. */
+const NAME_BYTES_MAX = 128;
 
 /** Its times are in RFC 3339. */
 export type JobStatus<R = unknown> = Omit<wire.Job, 'result'> & { result: R | null };
@@ -150,14 +152,22 @@ export async function* listJobs(transport: Transport, filter: JobFilter): AsyncG
   checkOptions('jobs', filter, ['queue', 'name', 'state', 'since']);
   const { since } = filter;
   if (since !== undefined && (!types.isDate(since) || Number.isNaN(since.getTime())))
-    throw invalid('since must be a valid Date');
+    throw invalid('since must be a valid Date, such as new Date(Date.now() - 3_600_000) for the last hour');
+  const name = filter.name === undefined ? undefined : cutName(checkName("a job's name", filter.name));
   let cursor: string | undefined;
   do {
-    const query = { ...filter, since: since?.toISOString(), limit: PAGE_SIZE, cursor };
-    const page = await transport.call('GET /v1/jobs', { query });
+    const query = { ...filter, name, since: since?.toISOString(), limit: PAGE_SIZE, cursor };
+    const page = await transport.call('GET /v1/jobs', { query }).catch((error: LanewayError) => {
+      if (error.code === 'no_such_route') error.message = `listing jobs ${NEEDS_UPGRADE}`;
+      throw error;
+    });
     yield* page.jobs as JobStatus[];
     cursor = page.nextCursor ?? undefined;
   } while (cursor);
+}
+
+function cutName(name: string): string {
+  return name.slice(0, new TextEncoder().encodeInto(name, new Uint8Array(NAME_BYTES_MAX)).read);
 }
 
 async function poll<R extends 'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(
