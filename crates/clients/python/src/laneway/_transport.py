@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import logging
 import math
 import os
@@ -39,6 +40,9 @@ _CALLS_MAX = 128
 _LONG_POLLS_MAX = 64
 # For the waits beyond `_LONG_POLLS_MAX`, which take turns to read their status.
 _SHORT_POLLS_MAX = 8
+
+# aiohttp warns of a larger body, unless it can read that in pieces.
+_WHOLE_BODY_BYTES_MAX = 2**20
 
 _BACKOFF_MIN = 0.05
 _BACKOFF_MAX = 2.0
@@ -221,7 +225,7 @@ class Transport:
             async with session.request(
                 method,
                 URL(node.url + path, encoded=True),
-                data=body,
+                data=io.BytesIO(body) if body and len(body) > _WHOLE_BODY_BYTES_MAX else body,
                 headers=headers,
                 # Connecting times out first, which shows that nothing was sent.
                 timeout=aiohttp.ClientTimeout(total=seconds, connect=seconds * 0.9, ceil_threshold=math.inf),
