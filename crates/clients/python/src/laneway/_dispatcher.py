@@ -98,7 +98,7 @@ class Dispatcher:
         self._handled = 0
         self._mean_seconds = 0.0
         self._review: asyncio.TimerHandle | None = None
-        # Unknown until the first message.
+        # Whether the last message had a lane or group. Unknown until the first.
         self._is_ordered: bool | None = None
         self._is_stopping = False
 
@@ -132,7 +132,7 @@ class Dispatcher:
 
     def add(self, batch: Batch) -> None:
         self._held += len(batch.messages)
-        self._is_ordered = self._is_ordered or batch.lane is not None
+        self._is_ordered = batch.lane is not None
         if batch.lane is not None:
             batches = self._lanes.setdefault(batch.lane, deque())
             batches.append(batch)
