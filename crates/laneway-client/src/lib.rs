@@ -16,6 +16,7 @@ mod cluster_operations;
 mod configure;
 mod controls;
 mod dead_letters;
+mod dev;
 mod download;
 mod encode;
 mod encoded;

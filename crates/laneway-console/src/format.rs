@@ -1,6 +1,6 @@
 //! Template filters that format values for people and for URLs.
 
-use minijinja::{Environment, Value, escape_formatter};
+use minijinja::{Environment, State, Value, escape_formatter};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -67,11 +67,15 @@ fn duration(ms: u64) -> String {
     }
 }
 
-fn relative(time: &str) -> String {
+fn relative(state: &State<'_, '_>, time: &str) -> String {
     let Ok(parsed) = OffsetDateTime::parse(time, &Rfc3339) else {
         return time.to_owned();
     };
-    let seconds = (OffsetDateTime::now_utc() - parsed).whole_seconds();
+    let offset_ms = state
+        .lookup("dev")
+        .and_then(|dev| dev.get_attr("clockOffsetMs").ok()?.as_i64());
+    let now = OffsetDateTime::now_utc() + time::Duration::milliseconds(offset_ms.unwrap_or(0));
+    let seconds = (now - parsed).whole_seconds();
     let span = duration(seconds.unsigned_abs() * 1000);
     match seconds {
         0 => "now".to_owned(),

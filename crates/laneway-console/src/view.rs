@@ -80,6 +80,7 @@ impl View {
             view => self.0,
             query => Value::from_pairs(url::form_urlencoded::parse(query.as_bytes())),
             me => me.clone().ok(),
+            dev => api.get(crate::DEV_SETTINGS).ok(),
             api => Value::from_function(move |target: &str| required.get(target).map_err(abort)),
             try_api => Value::from_function(move |target: &str| optional.get(target).ok()),
             api_if_allowed,

@@ -1,7 +1,7 @@
 //! Handlers of the Queen API (lane queues), one file per verb.
 
 pub(crate) mod ack;
-mod binary;
+pub(crate) mod binary;
 pub(crate) mod bulk;
 pub(crate) mod configure;
 pub(crate) mod controls;

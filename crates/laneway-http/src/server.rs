@@ -3,6 +3,7 @@
 mod audit;
 mod charged;
 mod console;
+mod dev;
 mod dispatch;
 mod essential;
 pub(crate) mod guard;

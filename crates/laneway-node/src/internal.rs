@@ -27,6 +27,7 @@ pub use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
 pub use crate::messages::receive::ReceiveMode;
 pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
+pub use crate::node::dev::{DataAck, DataRequest, Injection};
 pub use crate::node::routing::Routing;
 pub use crate::quotas::usage::QuotaUsage;
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};

@@ -34,6 +34,8 @@ pub mod budget;
 mod cluster;
 pub mod controls;
 mod dead_letters;
+#[doc(hidden)]
+pub mod dev;
 mod encryption;
 pub mod growth;
 mod hash;

@@ -10,6 +10,7 @@ pub(crate) mod consumer;
 pub(crate) mod controls;
 pub(crate) mod counts;
 mod dead_letter;
+pub(crate) mod dev;
 mod error;
 mod failures;
 pub(crate) mod find;

@@ -2,6 +2,7 @@
 
 mod clock;
 mod copies;
+pub(crate) mod dev;
 mod facade;
 mod features;
 pub(crate) mod follower;
@@ -15,7 +16,7 @@ mod start;
 mod status;
 mod verbs;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use laneway_core::ids::PartitionId;
 use laneway_raft::run_blocking;
@@ -79,6 +80,8 @@ pub(crate) struct Inner {
     history: History,
     inspector: Inspector,
     background: Runner,
+    /// Set only under `laneway dev`.
+    dev: OnceLock<Arc<crate::dev::Link>>,
     /// Held until the node has stopped.
     lock: Mutex<Option<Box<dyn VfsLock>>>,
 }

@@ -314,6 +314,22 @@ impl Schedules {
         }
     }
 
+    /// Whether a run that was due at `time` is still to be sent or skipped. One that has failed does not count.
+    pub(crate) async fn has_run_due(&self, time: WallTime) -> Result<bool, RequestError> {
+        self.registry.sync(SCHEDULES).await?;
+        for (_, entry) in self.registry.entries(SCHEDULES) {
+            let stored = Stored::of(&entry)?;
+            let progress = self.read_progress(stored.id).await?;
+            let next =
+                Timing::new(&stored.definition, stored.since)?.next(progress.through.max(stored.since));
+            let runs = !stored.definition.paused && progress.error_of(&stored).is_none();
+            if runs && next.is_some_and(|next| wall_time(next) <= time) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Never fails, so that one partition that is down does not hide a whole list.
     async fn describe(&self, stored: Stored) -> Schedule {
         let reads =

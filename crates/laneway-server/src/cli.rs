@@ -3,7 +3,10 @@
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::Result;
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -35,6 +38,9 @@ pub struct Cli {
 enum Command {
     /// Run a node or a local cluster with default settings.
     Dev(DevArgs),
+    /// One process of `laneway dev --nodes`. Its standard output is the link to its parent.
+    #[command(hide = true)]
+    DevNode(ServeArgs),
     /// Write the configuration, certificates and first admin key of a secure cluster.
     Init(InitArgs),
     /// Issue or renew a node's certificate with the CA from `laneway init`.
@@ -109,6 +115,15 @@ struct DevArgs {
     /// Apply a file of definitions, as `ctl apply` does, before /readyz is 200.
     #[arg(long, value_name = "FILE", value_parser = flags::path())]
     apply: Option<PathBuf>,
+    /// Inject faults into data requests: all, or a list such as repeat=1,slow=0.05.
+    ///
+    /// The faults are repeat, lost-response, slow, overload, reorder, and with three or more nodes kill and
+    /// freeze. The number is the share of requests that get the fault, by default 0.1.
+    #[arg(long, value_name = "FAULTS")]
+    faults: Option<String>,
+    /// Decides which requests get a fault [default: a random one, which is printed].
+    #[arg(long, value_name = "N")]
+    seed: Option<u32>,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -153,14 +168,20 @@ pub fn run(cli: Cli) -> Result<()> {
             let startup = Startup {
                 apply: args.apply.as_deref().map(Apply::load).transpose()?,
                 demo: args.demo,
+                faults: args.faults.clone(),
+                seed: args.seed,
             };
             dev(args, &startup)?;
             startup.apply.map_or(Ok(()), |apply| apply.outcome())
         }
         Command::Init(args) => init::init(&args),
         Command::Cert(args) => init::cert(&args),
-        Command::Serve(args) => serve(args, None),
-        Command::Standby { mode, args } => serve(args, Some(mode)),
+        Command::DevNode(args) => {
+            let link = io::stdout().as_fd().try_clone_to_owned()?;
+            serve(args, None, Some(link.into()))
+        }
+        Command::Serve(args) => serve(args, None, None),
+        Command::Standby { mode, args } => serve(args, Some(mode), None),
         Command::CheckConfig { file, overrides } => {
             // It may have something to warn of.
             logging::install(LogFormat::Text)?;
@@ -186,11 +207,15 @@ pub fn run(cli: Cli) -> Result<()> {
     }
 }
 
-fn serve(args: ServeArgs, standby: Option<StandbyMode>) -> Result<()> {
+fn serve(args: ServeArgs, standby: Option<StandbyMode>, dev: Option<UnixStream>) -> Result<()> {
     logging::install(args.log.log_format)?;
     let mut setup = Setup::from_sources(&Sources::new(args.config, args.overrides))?;
     setup.http.not_ready_while = args.not_ready_while;
     setup.standby = standby;
+    setup.dev = dev.map(Arc::new);
+    if setup.dev.is_none() {
+        dev::refuse_moved_clock(&setup.config.node.data_dir)?;
+    }
     logging::set_level(&setup.log_level)?;
     if standby.is_none() {
         standby::refuse_standby_dir(&setup.config.node.data_dir)?;
@@ -237,11 +262,14 @@ fn dev(args: DevArgs, startup: &Startup) -> Result<()> {
         return dev::run_with(&options, replicas, tyo.as_ref(), startup);
     }
     dev::refuse_data_of_several(&data)?;
+    let controller = startup.controller(vec![data.clone()])?;
     logging::install(log_format)?;
     let mut setup = Setup::from(Config::dev(data, partitions.unwrap_or(0), listen));
+    setup.dev = Some(Arc::new(controller.connect(1)?));
     setup.http.not_ready_while = startup.not_ready_while();
     run::run_and_notify(Setup { tyo, ..setup }, false, &|address| {
         log_build_notice();
+        controller.announce();
         dev::welcome(vec![address], startup);
     })
 }

@@ -25,6 +25,7 @@ mod bench;
 mod cluster;
 mod context;
 mod debug;
+mod dev;
 mod dlq;
 mod facts;
 mod failure;
@@ -180,6 +181,9 @@ enum CtlCommand {
     /// Save addresses and credentials under a name.
     #[command(subcommand, alias = "contexts")]
     Context(context::ContextCommand),
+    /// Inject faults into `laneway dev`, and move its clock.
+    #[command(subcommand)]
+    Dev(dev::DevCommand),
     /// Debugging tools.
     #[command(subcommand)]
     Debug(DebugCommand),
@@ -224,6 +228,7 @@ impl CtlCommand {
             Self::Apply(command) => !command.dry_run,
             Self::Lane(command) => command.changes(),
             Self::Message(command) => command.changes(),
+            Self::Dev(command) => command.changes(),
             Self::Dlq(command) => command.changes(),
             Self::Kv(command) => command.changes(),
             Self::Lock(command) => command.changes(),
@@ -372,6 +377,7 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Quotas(command) => command.run(&client, json).await,
         CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
         CtlCommand::Tyo(command) => command.run(ca_file, timeout, json).await,
+        CtlCommand::Dev(command) => command.run(&client, json).await,
         CtlCommand::Debug(command) => debug::answer(&client, command, json).await,
     };
     partial::check(output?, &missing)

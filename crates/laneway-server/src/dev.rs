@@ -11,29 +11,36 @@
 
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use laneway_node::dev::Fault;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::tyo::TyoSetup;
 use crate::logging::{LogFormat, output};
 use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
 pub(crate) use apply::Apply;
+pub(crate) use clock::{describe as describe_offset, refuse_moved_clock};
+use controller::{Controller, FREEZE};
 use lines::{Prefix, forward};
 pub(crate) use plan::refuse_data_of_several;
 use plan::{Plan, PlannedNode};
 pub(crate) use terminal::stop_with_terminal;
 
 mod apply;
+mod clock;
+mod controller;
 mod demo;
+mod faults;
 mod lines;
 mod plan;
 mod terminal;
@@ -71,9 +78,16 @@ pub struct DevNodes {
 pub(crate) struct Startup {
     pub(crate) apply: Option<Arc<Apply>>,
     pub(crate) demo: bool,
+    pub(crate) faults: Option<String>,
+    pub(crate) seed: Option<u32>,
 }
 
 impl Startup {
+    /// `dirs` are the data directories of the nodes.
+    pub(crate) fn controller(&self, dirs: Vec<PathBuf>) -> Result<Controller> {
+        Controller::new(self.faults.as_deref(), self.seed, dirs)
+    }
+
     /// The file whose existence keeps the nodes from being ready.
     pub(crate) fn not_ready_while(&self) -> Option<PathBuf> {
         self.apply.as_ref().map(|apply| apply.marker())
@@ -132,11 +146,16 @@ pub(crate) fn run_with(
     if let Some(tyo) = tyo {
         plan.add_tyo(tyo)?;
     }
+    let controller = startup.controller(plan.dirs())?;
     let (_lock, notes) = plan.prepare()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime
-        .context("cannot start the runtime")?
-        .block_on(supervise(plan, options.log_format, notes, startup))
+    runtime.context("cannot start the runtime")?.block_on(supervise(
+        plan,
+        options.log_format,
+        notes,
+        startup,
+        controller,
+    ))
 }
 
 /// Prints the console's link, and starts what was asked for on the current runtime.
@@ -159,7 +178,13 @@ pub(crate) fn welcome(mut nodes: Vec<SocketAddr>, startup: &Startup) {
     }
 }
 
-async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, startup: &Startup) -> Result<()> {
+async fn supervise(
+    plan: Plan,
+    log_format: LogFormat,
+    notes: Vec<String>,
+    startup: &Startup,
+    controller: Controller,
+) -> Result<()> {
     let addresses = plan.nodes.iter().map(|node| node.http).collect();
     // Before there is anything to stop.
     let mut signals = Signals::watch(false)?;
@@ -177,6 +202,8 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, startu
             not_ready_while: startup.not_ready_while(),
             phases: phases.clone(),
             hangups: watch_hangups()?,
+            outages: controller.outages(),
+            controller: controller.clone(),
         };
         // The first one here, so that a program that cannot be started is told at once and in order.
         let running = keeper.start(keepers.is_empty())?;
@@ -186,6 +213,7 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, startu
     for note in notes {
         say(note);
     }
+    controller.announce();
     welcome(addresses, startup);
     let count = keepers.len();
     say(format_args!("{count} node(s) started; Ctrl-C stops them"));
@@ -223,6 +251,8 @@ struct Keeper {
     phases: watch::Receiver<Phase>,
     /// The parent's SIGHUPs, which are forwarded to the node.
     hangups: tokio::signal::unix::Signal,
+    controller: Controller,
+    outages: broadcast::Receiver<(u16, Fault)>,
 }
 
 /// A started process.
@@ -252,7 +282,7 @@ impl Keeper {
         let mut command = Command::new(&self.program);
         command
             .args([
-                "serve",
+                "dev-node",
                 "--until-input-ends",
                 "--log-format",
                 log_format,
@@ -260,7 +290,7 @@ impl Keeper {
             ])
             .arg(&self.node.file)
             .stdin(std::process::Stdio::piped())
-            .stdout(std::process::Stdio::null())
+            .stdout(OwnedFd::from(self.controller.connect(number)?))
             .stderr(std::process::Stdio::piped())
             // Ctrl-C is for the parent, which then stops each.
             .process_group(0)
@@ -296,14 +326,32 @@ impl Keeper {
 
     /// Starts it again whenever it ends, until told to stop.
     async fn keep(mut self, mut running: Running) {
+        let mut thaw = None;
         loop {
             let ended = tokio::select! {
+                Ok((node, fault)) = self.outages.recv() => {
+                    if node == self.node.number {
+                        thaw = (fault == Fault::Freeze).then(|| Instant::now() + FREEZE);
+                        send_signal(running.pid, thaw.map_or(Signal::KILL, |_| Signal::STOP));
+                    }
+                    continue;
+                }
+                () = sleep_until(thaw.unwrap_or_else(Instant::now)), if thaw.is_some() => {
+                    thaw = None;
+                    send_signal(running.pid, Signal::CONT);
+                    continue;
+                }
                 status = running.child.wait() => said(status),
                 _ = self.hangups.recv() => {
                     send_signal(running.pid, Signal::HUP);
                     continue;
                 }
-                phase = told(&mut self.phases) => return self.stop(running, phase).await,
+                phase = told(&mut self.phases) => {
+                    if thaw.is_some() {
+                        send_signal(running.pid, Signal::CONT);
+                    }
+                    return self.stop(running, phase).await;
+                }
             };
             let before = format!("pid {} ended with {ended}", running.pid);
             let seconds = RESTART_PAUSE.as_secs();

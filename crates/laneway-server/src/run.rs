@@ -7,11 +7,13 @@ mod runtime;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_node::access::MasterKey;
+use laneway_node::dev::Link;
 use laneway_node::{Node, NodeOptions, StartError};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -151,6 +153,7 @@ async fn serve(
     let tyo = TyoListener::bind(setup.tyo.clone()).await?;
     let chain = setup.archive.as_ref().map(ArchiveSettings::open).transpose()?;
     let dev_keys = prepare_dev(&mut setup, &mut options)?;
+    let dev = connect_dev(&mut setup).await?;
     let (node, recovered) = tokio::select! {
         started = Node::start_with(options, setup.node.clone()) => started.map_err(|refusal| told(&refusal))?,
         signal = signals.next() => {
@@ -163,6 +166,9 @@ async fn serve(
     if let Err(error) = dev_keys.iter().try_for_each(DevKey::save) {
         node.shutdown().await;
         return Err(error.into());
+    }
+    if let Some(link) = dev {
+        node.attach_dev(link).await;
     }
     // Before any client is served or webhook is called, because a standby may have been promoted meanwhile.
     let archiver = start_archiver(chain, &setup, &node).await;
@@ -229,6 +235,17 @@ async fn until_stopped(
             }
         }
     }
+}
+
+/// Under `laneway dev`, connects to the controller and takes the clock's offset from it.
+async fn connect_dev(setup: &mut Setup) -> Result<Option<Arc<Link>>> {
+    let Some(socket) = setup.dev.take() else {
+        return Ok(None);
+    };
+    let link = Link::connect(socket.try_clone()?).await;
+    let link = link.context("cannot reach the parent process of `laneway dev`")?;
+    setup.node.clock_offset_us = Arc::clone(&link.clock_offset_us);
+    Ok(Some(link))
 }
 
 /// Gives `laneway dev` its keys and local webhooks. The caller saves the keys once the node has started.

@@ -52,6 +52,8 @@ pub(crate) type Commands = UnboundedSender<Command>;
 
 pub(crate) enum Command {
     Ack(String, Option<AckSender>),
+    /// Rejects an ACK, and delivers its message again. Only `laneway dev` sends it.
+    Withhold(String, Option<AckSender>),
     Update(Arc<Subscription>),
     Stop,
 }
@@ -255,6 +257,12 @@ impl Delivery {
                 }
                 None => respond_to_ack(&self.client, callback, Err(ack_not_found())),
             },
+            Command::Withhold(id, callback) => {
+                if let Some(pending) = self.pending.get_mut(&id) {
+                    (pending.phase, pending.due) = (Phase::Withheld, Instant::now());
+                }
+                respond_to_ack(&self.client, callback, Err(ack_not_found()));
+            }
             Command::Update(subscription) => self.subscription = subscription,
             Command::Stop => return false,
         }

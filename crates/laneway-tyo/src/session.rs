@@ -2,6 +2,7 @@
 
 mod access;
 mod chunks;
+mod faults;
 mod names;
 pub(crate) mod produce;
 mod subscribe;
@@ -152,7 +153,11 @@ impl Session {
             };
             let Some(mut event) = event else { break };
             Box::pin(self.wait_for_reader()).await;
-            let result = Box::pin(self.handle(&mut event)).await;
+            let result = if self.broker.node.dev().is_some_and(|link| link.has_faults()) {
+                Box::pin(self.handle_with_faults(&mut event)).await
+            } else {
+                Box::pin(self.handle(&mut event)).await
+            };
             self.client.flow.unprocessed.fetch_sub(event.bytes(), SeqCst);
             self.finish(event.callback.take(), result);
             drop(event);
@@ -235,7 +240,7 @@ impl Session {
                 }
             }
             "ACK" => {
-                if let Err(error) = self.ack(payload, callback) {
+                if let Err(error) = self.ack(payload, callback, Command::Ack) {
                     respond_to_ack(&self.client, callback.take(), Err(error));
                 }
             }
@@ -257,7 +262,12 @@ impl Session {
         Ok(())
     }
 
-    fn ack(&self, payload: &str, callback: &mut Option<AckSender>) -> Result<()> {
+    fn ack(
+        &self,
+        payload: &str,
+        callback: &mut Option<AckSender>,
+        command: fn(String, Option<AckSender>) -> Command,
+    ) -> Result<()> {
         let fields = Fields::parse(payload).map_err(|_| Error::invalid("Invalid ACK JSON"))?;
         let id = fields
             .name(&["msgId", "msg_id", "id"])?
@@ -267,7 +277,7 @@ impl Session {
         if *owner != self.client.id {
             return Err(Error::new(403, "ACK does not belong to this socket"));
         }
-        task.send(Command::Ack(id, callback.take()))
+        task.send(command(id, callback.take()))
             .map_err(|_| ack_not_found())
     }
 }

@@ -74,6 +74,10 @@ async fn render(gateway: Gateway, view: View, query: String, headers: HeaderMap)
 }
 
 async fn get(gateway: Gateway, target: String, headers: HeaderMap) -> Option<ApiResponse> {
+    if target == laneway_console::DEV_SETTINGS {
+        let body = serde_json::to_vec(&gateway.node.dev()?.settings()).ok()?;
+        return Some(ApiResponse { status: 200, body });
+    }
     let mut request = Request::get(target);
     for name in FORWARDED_HEADERS {
         if let Some(value) = headers.get(name) {

@@ -26,7 +26,7 @@ use tracing::{debug, error, warn};
 use super::metered::{LARGE_HEADS_MAX, Metered};
 use super::overflow::Overflow;
 use super::slot::{CONNECTION_BYTES, Slot};
-use super::{dispatch, platform, router};
+use super::{dev, platform, router};
 use crate::gateway::{FromOwnAddress, Gateway, OverMemory, OverTls};
 use crate::options::{HttpOptions, HttpSettings};
 
@@ -204,7 +204,7 @@ impl Connection {
             }
             let (request, gateway) = (request.map(Body::new), gateway.clone());
             if slot.is_admitted() {
-                dispatch::respond(gateway, request).left_future()
+                dev::respond(gateway, request).left_future()
             } else {
                 Box::pin(slot.respond_over_limit(gateway, request)).right_future()
             }

@@ -359,6 +359,7 @@ impl Foundation {
             started,
             history: History::default(),
             background,
+            dev: std::sync::OnceLock::new(),
             lock: Mutex::new(Some(self.lock)),
         };
         let node = Node {

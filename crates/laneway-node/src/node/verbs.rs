@@ -187,6 +187,10 @@ verbs! {
         245: state::listing::CountState => replicas,
         246: lanes::rates::leader::UseTokens => lanes,
         247: lanes::rates::leader::ReadThrottling => lanes,
+        251: messages::dev::ReadId => replicas,
+        252: messages::dev::EndLease => replicas,
+        253: messages::dev::PrepareAdvance => replicas,
+        254: super::dev::advance::HasWorkDue => replicas,
     }
     at_node {
         15: cluster::Founded => cluster.founded,

@@ -1,7 +1,7 @@
 //! The cluster's time of day: the median of the nodes' clocks, which outvotes a single wrong one.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ pub struct ClusterClock {
     first_offset: OnceLock<i64>,
     settled: AtomicBool,
     warned: AtomicBool,
+    /// Added after the clocks were compared, so that no guard takes it for a wrong clock.
+    moved_us: Arc<AtomicU64>,
 }
 
 impl ClusterClock {
@@ -48,7 +50,14 @@ impl ClusterClock {
             first_offset: OnceLock::new(),
             settled: AtomicBool::new(others == 0),
             warned: AtomicBool::new(false),
+            moved_us: Arc::default(),
         }
+    }
+
+    /// Follows the offset of `laneway dev`.
+    pub(crate) fn moved_by(mut self, offset_us: &Arc<AtomicU64>) -> Self {
+        self.moved_us = Arc::clone(offset_us);
+        self
     }
 
     /// The cluster's nodes changed: only the clocks of `peers` count from now on.
@@ -134,15 +143,19 @@ impl Clock for ClusterClock {
     }
 
     fn wall_us(&self) -> u64 {
-        match self.median_offset.load(Ordering::Acquire) {
+        let wall_us = match self.median_offset.load(Ordering::Acquire) {
             0 => self.own.wall_us(),
             offset => self.own.monotonic_us().saturating_add_signed(offset),
-        }
+        };
+        wall_us.saturating_add(self.moved_us.load(Ordering::Relaxed))
     }
 
     // A new leader's estimate of its predecessor's time lags by the delay of the entries. That is no clock
     // step, and slewing it away would end delays early and deliver scheduled messages late.
     fn confirmed_us(&self) -> u64 {
+        if self.moved_us.load(Ordering::Relaxed) > 0 {
+            return self.wall_us();
+        }
         let now = self.own.monotonic_us();
         let agreed = self
             .first_offset

@@ -57,6 +57,16 @@ impl Running {
         }
     }
 
+    /// Whether the next passes will delete messages.
+    #[doc(hidden)]
+    pub fn has_trims_due(&self) -> bool {
+        let mut pass = Pass::default();
+        LaneScan::new(None).step(&self.machine, usize::MAX, |lane, view| {
+            self.check_lane(lane, view, &mut pass)
+        });
+        !pass.trims.is_empty()
+    }
+
     /// Adds the lane to `pass` if it is due to be trimmed or reclaimed.
     fn check_lane(&self, lane: LaneId, view: LaneView<'_>, pass: &mut Pass) -> Visit {
         let retains = self

@@ -75,7 +75,9 @@ impl Setup {
             ready: self.ready,
             counters: Arc::default(),
             memory: MemoryAccount::new(self.settings.memory_bytes_max),
-            clock: Arc::new(ClusterClock::new(self.seams.clock, others)),
+            clock: Arc::new(
+                ClusterClock::new(self.seams.clock, others).moved_by(&self.settings.clock_offset_us),
+            ),
             fence: Arc::default(),
             hold: Arc::new(Hold::new(self.settings.archive_hold_bytes_max)),
             limits: Arc::new(self.limits),

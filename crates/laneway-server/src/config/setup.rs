@@ -30,6 +30,8 @@ pub(crate) struct Setup {
     pub(crate) archive: Option<ArchiveSettings>,
     /// Set by `laneway standby`.
     pub(crate) standby: Option<crate::standby::StandbyMode>,
+    /// Set by `laneway dev`: the node's end of the link to its controller.
+    pub(crate) dev: Option<std::sync::Arc<std::os::unix::net::UnixStream>>,
     pub(crate) tls: TlsModes,
     pub(crate) tracing: Option<otlp::Options>,
     pub(crate) jwks: Option<Downloader>,
@@ -83,6 +85,7 @@ impl Setup {
         let setup = Self {
             archive,
             standby: None,
+            dev: None,
             node,
             config,
             sources: Some(sources.clone()),
@@ -119,6 +122,7 @@ impl From<Config> for Setup {
             tyo: None,
             archive: None,
             standby: None,
+            dev: None,
             node: NodeSettings::default(),
             http: default_http_settings(),
             tls: TlsModes::OFF,

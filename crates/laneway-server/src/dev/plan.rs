@@ -67,6 +67,13 @@ impl Plan {
         })
     }
 
+    pub(super) fn dirs(&self) -> Vec<PathBuf> {
+        self.nodes
+            .iter()
+            .map(|node| folder_of(&self.data, node.number))
+            .collect()
+    }
+
     /// Gives the nodes consecutive tyo-mq ports, or free ones for port 0.
     pub(super) fn add_tyo(&mut self, tyo: &TyoSetup) -> Result<()> {
         // Holding the other ports makes an overlap fail here.

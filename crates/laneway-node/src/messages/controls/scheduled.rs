@@ -64,7 +64,12 @@ pub(in crate::messages) async fn round(
     Ok(Next::after(ROUND_PAUSE))
 }
 
-fn requeue(from: Position, mut stored: Stored, to: RequeueTo, blob: &mut Vec<u8>) -> Requeue {
+pub(in crate::messages) fn requeue(
+    from: Position,
+    mut stored: Stored,
+    to: RequeueTo,
+    blob: &mut Vec<u8>,
+) -> Requeue {
     let sent = stored.sent();
     (stored.envelope.sent, stored.envelope.retained_since) = (Some(sent), None);
     Requeue {

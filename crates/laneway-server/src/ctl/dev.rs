@@ -1,0 +1,80 @@
+//! `laneway ctl dev`
+
+use anyhow::{Result, anyhow};
+use clap::Subcommand;
+use laneway_client::{Client, ClientError};
+use laneway_node::dev::Report;
+
+use super::shown;
+use super::table::Table;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum DevCommand {
+    /// List the faults that happened, or choose those to inject from now on.
+    #[command(
+        after_help = "Examples:\n  laneway ctl dev faults repeat=1,slow=0.05\n  laneway ctl dev faults none"
+    )]
+    Faults {
+        /// As for `laneway dev --faults`, or none.
+        faults: Option<String>,
+        /// Decides which requests get a fault [default: the current seed].
+        #[arg(long, value_name = "N", requires = "faults")]
+        seed: Option<u32>,
+    },
+    /// Move the broker's clock on for good, and wait until what became due has been released.
+    #[command(after_help = "Example:\n  laneway ctl dev advance 1d")]
+    Advance {
+        /// In seconds, or with a unit (90s, 12h, 30d).
+        #[arg(value_name = "DURATION", value_parser = crate::flags::ack_timeout_ms)]
+        ms: u64,
+    },
+}
+
+impl DevCommand {
+    pub(super) fn changes(&self) -> bool {
+        !matches!(self, Self::Faults { faults: None, .. })
+    }
+
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        let response = match self {
+            Self::Faults { faults: None, .. } => client.dev_faults().await,
+            Self::Faults {
+                faults: Some(faults),
+                seed,
+            } => client.set_dev_faults(faults, *seed).await,
+            Self::Advance { ms } => client.advance_dev_clock(*ms).await,
+        };
+        let response = response.map_err(|error| match error {
+            ClientError::Refused(refusal) if refusal.status == 404 => {
+                anyhow!("only a broker that was started with `laneway dev` has faults and a movable clock")
+            }
+            error => error.into(),
+        })?;
+        let text = if let Self::Advance { .. } = self {
+            let offset = crate::dev::describe_offset(response["clockOffsetMs"].as_u64().unwrap_or(0));
+            format!("{offset}, at {}\n", response["now"].as_str().unwrap_or_default())
+        } else {
+            describe(serde_json::from_value(response.clone())?, !self.changes())
+        };
+        shown(json, &response, |_| text.clone())
+    }
+}
+
+fn describe(report: Report, with_events: bool) -> String {
+    let (faults, seed) = (report.settings.faults, report.settings.seed);
+    let mut text = match faults.as_str() {
+        "" => format!("faults are off; the seed is {seed}\n"),
+        _ => format!("faults are on: --faults {faults} --seed {seed}\n"),
+    };
+    text.extend(report.note.map(|note| note + "\n"));
+    if !with_events || report.events.is_empty() {
+        return text;
+    }
+    let (listed, total) = (report.events.len(), report.total);
+    let mut table = Table::new(["FAULT", "QUEUE", "MESSAGE", "WHAT HAPPENED"]);
+    for event in report.events {
+        let message = event.message.unwrap_or_else(|| "-".to_owned());
+        table.whole_row([event.fault.name().to_owned(), event.queue, message, event.detail]);
+    }
+    format!("{text}\n{table}\nthe latest {listed} of {total} fault(s)\n")
+}

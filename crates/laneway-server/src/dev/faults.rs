@@ -1,0 +1,213 @@
+//! Which faults are on, and which of them a request gets. A decision depends only on the seed and on the
+//! requests before it on the same queue.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fmt;
+
+use laneway_node::dev::{Decision, Fault, RequestKind};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const ALL: [Fault; 7] = [
+    Fault::Repeat,
+    Fault::LostResponse,
+    Fault::Slow,
+    Fault::Overload,
+    Fault::Reorder,
+    Fault::Kill,
+    Fault::Freeze,
+];
+const OUTAGES: [Fault; 2] = [Fault::Kill, Fault::Freeze];
+
+const SHARE_DEFAULT: f64 = 0.1;
+
+/// One slow response in twenty waits this long, which is beyond the default timeout of our libraries.
+const LONG_DELAY_MS: u32 = 12_000;
+const SHORT_DELAY_MS_MAX: u32 = 1_000;
+
+/// Beyond these numbers, the counts start over and a message may be repeated a second time.
+const POSITIONS_MAX: usize = 10_000;
+const ACKED_MAX: usize = 1_000_000;
+
+/// The share of each fault that is on.
+#[derive(Debug, Default)]
+pub(super) struct Faults {
+    shares: BTreeMap<Fault, f64>,
+    /// Says what `all` left out.
+    pub(super) note: Option<String>,
+}
+
+impl Faults {
+    /// Reads a list such as `repeat=1,slow`. A later entry overrides an earlier one.
+    pub(super) fn parse(text: &str, nodes: usize) -> Result<Self, String> {
+        let mut faults = Self::default();
+        for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+            let (name, share) = match entry.split_once('=') {
+                Some((name, share)) => (name.trim(), parse_share(name.trim(), share.trim())?),
+                None => (entry, SHARE_DEFAULT),
+            };
+            let is_possible = |fault: &Fault| nodes >= 3 || !OUTAGES.contains(fault);
+            let word = name.to_ascii_lowercase().replace('_', "-");
+            match (word.as_str(), ALL.into_iter().find(|fault| fault.name() == word)) {
+                ("none" | "off", _) => faults = Self::default(),
+                ("all", _) => {
+                    faults
+                        .shares
+                        .extend(ALL.into_iter().filter(is_possible).map(|fault| (fault, share)));
+                    let note = "kill and freeze are left out, because they need --nodes 3 or more";
+                    faults.note = (nodes < 3).then(|| note.to_owned());
+                }
+                (_, Some(fault)) if is_possible(&fault) || share == 0.0 => {
+                    faults.shares.insert(fault, share);
+                }
+                (_, Some(_)) => return Err(format!("the fault {word} needs laneway dev --nodes 3 or more")),
+                (_, None) => {
+                    let names = ALL.map(Fault::name).join(", ");
+                    return Err(format!(
+                        "unknown fault {name:?}: choose all, none, or some of {names}"
+                    ));
+                }
+            }
+        }
+        faults.shares.retain(|_, share| *share > 0.0);
+        Ok(faults)
+    }
+}
+
+fn parse_share(name: &str, text: &str) -> Result<f64, String> {
+    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+    share.ok_or_else(|| format!("the share of {name:?} must be a number from 0 to 1, not {text:?}"))
+}
+
+impl fmt::Display for Faults {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let entries = self
+            .shares
+            .iter()
+            .map(|(fault, share)| format!("{}={share}", fault.name()));
+        f.write_str(&entries.collect::<Vec<_>>().join(","))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Dice {
+    pub(super) faults: Faults,
+    pub(super) seed: u32,
+    /// For each queue, how many requests of each kind it has had. `None` counts its acknowledged messages.
+    positions: BTreeMap<(String, Option<RequestKind>), u64>,
+    /// The keys of the messages that have had their first ack.
+    acked: HashSet<u64>,
+}
+
+impl Dice {
+    pub(super) fn new(faults: Faults, seed: u32) -> Self {
+        Self {
+            faults,
+            seed,
+            ..Self::default()
+        }
+    }
+
+    /// Also returns `kill` or `freeze`, with a random number that chooses the nodes.
+    pub(super) fn decide(
+        &mut self,
+        queue: &str,
+        kind: RequestKind,
+        acks: &[u64],
+    ) -> (Decision, Option<(Fault, u32)>) {
+        let position = self.next_position(queue, Some(kind));
+        let roll = |fault| self.roll(fault, kind, position);
+        let outage = OUTAGES.into_iter().find_map(|fault| Some((fault, roll(fault)?)));
+        let mut decision = Decision {
+            overload: roll(Fault::Overload).map(|number| if number.is_multiple_of(2) { 429 } else { 503 }),
+            ..Decision::default()
+        };
+        if decision.overload.is_some() {
+            return (decision, outage);
+        }
+        let is_receive = kind == RequestKind::Receive;
+        let writes = kind != RequestKind::Read && !(is_receive && acks.is_empty());
+        decision.loses_response = writes && roll(Fault::LostResponse).is_some();
+        decision.reorders = is_receive && roll(Fault::Reorder).is_some();
+        decision.delay_ms = roll(Fault::Slow).map(|number| match number % 20 {
+            // A receive that timed out would cost its messages an attempt.
+            0 if !is_receive => LONG_DELAY_MS,
+            _ => 1 + number / 20 % SHORT_DELAY_MS_MAX,
+        });
+        if self.acked.len() >= ACKED_MAX {
+            self.acked.clear();
+        }
+        for (index, key) in acks.iter().enumerate() {
+            if self.acked.insert(*key) {
+                let position = self.next_position(queue, None);
+                decision.repeats.extend(
+                    self.roll(Fault::Repeat, RequestKind::Ack, position)
+                        .map(|_| index),
+                );
+            }
+        }
+        (decision, outage)
+    }
+
+    fn next_position(&mut self, queue: &str, kind: Option<RequestKind>) -> u64 {
+        if self.positions.len() >= POSITIONS_MAX {
+            self.positions.clear();
+        }
+        let position = self.positions.entry((queue.to_owned(), kind)).or_default();
+        *position += 1;
+        *position
+    }
+
+    /// A random number if the fault happens. The queue's name plays no part, because tests often make one up.
+    fn roll(&self, fault: Fault, kind: RequestKind, position: u64) -> Option<u32> {
+        let subject = format!("{} {kind:?} {position}", fault.name());
+        let hash = xxh3_64_with_seed(subject.as_bytes(), self.seed.into());
+        let [high, low] = [hash >> 32, hash & 0xffff_ffff].map(|half| u32::try_from(half).unwrap_or(0));
+        (f64::from(high) < self.faults.shares.get(&fault)? * 2_f64.powi(32)).then_some(low)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_take_ordinary_variants_and_no_wrong_share() {
+        let parse = |text| Faults::parse(text, 1).map(|faults| faults.to_string());
+        assert_eq!(
+            parse(" Lost_Response = .5, SLOW,").unwrap(),
+            "lost-response=0.5,slow=0.1"
+        );
+        assert_eq!(
+            parse("all=1,slow=0,reorder=0,kill=0").unwrap(),
+            "repeat=1,lost-response=1,overload=1"
+        );
+        assert_eq!(parse("none").unwrap(), "");
+        for wrong in ["slow=-0.1", "slow=NaN", "slow=", "slow=10%"] {
+            assert!(parse(wrong).unwrap_err().contains("from 0 to 1"), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn shares_hold_and_other_requests_change_nothing() {
+        let sends = |with_others: bool| {
+            let mut dice = Dice::new(Faults::parse("overload=0.25,slow", 1).unwrap(), 7);
+            let send = |_| {
+                if with_others {
+                    dice.decide("q", RequestKind::Receive, &[]);
+                    dice.decide("other", RequestKind::Send, &[]);
+                }
+                dice.decide("q", RequestKind::Send, &[]).0
+            };
+            (0..4_000).map(send).collect::<Vec<_>>()
+        };
+        let alone = sends(false);
+        assert_eq!(alone, sends(true));
+        let refused = alone.iter().filter(|decision| decision.overload.is_some());
+        assert!((900..1_100).contains(&refused.count()));
+        assert!(
+            alone
+                .iter()
+                .any(|decision| decision.delay_ms == Some(LONG_DELAY_MS))
+        );
+    }
+}
