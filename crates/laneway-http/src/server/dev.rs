@@ -50,6 +50,7 @@ static ROUTES: LazyLock<[Route; 3]> = LazyLock::new(|| {
         operation,
         permission: Permission::Cluster,
         label: "cluster",
+        may_be_partial: false,
         handler: |gateway, request| Box::pin(control(gateway, request)),
     })
 });
@@ -63,14 +64,13 @@ pub(super) fn respond(gateway: Gateway, request: Request) -> impl Future<Output 
     }
 }
 
-async fn respond_in_dev(gateway: Gateway, mut request: Request) -> Response {
+async fn respond_in_dev(gateway: Gateway, request: Request) -> Response {
     let is_requested = |Route { operation, .. }: &&Route| {
         operation.path == request.uri().path()
             && operation.method.eq_ignore_ascii_case(request.method().as_str())
     };
     if let Some(route) = ROUTES.iter().find(is_requested) {
-        request.extensions_mut().insert(gateway);
-        return Box::pin(dispatch::routed(route, request)).await;
+        return Box::pin(dispatch::respond_by(&gateway, route, request)).await;
     }
     if gateway.node.dev().is_some_and(|link| link.has_faults()) && may_get_faults(&gateway, &request) {
         return Box::pin(inject(gateway, request)).await;

@@ -57,6 +57,12 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
     response
 }
 
+/// Serves a route that is not in the tables.
+pub(super) async fn respond_by(gateway: &Gateway, route: &'static Route, request: Request) -> Response {
+    let started = Instant::now();
+    record(gateway, route.label, started, run(gateway, route, request).await)
+}
+
 enum Target {
     Route(&'static Route),
     /// A page or file of the console.
