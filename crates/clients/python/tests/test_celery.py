@@ -18,7 +18,6 @@ from celery_rig import Site
 from conftest import WAIT, forward, wait_until
 
 from laneway import InvalidRequestError
-from laneway.celery._session import Address
 
 
 @pytest.fixture(scope="module")
@@ -161,6 +160,31 @@ def test_any_process_can_wait_for_a_result_without_polling(site, proxy):
         assert pickle.loads(pickle.dumps(sent)).get(0) == "done"
 
 
+def test_a_result_arrives_although_its_notice_is_lost(proxy, tmp_path):
+    with Site(proxy.url, tmp_path) as site:
+        backend = site.app.backend
+
+        def finish():
+            wait_until(lambda: site.keys("celery-task-meta-task"))
+            backend.mark_as_done("task", "done")
+
+        proxy.fail_once("/receive")
+        threading.Thread(target=finish).start()
+        # This is less than the time after which a waiter reads again in any case.
+        assert site.app.AsyncResult("task").get(WAIT - 5) == "done"
+
+
+def test_only_the_first_response_without_a_length_costs_a_second_request(proxy, tmp_path, monkeypatch):
+    with Site(proxy.url, tmp_path) as site:
+        site.task("echo").delay("creates the queue")
+        monkeypatch.setattr(proxy.RequestHandlerClass, "send_header", lambda *_: None)
+        before = len(proxy.requests)
+        for number in range(3):
+            site.task("echo").delay(number)
+        assert len(proxy.requests) - before == 4
+        assert site.counts()["visible"] == 4
+
+
 def test_results_expire_and_a_success_stays(url, tmp_path):
     with Site(url, tmp_path, result_expires=3) as site:
         backend = site.app.backend
@@ -217,9 +241,12 @@ def test_urls(monkeypatch):
     assert settings("laneway://").urls == ["http://c:1", "http://d:2"]
     with pytest.raises(ImproperlyConfigured, match="https://"):
         settings("laneways://")
-    for wrong in ("laneway://a:1,b:2", "laneway://a;b", "laneway://a:port", "laneway://a?token=secret"):
-        with pytest.raises(ImproperlyConfigured, match="semicolons"):
-            Address.parse(wrong.split(";"), {})
+    commas = ("laneway://a:1,b:2", "laneway://a,b", "laneway://:secret@a:1/shop,laneway://b:2/shop")
+    for wrong in (*commas, "laneway://a;b", "laneway://:secret/@a", "laneway://a?token=secret"):
+        for use in (settings, lambda url: make_app(url).backend):
+            with pytest.raises(ImproperlyConfigured, match="semicolons, not commas") as raised:
+                use(wrong)
+            assert "secret" not in str(raised.value)
 
 
 @pytest.mark.parametrize(("status", "remedy"), [(401, "LANEWAY_TOKEN"), (404, "HTTP port")])

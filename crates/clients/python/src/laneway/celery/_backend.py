@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-import queue as queues
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from time import monotonic
 from typing import Any
@@ -19,10 +18,10 @@ from kombu.exceptions import EncodeError
 from kombu.utils.encoding import bytes_to_str, ensure_bytes
 from kombu.utils.url import maybe_sanitize_url
 
-from .._errors import LanewayError, UnavailableError
+from .._errors import UnavailableError
 from ._channel import WATCHER, next_watcher, sending_once
 from ._chords import Chord, Parts
-from ._results import Results, inline
+from ._results import Results, is_ready
 from ._session import Address, Session
 from ._watcher import Watcher
 
@@ -34,8 +33,6 @@ Meta = dict[str, Any]
 _PAYLOAD_BYTES_MAX = (16 << 20) + (64 << 10)
 # How often `on_interval` is called, as with Redis.
 _INTERVAL = 1.0
-# However short the timeout, a result that is ready gets this long to be read.
-_FIRST_READ_SECONDS = 2.0
 
 
 class Backend(KeyValueStoreBackend):  # type: ignore[misc]
@@ -81,7 +78,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def delete(self, key: bytes) -> None:
         self.session.part(Watcher).forget(self._key(key))
-        self.session.run(self.session.part(Results).delete(self._key(key)))
+        self.session.part(Results).delete(self._key(key))
 
     def _store_result(
         self, task_id: str, result: Any, state: str, traceback: Any = None, request: Any = None, **_: object
@@ -119,45 +116,35 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             yield from super().get_many(task_ids, timeout, on_message=on_message, **options)
             return
         ids = {self._key(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
-        numbers, started = dict.fromkeys(ids, 0), monotonic()
-        deadline = started + (math.inf if timeout is None else timeout)
-        end, tick = max(deadline, started + _FIRST_READ_SECONDS), started + _INTERVAL
-        with self.session.part(Watcher).watching(ids, self.expires) as inbox:
-            while numbers:
+        # The number of the newest record of each task that is not ready.
+        numbers, tick = dict.fromkeys(ids, 0), monotonic() + _INTERVAL
+        deadline, results = (
+            monotonic() + (math.inf if timeout is None else timeout),
+            self.session.part(Results),
+        )
+        with contextlib.closing(
+            self.session.part(Watcher).follow(numbers, deadline, self.expires)
+        ) as entries:
+            for entry in entries:
                 if on_interval and monotonic() >= tick:
                     # Celery reads the state of every parent here, which for a large chord takes long.
                     called = monotonic()
                     on_interval()
                     tick = monotonic() + max(_INTERVAL, 10 * (monotonic() - called))
-                try:
-                    entry = inbox.get(timeout=max(0, min(end - monotonic(), _INTERVAL)))
-                except queues.Empty:
-                    if monotonic() >= end:
-                        raise exceptions.TimeoutError("The operation timed out.") from None
-                    continue
-                if isinstance(entry, LanewayError):
-                    raise entry
-                if entry is None:
-                    end = deadline
-                    continue
-                key, record = entry
+                key, record = entry or ("", {})
                 if record.get("number", 0) <= numbers.get(key, math.inf):
                     continue
                 numbers[key] = record["number"]
-                is_ready = record["state"] in states.READY_STATES
-                if (is_ready or on_message) and (meta := self._meta(record)):
+                if (is_ready(record) or on_message) and (payload := results.payload(record)):
+                    meta = self.decode_result(payload)
                     if on_message:
                         on_message(meta)
                     if on_interval and record["state"] in states.PROPAGATE_STATES:
                         # As with Redis, the error of a chord's member is raised instead of `ChordError`.
                         on_interval()
-                    if is_ready:
+                    if is_ready(record):
                         del numbers[key]
                         yield ids[key], meta
-
-    def _meta(self, record: dict[str, Any]) -> Meta | None:
-        payload = inline(record) or self.session.run(self.session.part(Results).unpack(record))
-        return self.decode_result(payload) if payload else None
 
     def _chord(self, group_id: str) -> Chord:
         return Chord(self.session, str(group_id), self.chord_expires)

@@ -365,7 +365,7 @@ def _count_restart(task: Any, op: str, **fields: object) -> None:
     if message_id := (task.request.properties or {}).get(_REDELIVERED):
         with task.app.connection_for_read() as connection:
             session = connection.transport.session
-        session.run(session.operate([operation(op, restarts_key(session, message_id), **fields)]))
+        session.operate([operation(op, restarts_key(session, message_id), **fields)])
 
 
 @signals.task_prerun.connect  # type: ignore[misc]

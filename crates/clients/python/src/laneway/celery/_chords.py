@@ -40,7 +40,7 @@ class Chord:
         conditions = {"required": True, **lasting(self._seconds)}
         count = operation("incr", self._counter, delta=delta, max=(_COMPLETE + _FINISHED) // 2, **conditions)
         write = operation("put", self._prefix + name, value=value, expect=version, **conditions)
-        return self._session.post(*commit_request([count, write], ()))
+        return self._session.post(*commit_request([count, write]))
 
     def set_size(self, size: int) -> None:
         response = self._commit("size", size, _COMPLETE - size)
@@ -60,32 +60,31 @@ class Chord:
         # A frozen signature can be in a header twice, with one id.
         response = self._commit(f"member/{task_id}/{index}", record, 1)
         if "reason" in response and response["value"] != record:
-            self._session.run(self._results.discard([record]))
+            self._results.discard([record])
         if "reason" not in response and response["results"][0]["value"] != _COMPLETE:
             return None
-        return self._session.run(self._read())
+        return self._read()
 
     def finish(self) -> None:
-        self._session.run(self._finish())
+        self._session.operate([operation("put", self._counter, value=_FINISHED, **lasting(DAY))])
+        records = self._records()
+        self._results.discard([record for record in records.values() if isinstance(record, dict)])
+        self._session.operate([operation("delete", self._prefix + name) for name in records])
 
-    async def _is_complete(self) -> bool:
-        counter = await self._session.kv.get(self._counter)
-        return counter is not None and counter.value == _COMPLETE
+    def _records(self) -> dict[str, Any]:
+        entries = self._session.run(self._session.kv.list(self._prefix, limit=sys.maxsize))
+        return {entry.key.removeprefix(self._prefix): entry.value for entry in entries}
 
-    async def _read(self) -> Parts | None:
-        if not await self._is_complete():
+    def _is_complete(self) -> bool:
+        return bool(self._session.operate([operation("get", self._counter)])[0].get("value") == _COMPLETE)
+
+    def _read(self) -> Parts | None:
+        if not self._is_complete():
             return None
-        entries = await self._session.kv.list(self._prefix, limit=sys.maxsize)
-        records = {entry.key.removeprefix(self._prefix): entry.value for entry in entries}
+        records = self._records()
         members = [record for name, record in records.items() if name.startswith("member/")]
         members.sort(key=lambda record: math.inf if record["index"] is None else record["index"])
-        payloads = [await self._results.unpack(record) or b"" for record in members]
-        header = await self._results.unpack(records.get("header", {}))
+        payloads = [self._results.payload(record) or b"" for record in members]
+        header = self._results.payload(records.get("header", {}))
         # Another worker may have finished the chord, and deleted parts during this read.
-        return Parts(header, payloads) if await self._is_complete() else None
-
-    async def _finish(self) -> None:
-        await self._session.operate([operation("put", self._counter, value=_FINISHED, **lasting(DAY))])
-        entries = await self._session.kv.list(self._prefix, limit=sys.maxsize)
-        await self._results.discard([entry.value for entry in entries if isinstance(entry.value, dict)])
-        await self._session.operate([operation("delete", entry.key) for entry in entries])
+        return Parts(header, payloads) if self._is_complete() else None

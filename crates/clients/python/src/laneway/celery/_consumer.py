@@ -21,6 +21,8 @@ _log = logging.getLogger("laneway")
 _BATCH_MAX = MessageSource.batch_max
 # How long an ack that nobody waits for is kept, so that it can travel with others or with a receive.
 _ACK_DELAY = 0.01
+# The next receive waits this long, so that it takes the GIL only after Celery has started the last tasks.
+_RECEIVE_PAUSE = 0.002
 # A receive that is abandoned while its response is under way hides those messages for a whole lease.
 _CLOSE_GRACE = 0.2
 
@@ -154,6 +156,7 @@ class Consumer:
                 if is_gone:
                     await self._exchanges.declare(self.queue)
                 has_backlog, failures, is_gone = await self._receive(has_backlog), 0, False
+                await asyncio.sleep(_RECEIVE_PAUSE)
             except AuthError as error:
                 self._deliver(self, error)
                 return
@@ -211,7 +214,7 @@ class Consumer:
                     _log.error("moving a task to the dead-letter queue: %s", reason)
                     self.settle(message, "dead-letter", reason)
                     # A replay keeps the id, and starts afresh.
-                    await self.session.operate([operation("delete", key)])
+                    await self.session.apply([operation("delete", key)])
 
     def _take(self, verb: Verb) -> list[Settlement]:
         batch = [each for each in self._unsent if each.verb == verb][:_BATCH_MAX]

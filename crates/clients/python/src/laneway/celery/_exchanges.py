@@ -24,7 +24,7 @@ from .._errors import LanewayError, NotFoundError, TransactionError, of_detail
 from .._kv import Entry
 from .._producer import Buffer, MessageProducer
 from .._transport import escape, new_id
-from ._session import DAY, Operation, Session, lasting, operation
+from ._session import DAY, Operation, Session, commit_request, lasting, operation
 
 _log = logging.getLogger("laneway")
 
@@ -103,14 +103,14 @@ class Exchanges:
 
     async def write_bindings(self, queue: Queue) -> None:
         expiry = lasting(queue.expires_after and max(queue.expires_after, BINDING_SECONDS))
-        await self._session.operate(
+        await self._session.apply(
             [operation("put", key, value=binding, **expiry) for key, binding in queue.bindings.items()]
         )
 
     async def unbind(self, queue: Queue, keys: Sequence[str]) -> None:
         for key in keys:
             queue.bindings.pop(key, None)
-        await self._session.operate([operation("delete", key) for key in keys])
+        await self._session.apply([operation("delete", key) for key in keys])
 
     def send(self, queue: str, item: Item) -> None:
         """Blocks until a queue has the message. It is a faster `publish` without an exchange."""
@@ -170,7 +170,7 @@ class Exchanges:
     async def _send_bound(self, binding: Entry, items: list[Item], once: str | None) -> None:
         if not await self._send(binding.value["queue"], items, once):
             # A consumer that has created the queue again has also given the binding a new version.
-            await self._session.operate([operation("delete", binding.key, expect=binding.version)])
+            await self._session.apply([operation("delete", binding.key, expect=binding.version)])
 
     async def _send(self, name: str, items: list[Item], once: str | None) -> bool:
         """Returns false if the queue is gone, and is not one of this process's."""
@@ -188,7 +188,7 @@ class Exchanges:
             key = self._session.key(f"sent/{once}/{name}")
             guard = operation("putIfAbsent", key, value=True, required=True, **lasting(DAY))
             sends: list[Operation] = [{"queue": name, "message": item} for item in items]
-            response = await self._session.commit([guard], sends)
+            response = await self._session.transport.call("POST", *commit_request([guard], sends))
             if (reason := response.get("reason")) not in (None, "kv_precondition"):
                 kind = NotFoundError if reason == "queue_not_found" else TransactionError
                 raise kind(response["error"], reason)

@@ -15,7 +15,8 @@ from typing import Any
 import msgspec
 from celery import states
 
-from .._errors import TransactionError
+from .._errors import LanewayError, TransactionError
+from .._kv import Entry
 from .._transport import escape, new_id
 from ._session import DAY, Session, commit_request, lasting, operation
 
@@ -31,11 +32,13 @@ _SMALL_CHARS_MAX = 4096
 
 
 class Results:
+    """Its methods block, unless they are coroutines."""
+
     def __init__(self, session: Session) -> None:
         self._session = session
 
     def pack(self, payload: bytes, seconds: float | None) -> Record:
-        """Blocks while it stores the chunks of a large payload."""
+        """Also stores the chunks of a large payload."""
         if len(payload) <= _CHUNK_BYTES:
             return _inline_record(payload)
         record = {"chunks": new_id(), "count": -(-len(payload) // _CHUNK_BYTES)}
@@ -46,48 +49,48 @@ class Results:
             for key, at in zip(self._chunks(record), range(0, len(payload), _CHUNK_BYTES), strict=True)
         ]
         for start in range(0, len(writes), _CHUNKS_PER_CALL):
-            self._session.run(self._session.operate(writes[start : start + _CHUNKS_PER_CALL]))
+            self._session.operate(writes[start : start + _CHUNKS_PER_CALL])
         return record
 
-    async def unpack(self, record: Record) -> bytes | None:
+    def payload(self, record: Record) -> bytes | None:
         """`None` if the record has no payload, or has been replaced or deleted since it was read."""
-        keys = self._chunks(record)
-        if not keys:
-            return inline(record)
-        chunks = await self._session.kv.get_many(keys)
+        if "text" in record:
+            return str(record["text"]).encode()
+        if not (keys := self._chunks(record)):
+            return b64decode(record["base64"]) if "base64" in record else None
+        chunks = self._session.run(self.read(keys))
         return b"".join(b64decode(chunks[key].value) for key in keys) if len(chunks) == len(keys) else None
 
-    async def discard(self, records: Collection[Record]) -> None:
-        keys = [key for record in records for key in self._chunks(record)]
-        await self._session.operate([operation("delete", key) for key in keys])
+    def discard(self, records: Collection[Record]) -> None:
+        """Deletes their chunks."""
+        self._session.operate([operation("delete", key) for each in records for key in self._chunks(each)])
 
     def _chunks(self, record: Record) -> list[str]:
         return [self._session.key(f"chunk/{record['chunks']}/{at}") for at in range(record.get("count", 0))]
 
-    async def read(self, keys: Sequence[str]) -> dict[str, tuple[Record, int]]:
-        """Those that exist, each with its version."""
-        found: dict[str, tuple[Record, int]] = {}
+    async def read(self, keys: Sequence[str]) -> dict[str, Entry]:
+        """Those that exist."""
+        found: dict[str, Entry] = {}
         for start in range(0, len(keys), _KEYS_PER_READ):
-            entries = await self._session.kv.get_many(keys[start : start + _KEYS_PER_READ])
-            found |= {key: (entry.value, entry.version) for key, entry in entries.items()}
+            found |= await self._session.kv.get_many(keys[start : start + _KEYS_PER_READ])
         return found
 
+    def get_record(self, key: str) -> Record:
+        return self._session.post(*commit_request([operation("get", key)]))["results"][0].get("value") or {}
+
     def get(self, key: str) -> bytes | None:
-        """Blocks. It reads again if a later state replaces the chunks meanwhile."""
+        """Reads again if a later state replaces the chunks meanwhile."""
         replaced = None
-        while True:
-            response = self._session.post(*commit_request([operation("get", key)], ()))
-            record = response["results"][0].get("value") or {}
-            if "chunks" not in record or record == replaced:
-                return inline(record)
-            if payload := self._session.run(self.unpack(record)):
+        while (record := self.get_record(key)) != replaced:
+            if (payload := self.payload(record)) or "chunks" not in record:
                 return payload
             replaced = record
+        return None
 
     def put(
         self, key: str, payload: bytes, seconds: float | None, state: str = "", sender: str | None = None
     ) -> None:
-        """Blocks. A success is never replaced, so a repeated task cannot change what may have been read.
+        """A success is never replaced, so a repeated task cannot change what may have been read.
 
         The queue `sender` gets one attempt at a notice. If none arrives, its process becomes a watcher.
         """
@@ -111,31 +114,32 @@ class Results:
                 raise TransactionError(response["error"], reason)
             else:
                 if sender and sender not in watchers and state in states.READY_STATES:
-                    body = msgspec.json.encode({"messages": [notice]})
-                    self._session.shortcut.post(f"/v1/queues/{escape(sender)}/messages", body, {})
+                    with contextlib.suppress(LanewayError):
+                        self._session.attempt(f"/v1/queues/{escape(sender)}/messages", {"messages": [notice]})
                 new, old = old, new
                 break
         # `new` is now the record that is not stored. After a lost response, both are this call's.
         if new.get("chunks") not in (None, old.get("chunks")):
-            self._session.run(self.discard([new]))
+            self.discard([new])
 
-    async def delete(self, key: str) -> None:
-        old, _ = await self._session.operate([operation("get", key), operation("delete", key)])
-        await self.discard([old.get("value") or {}])
+    def delete(self, key: str) -> None:
+        old, _ = self._session.operate([operation("get", key), operation("delete", key)])
+        self.discard([old.get("value") or {}])
 
     async def watch(self, keys: Sequence[str], watcher: str, seconds: float | None) -> dict[str, Record]:
         """Adds the watcher to each record that is not final, and returns all records."""
-        found, records = await self.read(keys), {}
+        found = {key: (entry.value, entry.version) for key, entry in (await self.read(keys)).items()}
+        records = {}
         while keys:
             writes = []
             for key in keys:
                 record, version = found.get(key, ({}, 0))
                 records[key], watchers = record, record.get("watchers", [])
-                if record.get("state") not in states.READY_STATES and watcher not in watchers:
+                if not is_ready(record) and watcher not in watchers:
                     value = {**record, "watchers": [watcher, *watchers][:_WATCHERS_MAX]}
                     expiry = lasting(seconds if record.get("state") else DAY)
                     writes.append(operation("put", key, value=value, expect=version, **expiry))
-            failed = [result for result in await self._session.operate(writes) if not result["applied"]]
+            failed = [result for result in await self._session.apply(writes) if not result["applied"]]
             found = {each["key"]: (each.get("value") or {}, each.get("version") or 0) for each in failed}
             keys = list(found)
         return records
@@ -154,8 +158,5 @@ def is_small(record: Record) -> bool:
     return len(record.get("text") or record.get("base64") or "") <= _SMALL_CHARS_MAX
 
 
-def inline(record: Record) -> bytes | None:
-    """The payload, if it is in the record itself."""
-    if "text" in record:
-        return str(record["text"]).encode()
-    return b64decode(record["base64"]) if "base64" in record else None
+def is_ready(record: Record) -> bool:
+    return record.get("state") in states.READY_STATES

@@ -20,14 +20,15 @@ from xxhash import xxh3_64_hexdigest
 from .._errors import AuthError, InvalidRequestError, LanewayError, UnavailableError
 from .._kv import AsyncKv
 from .._threads import LoopThread
-from .._transport import Settings, Transport, new_id
-from ._shortcut import Shortcut
+from .._transport import Settings, new_id
+from ._shortcut import ShortcutTransport
 
 T = TypeVar("T")
 Operation = dict[str, Any]
 
 DAY = 86_400
 NAMESPACE = "celery"
+SCHEMES = ("laneway", "laneways")
 # The seconds of a long poll. A node that hangs holds up a consumer for this long, plus the timeout.
 WAIT = 10
 # The shortest life of an unused temporary queue. Celery asks for 10 s, which a failover could use up.
@@ -37,7 +38,10 @@ _PORT_DEFAULT = 6632
 _OPERATIONS_MAX = 256
 # A queue's name may have 80 characters, and its dead-letter queue needs a suffix.
 _NAME_MAX = 75
-_URL_FORM = "laneway://[:TOKEN@]HOST[:PORT][/PREFIX], with semicolons between nodes"
+_URL_REMEDY = (
+    "write Laneway's URL as laneway://[:TOKEN@]HOST[:PORT][/PREFIX], and separate the URLs of several nodes "
+    "with semicolons, not commas: laneway://a:6632;laneway://b:6632"
+)
 
 
 @dataclass(frozen=True)
@@ -64,10 +68,9 @@ class Address:
             # The error is not shown, because it may quote the token.
             parts = []
         if not parts or any(
-            part.scheme not in ("laneway", "laneways") or part.query or part.fragment or "," in part.netloc
-            for part in parts
+            part.scheme not in SCHEMES or re.search("[,?#]", part.geturl()) for part in parts
         ):
-            raise ImproperlyConfigured(f"write Laneway's URL as {_URL_FORM}")
+            raise ImproperlyConfigured(_URL_REMEDY)
         needs_tls = bool(tls) or any(part.scheme == "laneways" for part in parts)
         scheme = "https://" if needs_tls else ""
         hosts = [part.netloc.rpartition("@")[2] for part in parts]
@@ -107,14 +110,14 @@ class Session:
     """Its coroutines run on its own thread, so leases are renewed whatever the worker's threads do."""
 
     def __init__(self, address: Address) -> None:
-        self.transport = Transport(address.settings())
+        self.transport = ShortcutTransport(address.settings())
         self.pid, self.id = os.getpid(), new_id()[:12]
         self.kv = AsyncKv(self.transport, NAMESPACE)
         # Awaited when the process exits.
         self.closers: list[Callable[[], Awaitable[None]]] = []
         self._address, self._parts = address, dict[object, Any]()
         self._queues_to_delete: set[str] = set()
-        self._thread, self.shortcut = LoopThread(), Shortcut(self.transport)
+        self._thread = LoopThread()
         self.run = self._thread.run
         atexit.register(self.close)
 
@@ -197,28 +200,36 @@ class Session:
             if error.code != "queue_exists":
                 raise
 
-    async def operate(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
+    async def apply(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
         """Applies KV operations that are safe to repeat, in as many calls as they need."""
         results = []
         for start in range(0, len(operations), _OPERATIONS_MAX):
-            results += (await self.commit(operations[start : start + _OPERATIONS_MAX]))["results"]
+            request = commit_request(operations[start : start + _OPERATIONS_MAX])
+            results += (await self.transport.call("POST", *request))["results"]
         return results
 
-    async def commit(self, operations: Sequence[Operation], sends: Sequence[Operation] = ()) -> Any:
-        """Applies all or nothing. If nothing, the response has a `reason`. It must be safe to repeat."""
-        return await self.transport.call("POST", *commit_request(operations, sends))
+    def operate(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
+        """A blocking `apply`."""
+        return self.run(self.apply(operations)) if operations else []
 
     def post(self, path: str, body: object, headers: Mapping[str, str] | None = None) -> Any:
         """Blocks for a request that is safe to repeat."""
-        response = self.shortcut.post(path, msgspec.json.encode(body), headers or {})
-        return response or self.run(self.transport.call("POST", path, body, headers=headers))
+        with contextlib.suppress(UnavailableError):
+            if response := self.transport.post_here(path, msgspec.json.encode(body), headers or {}):
+                return response
+        return self.run(self.transport.call("POST", path, body, headers=headers))
+
+    def attempt(self, path: str, body: object, wait: float = 0) -> Any:
+        """Blocks for a POST that is not repeated, and whose response may take `wait` seconds longer."""
+        content, seconds = msgspec.json.encode(body), self.transport.settings.attempt_timeout + wait
+        response = self.transport.post_here(path, content, {}, wait)
+        return response or self.run(self.transport.request("POST", path, content, seconds=seconds))
 
     def close(self) -> None:
         if self.is_usable:
             del _sessions[self.pid, self._address]
             self.run(self._close())
             self._thread.close()
-            self.shortcut.close()
 
     async def _close(self) -> None:
         async def finish() -> None:
@@ -238,7 +249,8 @@ def operation(op: str, key: str, **fields: object) -> Operation:
     return {"op": op, "ns": NAMESPACE, "key": key, **fields}
 
 
-def commit_request(operations: Sequence[Operation], sends: Sequence[Operation]) -> tuple[str, object]:
+def commit_request(operations: Sequence[Operation], sends: Sequence[Operation] = ()) -> tuple[str, object]:
+    """A path and a body that apply all or nothing. If nothing, the response has a `reason`."""
     if not sends:
         return "/api/v1/kv", {"operations": operations}
     messages = [{"type": "sendMessage", **send} for send in sends]
