@@ -115,7 +115,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", help="the laneway binary; use a release build")
     parser.add_argument("--rounds", type=int, default=4, help="runs of each broker (default: 4)")
-    parser.add_argument("--seconds", type=float, default=5, help="of batches in a run; single tasks get half (default: 5)")
+    parser.add_argument("--seconds", type=float, default=4, help="of batches in a run; single tasks get half (default: 4)")
     parser.add_argument("--concurrency", type=int, default=2, help="the worker's processes (default: 2)")
     parser.add_argument("--folder", type=Path, default=HERE.parents[2] / "target", help="for the data; it must be on a disk")
     options = parser.parse_args()

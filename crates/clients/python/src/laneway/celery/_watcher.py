@@ -10,6 +10,7 @@ import queue as queues
 import threading
 from collections import OrderedDict
 from collections.abc import Collection, Generator
+from concurrent.futures import CancelledError
 from time import monotonic
 from typing import Any
 
@@ -151,8 +152,8 @@ class Watcher:
         path = f"/v1/queues/{self._queue}/receive"
         request = {"maxMessages": 100, "visibilityTimeout": _NOTICE_SECONDS, "waitTime": WAIT}
         try:
-            # The waiters then read again, which reports an error that lasts.
-            with contextlib.suppress(LanewayError):
+            # The waiters then read again, which reports an error that lasts. The process's exit cancels.
+            with contextlib.suppress(LanewayError, CancelledError):
                 while self._inboxes or monotonic() - self._waited < WAIT:
                     messages = self._session.attempt(path, request, WAIT)["messages"]
                     notices = [json.loads(each["body"]) for each in messages if each["receiveCount"] == 1]
