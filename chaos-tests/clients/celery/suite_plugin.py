@@ -2,7 +2,7 @@
 
 import pytest
 
-CHILD_LOG = "it looks for the log of a prefork child in the parent process"
+CHILD_LOG = "it looks for the log of a prefork child in the parent process, and fails with Redis too"
 NOT_RUN = {
     "test_trace_log_arguments::test_task_success": CHILD_LOG,
     "test_trace_log_arguments::test_task_failed": CHILD_LOG,
@@ -17,5 +17,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         for name, reason in NOT_RUN.items():
             if item.nodeid.endswith(f"::{name}"):
                 item.add_marker(pytest.mark.skip(reason=reason))
-    # It makes a worker in the tests' own process, where `get()` is refused from then on.
-    items.sort(key=lambda item: item.name == "test_django_fixup_direct_worker")
+        # It resets its flag after it has sent the task, and so fails if the worker is quicker.
+        if item.name == "test_replaced_task_nesting_level_0":
+            item.add_marker(pytest.mark.flaky(reruns=5))
+    # These make workers in the tests' own process, where `get()` is refused from then on.
+    items.sort(key=lambda item: item.name.startswith("test_django_fixup"))
