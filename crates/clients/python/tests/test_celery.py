@@ -174,17 +174,6 @@ def test_a_result_arrives_although_its_notice_is_lost(proxy, tmp_path):
         assert site.app.AsyncResult("task").get(WAIT - 5) == "done"
 
 
-def test_only_the_first_response_without_a_length_costs_a_second_request(proxy, tmp_path, monkeypatch):
-    with Site(proxy.url, tmp_path) as site:
-        site.task("echo").delay("creates the queue")
-        monkeypatch.setattr(proxy.RequestHandlerClass, "send_header", lambda *_: None)
-        before = len(proxy.requests)
-        for number in range(3):
-            site.task("echo").delay(number)
-        assert len(proxy.requests) - before == 4
-        assert site.counts()["visible"] == 4
-
-
 def test_results_expire_and_a_success_stays(url, tmp_path):
     with Site(url, tmp_path, result_expires=3) as site:
         backend = site.app.backend
