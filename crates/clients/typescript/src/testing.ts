@@ -12,10 +12,12 @@ import { request } from 'undici';
 
 import { Client, type ClientOptions } from './client.js';
 import { checkOptions, textOf } from './errors.js';
+import { type DevControls, devControls } from './testing/dev.js';
 import { redirect } from './testing/modes.js';
 
 export { type TestJob, type TestJobFields, testJob } from './job/testing.js';
 export { type Commit, recordTransactions, testMessage } from './recording.js';
+export type { DevControls, FaultEvent } from './testing/dev.js';
 export { type InlineOptions, type TestMode, inline, record, redirect } from './testing/modes.js';
 export type { SentMessage } from './testing/store.js';
 
@@ -30,6 +32,12 @@ export interface BrokerOptions {
   timeoutMs?: number;
   /** Until `stop`, every client of this process uses this broker, whatever its own address. */
   redirect?: boolean;
+  /** As for `laneway dev --faults`: `all`, or a list such as `repeat=1,slow=0.05`. */
+  faults?: string;
+  /** Decides which requests get a fault. The default is a random one. */
+  seed?: number;
+  /** Runs a cluster of this many processes. */
+  nodes?: number;
 }
 
 export interface Broker {
@@ -43,9 +51,28 @@ export interface TestBroker extends Broker {
   client(options?: Omit<ClientOptions, 'urls'>): Client;
 }
 
+export interface DevBroker extends TestBroker, DevControls {
+  /** The URLs of all its nodes. */
+  readonly urls: readonly string[];
+}
+
+/** Runs `test` with a broker of its own. If it throws under faults, the seed and the faults that happened are printed. */
+export async function withBroker<T>(options: BrokerOptions, test: (broker: DevBroker) => T | Promise<T>): Promise<T> {
+  const broker = await startBroker(options);
+  try {
+    return await test(broker);
+  } catch (error) {
+    const happened = await broker.faults().catch(() => []);
+    if (options.faults || happened.length > 0) process.stderr.write(`${await broker.report()}\n`);
+    throw error;
+  } finally {
+    await broker.stop();
+  }
+}
+
 /** Starts `laneway dev` on a free port with a temporary directory, and waits until it is ready. It ends with this process at the latest. */
-export async function startBroker(options: BrokerOptions = {}): Promise<TestBroker> {
-  checkOptions('startBroker', options, ['binary', 'timeoutMs', 'redirect']);
+export async function startBroker(options: BrokerOptions = {}): Promise<DevBroker> {
+  checkOptions('startBroker', options, ['binary', 'timeoutMs', 'redirect', 'faults', 'seed', 'nodes']);
   const { binary, timeoutMs = 60_000 } = options;
   const { program, ifMissing } = findBinary(binary);
   const folder = await mkdtemp(join(tmpdir(), 'laneway-'));
@@ -54,6 +81,9 @@ export async function startBroker(options: BrokerOptions = {}): Promise<TestBrok
   // The developer's own settings must not reach a throwaway broker.
   const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('LANEWAY_')));
   const flags = ['dev', '--listen', '127.0.0.1:0', '--log-format', 'json', '--data', join(folder, 'data')];
+  for (const name of ['faults', 'seed', 'nodes'] as const) {
+    if (options[name] !== undefined) flags.push(`--${name}=${options[name]}`);
+  }
   // In a process group of its own, a launcher can be killed together with the broker that it has started.
   const child = spawn(program, flags, { env, stdio: ['ignore', log.fd, log.fd], detached: true });
   const watchdog = child.pid === undefined ? undefined : startWatchdog(child.pid, folder);
@@ -90,15 +120,16 @@ export async function startBroker(options: BrokerOptions = {}): Promise<TestBrok
 
   const deadline = performance.now() + timeoutMs;
   while (ended === undefined && performance.now() < deadline) {
-    const url = listeningUrl(await readFile(logPath, 'utf8'));
-    if (url && (await isReady(url))) {
+    const urls = listeningUrls(await readFile(logPath, 'utf8'));
+    const [url] = urls;
+    if (url && urls.length >= (options.nodes ?? 1) && (await Promise.all(urls.map(isReady))).every(Boolean)) {
       if (options.redirect) endRedirect = redirect(url);
       const client: TestBroker['client'] = (clientOptions) => {
-        const created = new Client({ token: '', caFile: '', ...clientOptions, urls: url });
+        const created = new Client({ token: '', caFile: '', ...clientOptions, urls });
         clients.push(created);
         return created;
       };
-      return { url, client, stop };
+      return { url, urls, client, stop, ...devControls(urls) };
     }
     await sleep(25);
   }
@@ -155,10 +186,10 @@ function killGroup({ pid, exitCode, signalCode }: ChildProcess): void {
   }
 }
 
-function listeningUrl(log: string): string | undefined {
-  const line = log.split('\n').find((text) => text.includes('"message":"listening"'));
-  const address = /"address":"([\d.:]+)"/.exec(line ?? '')?.[1];
-  return address && `http://${address}`;
+function listeningUrls(log: string): string[] {
+  const lines = log.split('\n').filter((text) => text.includes('"message":"listening"'));
+  const addresses = lines.flatMap((line) => /"address":"([\d.:]+)"/.exec(line)?.[1] ?? []);
+  return [...new Set(addresses)].map((address) => `http://${address}`);
 }
 
 async function isReady(url: string): Promise<boolean> {

@@ -1,21 +1,37 @@
 """pytest loads this through the package's entry point."""
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from typing import Any
 
 import pytest
 
-from .testing import SentMessage, dev_broker, inline, redirect
+from .testing import DevBroker, SentMessage, dev_broker, inline, redirect
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "laneway(faults, seed, nodes): options of the test's Laneway broker")
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    report = (yield).get_result()
+    broker = getattr(item, "funcargs", {}).get("laneway_url")
+    if report.failed and report.when == "call" and isinstance(broker, DevBroker) and broker.has_had_faults:
+        report.sections.append(("Laneway faults", broker.report()))
 
 
 @pytest.fixture
-def laneway_url() -> Iterator[str]:
-    """The URL of an empty Laneway broker that runs for this test alone."""
-    with dev_broker() as url:
+def laneway_url(request: pytest.FixtureRequest) -> Iterator[DevBroker]:
+    """The URL of an empty Laneway broker that runs for this test alone. The mark `laneway` adds faults."""
+    mark = request.node.get_closest_marker("laneway")
+    if mark and mark.args:
+        raise TypeError('the mark takes only keywords, as in laneway(faults="all", seed=7)')
+    with dev_broker(**(mark.kwargs if mark else {})) as url:
         yield url
 
 
 @pytest.fixture
-def laneway_broker(laneway_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+def laneway_broker(laneway_url: DevBroker, monkeypatch: pytest.MonkeyPatch) -> Iterator[DevBroker]:
     """Like `laneway_url`, and points the application's own clients and its child processes at that broker."""
     monkeypatch.setenv("LANEWAY_URL", laneway_url)
     for name in ("LANEWAY_TOKEN", "LANEWAY_CA_FILE"):

@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from base64 import b64decode
@@ -20,6 +21,7 @@ from typing import Any
 from unittest import mock
 
 from ._async import AsyncClient
+from ._dev import DevBroker
 from ._inline import InMemoryBroker, Redirect
 from ._inline_jobs import SentMessage
 from ._message import Message
@@ -28,11 +30,21 @@ from ._transaction import AsyncTransaction, Operations
 from ._transport import StandIn, Transport
 from ._workflows import JobCall
 
-__all__ = ["Commit", "SentMessage", "dev_broker", "inline", "record", "record_transactions", "redirect"]
+__all__ = [
+    "Commit",
+    "DevBroker",
+    "SentMessage",
+    "dev_broker",
+    "inline",
+    "record",
+    "record_transactions",
+    "redirect",
+]
 
 _WAIT_SECONDS = 60
 _STOP_SECONDS = 5
 _ADDRESS = re.compile(r"^console: http://(127\.0\.0\.1:\d+)/", re.MULTILINE)
+_NODE_ADDRESS = re.compile(r"^node \d+: http://(127\.0\.0\.1:\d+)", re.MULTILINE)
 
 
 @contextmanager
@@ -146,12 +158,21 @@ def _sent(operation: dict[str, Any]) -> Message:
 
 
 @contextmanager
-def dev_broker(binary: str | os.PathLike[str] | None = None) -> Iterator[str]:
+def dev_broker(
+    binary: str | os.PathLike[str] | None = None,
+    *,
+    faults: str | None = None,
+    seed: int | None = None,
+    nodes: int | None = None,
+) -> Iterator[DevBroker]:
     """Runs `laneway dev` on a free port with a temporary directory, and yields its URL.
 
     `binary` defaults to `LANEWAY_BINARY`, then to `laneway` on the path, and then to that of the package
-    `laneway-server`.
+    `laneway-server`. The other arguments are the flags of `laneway dev`. If the block raises an error under
+    faults, the seed and the faults that happened are printed.
     """
+    options = {"faults": faults, "seed": seed, "nodes": nodes}
+    flags = [f"--{name}={value}" for name, value in options.items() if value is not None]
     program = os.fspath(binary or os.environ.get("LANEWAY_BINARY") or _default_binary())
     if not shutil.which(program):
         raise FileNotFoundError(
@@ -163,14 +184,17 @@ def dev_broker(binary: str | os.PathLike[str] | None = None) -> Iterator[str]:
         log = Path(folder, "log")
         with log.open("wb") as output:
             process = subprocess.Popen(
-                [program, "dev", "--listen", "127.0.0.1:0", "--data", Path(folder, "data")],
+                [program, "dev", "--listen", "127.0.0.1:0", "--data", Path(folder, "data"), *flags],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
                 env=environment,
             )
         try:
-            yield _wait_until_ready(process, log)
+            broker = _wait_until_ready(process, log)
+            broker.has_had_faults = bool(faults)
+            with _reporting(broker):
+                yield broker
         finally:
             # A launcher, such as that of the npm package, cannot pass SIGKILL on to its broker.
             process.terminate()
@@ -178,6 +202,16 @@ def dev_broker(binary: str | os.PathLike[str] | None = None) -> Iterator[str]:
                 process.wait(_STOP_SECONDS)
             process.kill()
             process.wait()
+
+
+@contextmanager
+def _reporting(broker: DevBroker) -> Iterator[None]:
+    try:
+        yield
+    except Exception:
+        if broker.has_had_faults:
+            print(broker.report(), file=sys.stderr)
+        raise
 
 
 def _default_binary() -> str:
@@ -194,12 +228,17 @@ def _default_binary() -> str:
     )
 
 
-def _wait_until_ready(process: subprocess.Popen[bytes], log: Path) -> str:
+def _wait_until_ready(process: subprocess.Popen[bytes], log: Path) -> DevBroker:
     deadline = time.monotonic() + _WAIT_SECONDS
     while process.poll() is None and time.monotonic() < deadline:
-        found = _ADDRESS.search(log.read_text(errors="replace"))
-        if found and _is_ready(found[1]):
-            return f"http://{found[1]}"
+        text = log.read_text(errors="replace")
+        found = _ADDRESS.search(text)
+        # A node is listed again when it restarts.
+        addresses = dict.fromkeys([found[1], *_NODE_ADDRESS.findall(text)] if found else [])
+        if found and all(map(_is_ready, addresses)):
+            broker = DevBroker(f"http://{found[1]}")
+            broker.urls = [f"http://{address}" for address in addresses]
+            return broker
         time.sleep(0.02)
     raise RuntimeError(f"the broker did not start:\n{log.read_text(errors='replace')}")
 

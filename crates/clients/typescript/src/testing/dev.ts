@@ -1,0 +1,82 @@
+/** Controls the faults and the clock of a running `laneway dev`. */
+
+import { request } from 'undici';
+
+import { checkInteger, errorOf, textOf } from '../errors.js';
+
+const FAULTS_PATH = '/admin/v1/dev/faults';
+const TIMEOUT_MS = 60_000;
+const LISTED_MAX = 50;
+
+/** A fault that happened. */
+export interface FaultEvent {
+  fault: string;
+  /** Empty if the request named no queue. */
+  queue: string;
+  message: string | null;
+  detail: string;
+}
+
+export interface DevControls {
+  /** Moves the broker's clock on, and resolves once what became due has been released. */
+  advance(ms: number): Promise<void>;
+  /** Replaces the faults, with a list such as `repeat=1,slow`, `all` or `none`. */
+  setFaults(faults: string, options?: { seed?: number }): Promise<void>;
+  /** The latest 1,000 faults that happened. */
+  faults(): Promise<FaultEvent[]>;
+  /** The seed and the latest faults, as a failed test prints them. */
+  report(): Promise<string>;
+}
+
+interface Report {
+  faults: string;
+  seed: number;
+  total: number;
+  events: FaultEvent[];
+}
+
+export function devControls(urls: readonly string[]): DevControls {
+  const list = async (): Promise<Report> => (await call(urls, 'GET', FAULTS_PATH)) as Report;
+  return {
+    async advance(ms) {
+      await call(urls, 'POST', '/admin/v1/dev/advance', { ms: checkInteger('ms', ms, 0, Number.MAX_SAFE_INTEGER) });
+    },
+    async setFaults(faults, { seed } = {}) {
+      await call(urls, 'PUT', FAULTS_PATH, { faults, seed });
+    },
+    faults: async () => (await list()).events,
+    report: () => list().then(describe, (error: unknown) => `cannot list the broker's faults: ${textOf(error)}`),
+  };
+}
+
+function describe({ faults, seed, total, events }: Report): string {
+  const lines = events.slice(-LISTED_MAX).map((event) => {
+    const named = (['queue', 'message'] as const).filter((field) => event[field]);
+    const subject = named.map((field) => `, ${field} ${JSON.stringify(event[field])}`).join('');
+    return `${event.fault}${subject}: ${event.detail}`;
+  });
+  const settings = `faults: '${faults || 'none'}', seed: ${seed}`;
+  return [`${settings}: ${total} happened, and the last ${lines.length} follow`, ...lines].join('\n');
+}
+
+async function call(
+  [url, ...others]: readonly string[],
+  method: 'GET' | 'PUT' | 'POST',
+  path: string,
+  body?: object,
+): Promise<unknown> {
+  let status: number, reply: unknown;
+  try {
+    const signal = AbortSignal.timeout(TIMEOUT_MS);
+    const response = await request(`${url}${path}`, { method, body: JSON.stringify(body), reset: true, signal });
+    [status, reply] = [response.statusCode, await response.body.json()];
+  } catch (error) {
+    // A node may have been killed. An advance that reached it must not be repeated.
+    const mayRepeat = method !== 'POST' || (error as NodeJS.ErrnoException).code === 'ECONNREFUSED';
+    if (mayRepeat && others.length > 0) return call(others, method, path, body);
+    throw error;
+  }
+  if (status === 200) return reply;
+  const { code, error } = reply as { code: string; error: string };
+  throw errorOf(code, error, status);
+}
