@@ -314,7 +314,8 @@ impl Schedules {
         }
     }
 
-    /// Whether a run that was due at `time` is still to be sent or skipped. One that has failed does not count.
+    /// Whether a run that was due at `time` is still to be sent or skipped. One that has failed does not
+    /// count.
     pub(crate) async fn has_run_due(&self, time: WallTime) -> Result<bool, RequestError> {
         self.registry.sync(SCHEDULES).await?;
         for (_, entry) in self.registry.entries(SCHEDULES) {

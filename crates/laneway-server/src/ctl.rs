@@ -195,6 +195,7 @@ impl CtlCommand {
         Ok(match self {
             Self::Queues(command) => command.question(client).await?,
             Self::Group(command) => command.question(client).await?,
+            Self::Dev(command) => command.question(client).await,
             Self::Dlq(command) => command.question(client).await,
             Self::Schedules(command) => command.question(),
             Self::Topics(command) => command.question(),

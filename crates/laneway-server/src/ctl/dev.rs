@@ -1,12 +1,20 @@
 //! `laneway ctl dev`
 
+use std::time::Duration;
+
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
 use laneway_client::{Client, ClientError};
 use laneway_node::dev::Report;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
 
 use super::shown;
 use super::table::Table;
+
+/// How long to wait for a node that the fault `kill` has taken down, or for new leaders.
+const OUTAGE_WAIT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DevCommand {
@@ -35,14 +43,32 @@ impl DevCommand {
         !matches!(self, Self::Faults { faults: None, .. })
     }
 
-    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
-        let response = match self {
+    /// Only the first advance asks, because that one marks the data directory.
+    pub(super) async fn question(&self, client: &Client) -> Option<String> {
+        let is_first =
+            matches!(self, Self::Advance { .. }) && client.dev_faults().await.ok()?["clockOffsetMs"] == 0;
+        let question = "Move the clock for good? Retention deletes what is then too old, and `laneway serve` refuses this data.";
+        is_first.then(|| question.to_owned())
+    }
+
+    async fn request(&self, client: &Client) -> Result<Value, ClientError> {
+        match self {
             Self::Faults { faults: None, .. } => client.dev_faults().await,
             Self::Faults {
                 faults: Some(faults),
                 seed,
             } => client.set_dev_faults(faults, *seed).await,
             Self::Advance { ms } => client.advance_dev_clock(*ms).await,
+        }
+    }
+
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        let deadline = Instant::now() + OUTAGE_WAIT;
+        let response = loop {
+            match self.request(client).await {
+                Err(error) if is_outage(&error) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                response => break response,
+            }
         };
         let response = response.map_err(|error| match error {
             ClientError::Refused(refusal) if refusal.status == 404 => {
@@ -57,6 +83,17 @@ impl DevCommand {
             describe(serde_json::from_value(response.clone())?, !self.changes())
         };
         shown(json, &response, |_| text.clone())
+    }
+}
+
+/// Only errors after which nothing was done count, because a second advance would move the clock again.
+fn is_outage(error: &ClientError) -> bool {
+    match error {
+        ClientError::Connect { .. } => true,
+        ClientError::Refused(refusal) => {
+            refusal.status == 503 && matches!(refusal.code.as_str(), "no_leader" | "retry")
+        }
+        _ => false,
     }
 }
 

@@ -19,7 +19,7 @@ impl Session {
                 Some(self.realm.clone()),
                 field(&["msgId", "msg_id", "id"]),
             ),
-            _ => return self.handle(event).await,
+            _ => return Box::pin(self.handle(event)).await,
         };
         self.authorize(&name).await?;
         let request = DataRequest {
@@ -30,7 +30,7 @@ impl Session {
             acks: id.into_iter().map(DataAck::Own).collect(),
         };
         let Some(mut injection) = self.broker.node.inject(request).await else {
-            return self.handle(event).await;
+            return Box::pin(self.handle(event)).await;
         };
         if let Some(status) = injection.decision.overload {
             return Err(Error::new(
@@ -43,11 +43,11 @@ impl Session {
             return self.ack(payload.get(), &mut event.callback, Command::Withhold);
         }
         if !injection.decision.loses_response {
-            return self.handle(event).await;
+            return Box::pin(self.handle(event)).await;
         }
         event.callback = None;
-        self.handle(event).await?;
-        self.flush().await;
+        Box::pin(self.handle(event)).await?;
+        Box::pin(self.flush()).await;
         injection.loses_response().await;
         self.client.abort();
         Ok(())
