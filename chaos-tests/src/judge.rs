@@ -47,6 +47,15 @@ impl Judgement {
         }
     }
 
+    /// Drops the verdicts of these rules.
+    pub(crate) fn without(mut self, rules: &[u8]) -> Self {
+        self.verdict.rules.retain(|row| !rules.contains(&row.rule));
+        self.verdict
+            .violations
+            .retain(|violation| !rules.contains(&violation.invariant));
+        self
+    }
+
     /// No violation, nothing undecided, and the history is whole.
     pub fn passed(&self) -> bool {
         self.verdict.passed() && self.history.is_whole

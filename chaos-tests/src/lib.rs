@@ -18,6 +18,7 @@ mod harness;
 mod held;
 pub mod host;
 pub mod http;
+pub mod injected;
 pub mod jobs;
 pub mod journals;
 mod judge;

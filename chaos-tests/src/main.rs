@@ -12,8 +12,8 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    backup, clock, cluster, jobs, kill9, leases, matrix, messages, scale, split_pause, state, topics,
-    workflows,
+    backup, clock, cluster, injected, jobs, kill9, leases, matrix, messages, scale, split_pause, state,
+    topics, workflows,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -68,6 +68,14 @@ enum Command {
         common: Common,
         #[command(flatten)]
         run: RunArgs,
+    },
+    /// Runs the workload under `laneway dev --faults all`, and judges the history.
+    Injected {
+        #[command(flatten)]
+        common: Common,
+        /// Seed of the clients' choices and of the faults [default: a random one, printed].
+        #[arg(long, default_value_t = rand::random(), hide_default_value = true)]
+        seed: u64,
     },
     /// Judges a history again, with the journals beside it.
     Judge {
@@ -319,6 +327,10 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Clock(args) => run_clock(&args),
         Command::Scale(args) => run_scale(&args, false),
         Command::Upgrade(args) => run_scale(&args, true),
+        Command::Injected { common, seed } => in_folder(&common, |dir, binary| {
+            say(format_args!("injected --seed {seed}"));
+            until_stopped(injected::run(&binary, seed, dir))
+        }),
         Command::SplitPause(args) => in_folder(&args.common, |dir, binary| {
             until_stopped(split_pause::run(&args.options, &binary, dir))
         }),

@@ -60,7 +60,7 @@ pub(crate) struct LibrariesArgs {
     /// Only these scenarios, and not the packages' checks.
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(SCENARIOS.iter().map(|(name, _)| *name)))]
     scenario: Vec<String>,
-    /// Only this half of the task.
+    /// Only this part of the task.
     #[arg(long, conflicts_with = "scenario")]
     only: Option<Part>,
     /// Only writes the Python and TypeScript wire types, from the broker's OpenAPI document.
@@ -86,6 +86,8 @@ enum Part {
     Scenarios,
     /// Linters, tests and installations.
     Packages,
+    /// Workloads under `laneway dev --faults all`. They take minutes, so they run only when asked for.
+    Faults,
 }
 
 #[derive(Clone, Copy)]
@@ -108,6 +110,9 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     }
     let languages = or_all(&args.language);
     let agents = packages::install(&languages)?;
+    if args.only == Some(Part::Faults) {
+        return packages::check_under_faults(&agents, &binary);
+    }
     let is_chosen =
         |name: &str| args.scenario.is_empty() || args.scenario.iter().any(|chosen| chosen == name);
     let (healthy, faulty): (Vec<_>, Vec<_>) = SCENARIOS

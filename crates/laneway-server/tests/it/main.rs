@@ -20,6 +20,7 @@ mod ctl_redrive;
 mod ctl_state;
 mod demo;
 mod deployed;
+mod dev_faults;
 mod dev_nodes;
 #[cfg(target_os = "linux")]
 mod dev_terminal;

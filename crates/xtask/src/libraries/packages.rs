@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 
 use super::cluster::without_settings;
 use super::subject::Agent;
@@ -59,6 +60,28 @@ pub(super) fn check(languages: &[Language], binary: &Path) -> Result<()> {
         has_python(languages).then_some(|| check_python(binary)),
         has_typescript.then_some(|| check_typescript(binary)),
     )
+}
+
+/// Runs the agents, boto3, Celery and the history checker's workload under the faults of `laneway dev`.
+pub(super) fn check_under_faults(agents: &[Agent], binary: &Path) -> Result<()> {
+    install_python()?;
+    run(python_module("pip").args(PIP_INSTALL).arg("boto3==1.45.8"))?;
+    let command = |agent: &Agent| {
+        let args = agent.args.iter().map(|arg| arg.to_string_lossy());
+        let words: Vec<_> = [agent.program.to_string_lossy()]
+            .into_iter()
+            .chain(args)
+            .collect();
+        let language = agent.language.to_possible_value().expect("none is skipped");
+        (language.get_name().to_owned(), serde_json::json!(words))
+    };
+    let commands: serde_json::Value = agents.iter().map(command).collect();
+    run(python_module("pytest")
+        .args(["--quiet", "-p", "no:cacheprovider", "tests/slow_faults.py"])
+        .env("FAULT_AGENTS", commands.to_string())
+        .env("LANEWAY_BINARY", binary))?;
+    let chaos = repo::binary("chaos-tests", "chaos", &[])?;
+    run(Command::new(chaos).args(["injected", "--binary"]).arg(binary))
 }
 
 pub(super) fn generate(binary: &Path) -> Result<()> {
