@@ -55,6 +55,7 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("chaos", Heavy, Xtask("chaos --smoke")),
     Step::new("clients", Heavy, Xtask("clients")),
     Step::new("celery", Heavy, Xtask("celery")),
+    Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
     Step::new("api", Lint, Xtask("api")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
