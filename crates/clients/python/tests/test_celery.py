@@ -174,6 +174,28 @@ def test_a_result_arrives_although_its_notice_is_lost(proxy, tmp_path):
         assert site.app.AsyncResult("task").get(WAIT - 5) == "done"
 
 
+def test_a_chord_waits_for_a_member_that_a_listing_lacks(proxy, tmp_path):
+    listings = []
+
+    def respond(request):
+        status, body = request.forward()
+        if request.path.endswith("/kv/list"):
+            listings.append(page := json.loads(body))
+            if len(listings) == 1:
+                page["rows"] = [row for row in page["rows"] if "/member/b/" not in row["key"]]
+                body = json.dumps(page).encode()
+        return status, body
+
+    with Site(proxy.url, tmp_path) as site:
+        parts = site.app.backend._chord("group")
+        parts.set_size(1)
+        parts.add("b")
+        assert parts.report("a", 0, b"first") is None
+        proxy.respond = respond
+        assert parts.report("b", 1, b"second").members == [b"first", b"second"]
+        assert len(listings) == 2
+
+
 def test_results_expire_and_a_success_stays(url, tmp_path):
     with Site(url, tmp_path, result_expires=3) as site:
         backend = site.app.backend

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import math
 import sys
+import time
 from dataclasses import dataclass
 from typing import Any
 
+from .._errors import UnavailableError
 from .._transport import escape
 from ._results import Results
-from ._session import DAY, Session, commit_request, lasting, operation
+from ._session import DAY, Operation, Session, commit_request, lasting, operation
 
 # Parts cannot be renewed together, so they must outlast the slowest member. A finished chord deletes them.
 _SECONDS_MIN = 30 * DAY
@@ -17,6 +19,8 @@ _SECONDS_MIN = 30 * DAY
 # which may be known only later, adds the rest up to `_COMPLETE`.
 _COMPLETE = 10**12
 _FINISHED = 2 * _COMPLETE
+# How long a member that was counted may be missing from the listing, and the pause between two listings.
+_LAG_SECONDS_MAX, _LAG_PAUSE = 120, 0.1
 
 
 @dataclass(frozen=True)
@@ -35,12 +39,12 @@ class Chord:
         self._counter = session.key(f"chord-count/{group_id}")
         self._seconds = seconds and max(seconds, _SECONDS_MIN)
 
-    def _commit(self, name: str, value: object, delta: int, version: int = 0) -> Any:
+    def _commit(self, name: str, value: object, delta: int, version: int = 0, *more: Operation) -> Any:
         """Writes a part if it has this version, and adds to the counter, unless the chord is finished."""
         conditions = {"required": True, **lasting(self._seconds)}
         count = operation("incr", self._counter, delta=delta, max=(_COMPLETE + _FINISHED) // 2, **conditions)
         write = operation("put", self._prefix + name, value=value, expect=version, **conditions)
-        return self._session.post(*commit_request([count, write]))
+        return self._session.post(*commit_request([count, write, *more]))
 
     def set_size(self, size: int) -> None:
         response = self._commit("size", size, _COMPLETE - size)
@@ -52,7 +56,8 @@ class Chord:
 
     def add(self, task_id: str) -> None:
         """Waits for one more member."""
-        self._commit(f"added/{task_id}", {}, -1)
+        count = operation("incr", self._prefix + "added", delta=1, **lasting(self._seconds))
+        self._commit(f"added/{task_id}", {}, -1, 0, count)
 
     def report(self, task_id: str, index: int | None, payload: bytes) -> Parts | None:
         """Returns the parts if the chord is complete, also to a repeat: the first may have died with them."""
@@ -75,16 +80,28 @@ class Chord:
         entries = self._session.run(self._session.kv.list(self._prefix, limit=sys.maxsize))
         return {entry.key.removeprefix(self._prefix): entry.value for entry in entries}
 
-    def _is_complete(self) -> bool:
-        return bool(self._session.operate([operation("get", self._counter)])[0].get("value") == _COMPLETE)
+    def _get(self, *names: str) -> list[Any]:
+        """Whether the chord is complete, and the values of these parts, all at one moment."""
+        keys = [self._counter, *(self._prefix + name for name in names)]
+        results = self._session.operate([operation("get", key) for key in keys])
+        counter, *values = (result.get("value") for result in results)
+        return [counter == _COMPLETE, *values]
 
     def _read(self) -> Parts | None:
-        if not self._is_complete():
-            return None
-        records = self._records()
-        members = [record for name, record in records.items() if name.startswith("member/")]
+        deadline = time.monotonic() + _LAG_SECONDS_MAX
+        while True:
+            is_complete, size, added, header = self._get("size", "added", "header")
+            if not is_complete:
+                return None
+            members = [record for name, record in self._records().items() if name.startswith("member/")]
+            # Unlike a read by key, a listing does not wait for a commit that its partition has yet to apply.
+            if len(members) >= size + (added or 0):
+                break
+            if time.monotonic() > deadline:
+                raise UnavailableError(f"a member is missing under {self._prefix}", "retry", None, True)
+            time.sleep(_LAG_PAUSE)
         members.sort(key=lambda record: math.inf if record["index"] is None else record["index"])
         payloads = [self._results.payload(record) or b"" for record in members]
-        header = self._results.payload(records.get("header", {}))
+        parts = Parts(self._results.payload(header or {}), payloads)
         # Another worker may have finished the chord, and deleted parts during this read.
-        return Parts(header, payloads) if self._is_complete() else None
+        return parts if self._get()[0] else None
