@@ -121,6 +121,16 @@ async fn serve_with_tracing(
     served
 }
 
+fn watch_for(until: Until) -> Result<Signals> {
+    Ok(match until {
+        Until::Signal { or_input_ends } => Signals::watch(or_input_ends)?,
+        Until::Dropped(stop) => Signals {
+            input_end: Some(stop),
+            ..Signals::default()
+        },
+    })
+}
+
 async fn serve(
     mut setup: Setup,
     governor: &Governor,
@@ -133,13 +143,7 @@ async fn serve(
     // Before anything can refuse to start, so that a report of a refusal has the version.
     info!(version = env!("CARGO_PKG_VERSION"), data_dir = %options.data_dir.display(), "starting");
     // Before anybody may send one: until then it would end the process without a word.
-    let mut signals = match until {
-        Until::Signal { or_input_ends } => Signals::watch(or_input_ends)?,
-        Until::Dropped(stop) => Signals {
-            input_end: Some(stop),
-            ..Signals::default()
-        },
-    };
+    let mut signals = watch_for(until)?;
     let mut hangups = watch_hangups()?;
     // The port comes first: when it is taken nothing on disk is touched.
     let listener = bind(setup.config.listen).await?;
