@@ -267,10 +267,22 @@ def test_a_wrong_token_or_server_fails_at_once(proxy, tmp_path, status, remedy):
         site.task("echo").delay(1)
 
 
+def test_export_survives_a_queue_that_expires_meanwhile(url, proxy, name):
+    def respond(request):
+        if name in request.path:
+            forward(url, "DELETE", f"/v1/queues/{name}")
+        return request.forward()
+
+    assert forward(proxy.url, "POST", "/v1/queues", json.dumps({"name": name}))[0] == 201
+    proxy.respond = respond
+    command = [os.environ.get("LANEWAY_BINARY") or "laneway", "ctl", "--url", proxy.url, "export"]
+    assert subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode == 0
+
+
 def test_a_queue_that_expires(url, name):
     def ctl(*arguments):
         command = [os.environ.get("LANEWAY_BINARY") or "laneway", "ctl", "--url", url, *arguments]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
     def call(method, queue, body=None):
         status, text = forward(url, method, f"/v1/queues/{queue}".rstrip("/"), body and json.dumps(body))

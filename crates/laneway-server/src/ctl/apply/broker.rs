@@ -86,7 +86,8 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
         for topic in client.topics().await? {
             live.add(Kind::Topic, "", fields_of(&topic), None)?;
             if topic.subscriptions > 0 && has(Kind::Topic, &topic.name) {
-                for one in client.topic(&topic.name).subscriptions().await? {
+                let subscriptions = unless_deleted(client.topic(&topic.name).subscriptions().await)?;
+                for one in subscriptions.unwrap_or_default() {
                     live.add(Kind::Subscription, &topic.name, fields_of(&one), one.backlog)?;
                 }
             }
@@ -121,10 +122,15 @@ async fn queue_fields(
     if !needs_all {
         return Ok(fields_of(listed));
     }
-    match client.message_queue(&by_name(name)).describe().await {
-        // It was deleted after the list was read.
-        Err(ClientError::Refused(refusal)) if refusal.status == 404 => Ok(fields_of(listed)),
-        details => Ok(fields_of(&details?)),
+    let details = unless_deleted(client.message_queue(&by_name(name)).describe().await)?;
+    Ok(details.map_or_else(|| fields_of(listed), |details| fields_of(&details)))
+}
+
+/// A resource may be deleted, or expire, after the list was read.
+fn unless_deleted<T>(read: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match read {
+        Err(ClientError::Refused(refusal)) if refusal.status == 404 => Ok(None),
+        read => read.map(Some),
     }
 }
 
@@ -185,11 +191,11 @@ impl Live {
     }
 
     async fn add_webhooks(&mut self, client: &Client, queue: &str) -> Result<()> {
-        for one in client
+        let webhooks = client
             .message_queue(&by_name(queue))
             .list_subscription_details()
-            .await?
-        {
+            .await;
+        for one in unless_deleted(webhooks)?.unwrap_or_default() {
             let mut fields = fields_of(&one.subscription);
             if one.subscription.signed {
                 fields.insert("secret".to_owned(), HIDDEN.into());
@@ -213,11 +219,10 @@ impl Live {
         let needs_rates = needs_rates && !queues.is_empty();
         for queue in queues {
             let mut fields = fields_of(&queue.options);
-            if is_wanted(&queue.name) {
-                fields.extend(take(
-                    &mut fields_of(&client.lane_controls(&queue.name).await?),
-                    &CONTROLS,
-                ));
+            if is_wanted(&queue.name)
+                && let Some(controls) = unless_deleted(client.lane_controls(&queue.name).await)?
+            {
+                fields.extend(take(&mut fields_of(&controls), &CONTROLS));
             }
             fields.insert("name".to_owned(), queue.name.into());
             self.add(Kind::LaneQueue, "", fields, Some(queue.messages.total))?;
