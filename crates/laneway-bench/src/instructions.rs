@@ -146,19 +146,19 @@ impl Counter {
         let (mut addresses, mut profiles) = (Vec::new(), Vec::new());
         for node in 1..=nodes {
             let (listen, profile) = (address()?, folder.join(format!("node-{node}-of-{nodes}")));
-            let mut settings = format!("data_dir = '{node}'\nlisten = '{listen}'\n");
-            if nodes > 1 {
-                settings += &format!("node = {node}\ncluster_file = 'cluster.toml'\n");
-            }
-            let file = cluster.path(&format!("{node}.toml"));
-            fs::write(&file, settings)?;
             let mut command = Command::new("valgrind");
             command
                 .args(["--tool=callgrind", "--fair-sched=yes", "--instr-atstart=no"])
                 .arg(format!("--callgrind-out-file={}", profile.display()))
                 .arg(&args.binary)
-                .args(["serve", "--config"])
-                .arg(file);
+                .args(["serve", "--listen", &listen, "--data-dir"])
+                .arg(cluster.path(&node.to_string()));
+            // A lone node runs with its defaults.
+            if nodes > 1 {
+                let file = cluster.path(&format!("{node}.toml"));
+                fs::write(&file, format!("node = {node}\n"))?;
+                command.arg("--config").arg(file);
+            }
             cluster
                 .spawn(&mut command)
                 .context("this benchmark needs valgrind")?;
