@@ -145,6 +145,7 @@ mod tests {
         pub use inner::Id;
         pub struct Plain { pub a: u8 }
         #[non_exhaustive] pub struct Open { pub b: u8 }
+        pub struct Opaque(u16);
         pub enum Mode { On { level: u8 } }
         pub enum Command { Push }
         pub trait Sink { fn put(&self); }
@@ -206,6 +207,8 @@ mod tests {
             ("pub b: u8", "pub b: u8, pub c: u8", false, ""),
             ("Push", "Push, Pop", false, ""),
             ("inner", "moved", false, ""),
+            ("Opaque(u16);", "Opaque { d: u16 }", true, ""),
+            ("Id(pub u8)", "Id(u8)", true, "removed or changed"),
         ] {
             let new = listing(&RELEASED.replace(from, to));
             let problems = compare(&old, &new, is_for_users).join("\n");

@@ -30,7 +30,8 @@ impl Listing {
         let api = public_api::Builder::from_rustdoc_json(json).omit_blanket_impls(true);
         let mut listing = Self::default();
         for public in api.build().with_context(context)?.items() {
-            let (text, item) = (signature(public), &docs.index[&public.id()]);
+            let item = &docs.index[&public.id()];
+            let text = without_private_tuple(signature(public), item);
             if let ItemEnum::Impl(block) = &item.inner
                 && (block.is_negative
                     || block.trait_.is_none()
@@ -51,6 +52,18 @@ impl Listing {
         }
         Ok(listing)
     }
+}
+
+/// A program cannot tell whether a struct's fields have names if all of them are private.
+fn without_private_tuple(text: String, item: &Item) -> String {
+    if let ItemEnum::Struct(data) = &item.inner
+        && let StructKind::Tuple(fields) = &data.kind
+        && !fields.is_empty()
+        && fields.iter().all(Option::is_none)
+    {
+        return text.replace(&format!("({})", vec!["_"; fields.len()].join(", ")), "");
+    }
+    text
 }
 
 /// `None` if the item has no members, or if a program cannot list them all.
