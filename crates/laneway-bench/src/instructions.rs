@@ -1,5 +1,5 @@
-//! The instructions that nodes spend on a request, counted by callgrind. Unlike times, the counts repeat on a
-//! busy machine. The kernel's share is not counted.
+//! The instructions that nodes spend on a request, counted by callgrind. The counts vary far less than times
+//! on a busy machine. The kernel's share is not counted.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,13 +19,13 @@ use crate::messages::MessageQueues;
 
 /// What `--check` compares with: the counts of a plain release build for x86-64 Linux.
 const RECORDED: [(&str, f64); 7] = [
-    ("an idle second", 0.0),
-    ("an empty request", 0.0),
-    ("a lane push", 0.0),
-    ("a message send", 0.0),
-    ("a receive and its ack", 0.0),
-    ("a job, from its send until its result is read", 0.0),
-    ("a lane push on three nodes, with 64 senders", 0.0),
+    ("an idle second", 482_000.0),
+    ("an empty request", 20_100.0),
+    ("a lane push", 153_000.0),
+    ("a message send", 162_000.0),
+    ("a receive and its ack", 383_000.0),
+    ("a job, from its send until its result is read", 725_000.0),
+    ("a lane push on three nodes, with 64 senders", 150_000.0),
 ];
 
 const GROWTH_MAX: f64 = 1.1;

@@ -58,8 +58,7 @@ enum Benchmark {
     Messages,
     /// Time, CPU and context switches of one push at a time, on one node and on three.
     Single,
-    /// The instructions that the nodes spend on common requests, counted by callgrind. It needs valgrind, but
-    /// no quiet machine.
+    /// The instructions that the nodes spend on common requests, counted by callgrind. It needs valgrind.
     Instructions(instructions::Options),
     /// The load for a profile-guided build. It reports no figures, and tolerates some failures.
     Train,
