@@ -38,7 +38,8 @@ export async function outages(cluster, tab) {
     cluster.processes[2].kill('SIGKILL');
     await tab.sees(/^Down$/, '[aria-label="Node 3"]');
     console.log(`the kill showed after ${Date.now() - killed} ms`);
-    await until(async () => (await tab.page.getByText('Running, at entry').count()) === lost.length);
+    // This counts rows: a replica that has just moved away may still run, because only a leader lets it be deleted.
+    await until(async () => (await tab.page.locator('tr:has-text("Running, at entry")').count()) === lost.length);
     await tab.audit('cluster');
     await tab.click('link', 'Overview');
     await tab.sees('2 of 3 nodes up');
