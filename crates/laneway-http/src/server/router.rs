@@ -1,5 +1,5 @@
 //! Finds a request's route in the tables of `laneway-wire`. It uses axum's path matcher without the services
-//! around it, which cost as much as a probe's handler and all our checks together.
+//! around it, which cost about 4,000 instructions a request.
 //!
 //! Paths are matched before percent-decoding; handlers decode their segments ([`crate::names::Segments`]).
 
