@@ -280,16 +280,12 @@ const UUID_TEXT_BYTES: usize = 36;
 impl UuidText {
     /// The text of 128 bits.
     pub fn new(bits: u128) -> Self {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let mut text = [b'-'; UUID_TEXT_BYTES];
-        let places = (0..UUID_TEXT_BYTES).filter(|at| !is_hyphen(*at));
-        let nibbles = bits
-            .to_be_bytes()
-            .into_iter()
-            .flat_map(|byte| [byte >> 4, byte & 0xf]);
-        for (at, nibble) in places.zip(nibbles) {
-            text[at] = DIGITS[usize::from(nibble)];
-        }
+        let (digits, mut text) = (hex_digits(bits), [b'-'; UUID_TEXT_BYTES]);
+        text[..8].copy_from_slice(&digits[..8]);
+        text[9..13].copy_from_slice(&digits[8..12]);
+        text[14..18].copy_from_slice(&digits[12..16]);
+        text[19..23].copy_from_slice(&digits[16..20]);
+        text[24..].copy_from_slice(&digits[20..]);
         Self(text)
     }
 }
@@ -306,6 +302,20 @@ impl fmt::Debug for UuidText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self)
     }
+}
+
+/// As `{:032x}`, which is several times slower. Every message has ids of this kind.
+pub(crate) fn hex_digits(bits: u128) -> [u8; 32] {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut digits = [0; 32];
+    for (pair, byte) in digits.chunks_exact_mut(2).zip(bits.to_be_bytes()) {
+        (pair[0], pair[1]) = (DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 0xf)]);
+    }
+    digits
+}
+
+pub(crate) fn write_hex(f: &mut fmt::Formatter<'_>, digits: &[u8]) -> fmt::Result {
+    f.write_str(std::str::from_utf8(digits).expect("hexadecimal digits"))
 }
 
 /// Where the hyphens of a UUID stand.

@@ -490,5 +490,26 @@ impl DedupStore {
 
 /// Hashes the concatenation. For short input that is much cheaper than setting up the streaming hasher.
 fn hash_parts(parts: &[&[u8]], seed: u64) -> u128 {
-    xxh3_128_with_seed(&parts.concat(), seed)
+    let (mut short, mut length) = ([0; 128], 0);
+    for part in parts {
+        let Some(place) = short.get_mut(length..length + part.len()) else {
+            return xxh3_128_with_seed(&parts.concat(), seed);
+        };
+        place.copy_from_slice(part);
+        length += part.len();
+    }
+    xxh3_128_with_seed(&short[..length], seed)
+}
+
+#[test]
+fn parts_of_any_length_hash_as_their_concatenation() {
+    let bytes = Vec::from_iter(0..=u8::MAX);
+    for end in 10..bytes.len() {
+        let parts = [&bytes[..3], &[], &bytes[3..10], &bytes[10..end]];
+        assert_eq!(
+            hash_parts(&parts, 1),
+            xxh3_128_with_seed(&bytes[..end], 1),
+            "{end}"
+        );
+    }
 }

@@ -44,7 +44,7 @@ macro_rules! slot_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{:032x}", self.0)
+                $crate::ids::write_hex(f, &$crate::ids::hex_digits(self.0))
             }
         }
 

@@ -9,7 +9,7 @@ use super::controls::{CONTROLLED_MAX, Unchanged};
 use super::jobs::RECORDS_MAX;
 use super::workflows::WorkflowReply;
 use super::{BATCH_MESSAGES_MAX, Imported, Position, TRACKED_MESSAGES_MAX};
-use crate::ids::{LaneId, Offset, ParseIdError};
+use crate::ids::{LaneId, Offset, ParseIdError, hex_digits, write_hex};
 use crate::parking::Intervened;
 use crate::time::WallTime;
 
@@ -110,7 +110,10 @@ const _: () = assert!(BATCH_MESSAGES_MAX as u64 <= NONCE_INDEX_MASK);
 impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Position { lane, offset } = self.position;
-        write!(f, "{:016x}{:016x}{:016x}", self.nonce, lane.0, offset.0)
+        let mut digits = [0; 48];
+        digits[..16].copy_from_slice(&hex_digits(self.nonce.into())[16..]);
+        digits[16..].copy_from_slice(&hex_digits(u128::from(lane.0) << 64 | u128::from(offset.0)));
+        write_hex(f, &digits)
     }
 }
 

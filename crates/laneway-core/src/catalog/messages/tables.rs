@@ -152,11 +152,11 @@ impl MessageCatalog {
         project: &str,
         name: &str,
     ) -> impl Iterator<Item = &'a Arc<Queue>> + use<'a> {
-        let entries = index.range(
-            (project.to_owned(), name.to_owned(), QueueId(0))
-                ..=(project.to_owned(), name.to_owned(), QueueId(u64::MAX)),
-        );
-        entries.filter_map(|(_, _, id)| self.queue(*id))
+        let first = (project.to_owned(), name.to_owned(), QueueId(0));
+        let entries = index.range(&first..);
+        entries
+            .take_while(move |(project, name, _)| *project == first.0 && *name == first.1)
+            .filter_map(|(_, _, id)| self.queue(*id))
     }
 
     pub(crate) fn row(&self, key: AdminKey) -> Option<&AdminRow> {

@@ -38,6 +38,8 @@ fn receipt_text_round_trips_and_rejects_other_text() {
         position: Position::end_of(LaneId(9)),
         nonce: 5,
     };
+    let offset = receipt.position.offset.0;
+    assert_eq!(receipt.to_string(), format!("{:016x}{:016x}{offset:016x}", 5, 9));
     assert_eq!(receipt.to_string().parse(), Ok(receipt));
     for text in [
         String::new(),
