@@ -4,11 +4,29 @@
 //! entries, and writes the checkpoints (`docs/internals/snapshots.md`).
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
-/// A message from a group to its state machine. All use one channel, so they arrive in order.
+/// Puts a message into the state machine's mailbox.
+#[derive(Clone)]
+pub(crate) struct Fsm(pub(crate) Arc<dyn Fn(FsmMsg) + Send + Sync>);
+
+impl Fsm {
+    /// The message is dropped if the state machine has stopped.
+    pub(crate) fn send(&self, message: FsmMsg) {
+        self.0(message);
+    }
+}
+
+impl From<mpsc::UnboundedSender<FsmMsg>> for Fsm {
+    fn from(sender: mpsc::UnboundedSender<FsmMsg>) -> Self {
+        Self(Arc::new(move |message| drop(sender.send(message))))
+    }
+}
+
+/// A message from a group to its state machine. All go to one mailbox, so they arrive in order.
 #[derive(Debug)]
 pub enum FsmMsg {
     /// The next committed entries, contiguous and in index order. The next batch waits for `done`.

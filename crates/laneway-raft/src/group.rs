@@ -1,7 +1,7 @@
 //! [`Group`], the handle of one Raft replica. It opens openraft on the WAL, and starts four tasks around it:
 //! the proposer, the reader, the leadership watcher and the election timer.
 //!
-//! `fsm` is the channel to the replica's state machine. Checkpoints and held snapshots are described in
+//! `fsm` is the mailbox of the replica's state machine. Checkpoints and held snapshots are described in
 //! `docs/internals/snapshots.md`.
 
 mod error;
@@ -40,7 +40,7 @@ use self::read::Reader;
 pub use self::transfer::TRANSFER_LAG_MAX;
 use self::watch::LeadershipWatcher;
 use crate::format;
-use crate::fsm::{AppliedState, CheckpointName, FsmMsg, Leadership};
+use crate::fsm::{AppliedState, CheckpointName, Fsm, FsmMsg, Leadership};
 use crate::log_store::{self, LogStore, Unsynced};
 use crate::machine::{KnownCheckpoint, Machine};
 use crate::network::PeerNetwork;
@@ -74,7 +74,7 @@ pub struct Group {
 struct Inner {
     raft: Raft,
     partition: laneway_core::ids::PartitionId,
-    fsm: mpsc::UnboundedSender<FsmMsg>,
+    fsm: Fsm,
     proposals: mpsc::UnboundedSender<ProposerMsg>,
     reads: mpsc::UnboundedSender<oneshot::Sender<Result<u64, ReadIndexError>>>,
     leadership: latest::Receiver<Leadership>,
@@ -173,20 +173,34 @@ impl Group {
         peers: Option<Peers>,
         snapshots: Option<Arc<dyn SnapshotStore>>,
     ) -> Result<Self, OpenError> {
-        Self::open_boxed(options, wal, recovered, applied, fsm, peers, snapshots).await
+        Self::open_with(
+            options,
+            wal,
+            recovered,
+            applied,
+            Fsm::from(fsm).0,
+            peers,
+            snapshots,
+        )
+        .await
     }
 
+    /// As [`Self::open`], with a function that puts a message into the state machine's mailbox. It must not
+    /// block, and drops the message if the state machine has stopped.
+    ///
     /// A plain function, because the body of an `async fn` is compiled in each crate that awaits it, and this
     /// one holds openraft's core.
-    fn open_boxed(
+    #[doc(hidden)]
+    pub fn open_with(
         options: GroupOptions,
         wal: Wal,
         recovered: RecoveredPartition,
         applied: AppliedState,
-        fsm: mpsc::UnboundedSender<FsmMsg>,
+        fsm: Arc<dyn Fn(FsmMsg) + Send + Sync>,
         peers: Option<Peers>,
         snapshots: Option<Arc<dyn SnapshotStore>>,
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        let fsm = Fsm(fsm);
         Box::pin(async move {
             let config = Arc::new(options.config()?);
             // An earlier instance of this group may have left unsynced entries or a vote in the WAL. This one
@@ -250,7 +264,7 @@ impl Group {
     /// reopens the replica.
     fn start(
         raft: Raft,
-        fsm: mpsc::UnboundedSender<FsmMsg>,
+        fsm: Fsm,
         term: u64,
         watches: Watches,
         peers: Option<Peers>,
@@ -277,7 +291,7 @@ impl Group {
             let (closing, fsm) = (Arc::clone(&closing), fsm.clone());
             move |reason| {
                 if !closing.swap(true, Ordering::AcqRel) {
-                    let _ = fsm.send(FsmMsg::Stopped { reason });
+                    fsm.send(FsmMsg::Stopped { reason });
                 }
             }
         };
@@ -363,8 +377,8 @@ impl Group {
         let msg = ProposerMsg::Proposal(Proposal { term, proposal, body });
         let sent = self.inner.proposals.send(msg);
         if sent.is_err() {
-            // The runtime is shutting down, so the receiver may be gone too.
-            let _ = self.inner.fsm.send(FsmMsg::ProposalFailed {
+            // The runtime is shutting down.
+            self.inner.fsm.send(FsmMsg::ProposalFailed {
                 proposal,
                 definite: true,
             });

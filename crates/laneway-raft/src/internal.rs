@@ -2,4 +2,5 @@
 
 pub use crate::force::{ForcedEntries, force_membership, sole_voter_checkpoint, stored_term};
 pub use crate::peer::ForeignCluster;
+pub use crate::polling::{rare_event, requeue};
 pub use crate::rewind::{proposal_in, rewind};

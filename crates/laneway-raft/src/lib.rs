@@ -1,7 +1,7 @@
 //! Raft groups and peer connections of a Laneway node.
 //!
 //! A [`Group`] is this node's replica of one replicated log: a partition or the catalog. It stores opaque
-//! entries in the node's WAL, replicates them, and sends the committed ones over a channel ([`FsmMsg`]) to
+//! entries in the node's WAL, replicates them, and sends the committed ones as messages ([`FsmMsg`]) to
 //! the state machine. openraft does the consensus, and none of its types appears in a public signature.
 //!
 //! # Files
@@ -10,6 +10,7 @@
 //! * `log_store`, `format`: openraft's log on top of the WAL (`docs/internals/wal.md`), and its stored bytes.
 //! * `machine`, `responder`, `fsm`: openraft's state machine, and the messages that it sends to the real one.
 //! * `network`: openraft's RPCs, pipelined and batched. `timers`: heartbeats and elections.
+//! * `runtime`: the channels that openraft uses. `polling`: combinators for tasks that run per message.
 //! * `peer`: the connections between nodes, which all groups share.
 //! * `snapshot`: snapshot transfer (`docs/internals/snapshots.md`).
 //! * `offline`, `force`, `rewind`: edits to the log of a stopped group, for restore and recovery.
@@ -45,8 +46,10 @@ mod node_id;
 pub mod offline;
 mod offload;
 mod peer;
+mod polling;
 mod responder;
 mod rewind;
+mod runtime;
 mod snapshot;
 mod supervise;
 mod timers;

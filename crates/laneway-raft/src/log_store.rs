@@ -21,9 +21,9 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::unsynced::{Durable, Unsynced};
-use crate::format;
 use crate::machine::KnownCheckpoint;
 use crate::types::{Entry, EntryBody, LogId, Payload, Types, Vote};
+use crate::{format, runtime};
 
 /// Bytes of entries that one read of the WAL asks for; one entry may be larger.
 pub(crate) const READ_BYTES_MAX: u64 = 4 << 20;
@@ -38,7 +38,7 @@ pub(crate) struct LogStore {
     /// Publishes the index up to which the log is purged on disk.
     purged: watch::Sender<Option<u64>>,
     /// Publishes the index of each append's last entry, for [`crate::network::Pacing`].
-    pub(crate) appended: watch::Sender<Option<u64>>,
+    pub(crate) appended: runtime::watch::Sender<Option<u64>>,
     /// No purge may pass this checkpoint.
     pub(crate) checkpoint: watch::Receiver<KnownCheckpoint>,
 }
@@ -73,7 +73,7 @@ impl LogStore {
                 reader,
                 committed,
                 purged,
-                appended: watch::Sender::default(),
+                appended: runtime::watch::Sender::default(),
                 checkpoint: watch::Sender::default().subscribe(),
             },
             receiver,
@@ -150,11 +150,7 @@ impl RaftLogStorage<Types> for LogStore {
         let entries: Vec<_> = entries.into_iter().map(format::wal_entry).collect();
         let last = entries.last().map(|entry| entry.index);
         self.reader.unsynced.append(entries, callback);
-        // Waking costs much even with nobody to wake, and only a leader's streams subscribe.
-        self.appended.send_if_modified(|appended| {
-            *appended = last;
-            self.appended.receiver_count() > 0
-        });
+        self.appended.send_modify(|appended| *appended = last);
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Implements openraft's `RaftStateMachine` by forwarding to the real state machine (FSM) over a channel.
+//! Implements openraft's `RaftStateMachine` by forwarding to the real state machine (FSM).
 //!
 //! Committed entries go out in batches. What openraft calls a snapshot is only the name of a checkpoint here:
 //! it tells openraft how far the log may be purged. The files are in `docs/internals/snapshots.md`.
@@ -11,10 +11,10 @@ use futures_util::FutureExt;
 use futures_util::stream::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder, SnapshotMeta};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use crate::format;
-use crate::fsm::{CheckpointName, CommittedEntry, CommittedPayload, FsmMsg};
+use crate::fsm::{CheckpointName, CommittedEntry, CommittedPayload, Fsm, FsmMsg};
 use crate::log_store::{Durable, LogReader, LogStore};
 use crate::snapshot::SnapshotStore;
 use crate::types::{Entry, EntryBody, LeaderId, LogId, Membership, Payload, StoredMembership, Types};
@@ -35,7 +35,7 @@ pub(crate) struct KnownCheckpoint {
 }
 
 pub(crate) struct Machine {
-    fsm: mpsc::UnboundedSender<FsmMsg>,
+    fsm: Fsm,
     applied: Option<LogId>,
     membership: StoredMembership,
     /// Shared with [`CheckpointQuery`], which updates it.
@@ -48,7 +48,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// `newest` is the checkpoint that the state machine was loaded from, and `membership` is stored in it.
     pub(crate) fn new(
-        fsm: mpsc::UnboundedSender<FsmMsg>,
+        fsm: Fsm,
         membership: StoredMembership,
         newest: Option<CheckpointName>,
         log: &LogStore,
@@ -113,9 +113,8 @@ impl Machine {
 
     async fn apply_batch(&mut self, entries: Vec<CommittedEntry>) -> Result<(), io::Error> {
         let (done, applied) = oneshot::channel();
-        self.fsm
-            .send(FsmMsg::Apply { entries, done })
-            .map_err(|_| io::Error::other(MachineGone))?;
+        // A message that is not delivered is dropped, and `done` with it.
+        self.fsm.send(FsmMsg::Apply { entries, done });
         applied.await.map_err(|_| io::Error::other(MachineGone))
     }
 
@@ -195,7 +194,7 @@ impl RaftStateMachine<Types> for Machine {
 
 /// openraft's snapshot builder. It builds nothing, and only asks for the newest checkpoint.
 pub(crate) struct CheckpointQuery {
-    fsm: mpsc::UnboundedSender<FsmMsg>,
+    fsm: Fsm,
     known: watch::Sender<KnownCheckpoint>,
 }
 
@@ -204,12 +203,8 @@ impl RaftSnapshotBuilder<Types> for CheckpointQuery {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let (reply, response) = oneshot::channel();
-        let sent = self.fsm.send(FsmMsg::Checkpoint { reply });
-        let name = if sent.is_ok() {
-            response.await.ok().flatten()
-        } else {
-            None
-        };
+        self.fsm.send(FsmMsg::Checkpoint { reply });
+        let name = response.await.ok().flatten();
         let built = name.clone().map(snapshot).transpose();
         self.known.send_modify(|known| {
             known.replies += 1;

@@ -7,9 +7,8 @@ use std::fmt;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::Responder;
-use tokio::sync::mpsc;
 
-use crate::fsm::FsmMsg;
+use crate::fsm::{Fsm, FsmMsg};
 use crate::types::Types;
 
 /// The outcome of a write, as openraft reports it.
@@ -25,14 +24,14 @@ pub(crate) enum WriteOutcome {
 /// seen the entry. If the core stops and drops this responder, the outcome is reported as unknown.
 pub(crate) struct ProposalResponder<T> {
     proposal: u64,
-    fsm: mpsc::UnboundedSender<FsmMsg>,
+    fsm: Fsm,
     /// openraft requires a responder for any result type `T`, although it only ever uses one.
     outcome_of: fn(&T) -> WriteOutcome,
     completed: bool,
 }
 
 impl ProposalResponder<ClientWriteResult<Types>> {
-    pub(crate) fn new(proposal: u64, fsm: mpsc::UnboundedSender<FsmMsg>) -> Self {
+    pub(crate) fn new(proposal: u64, fsm: Fsm) -> Self {
         Self {
             proposal,
             fsm,
@@ -45,8 +44,7 @@ impl ProposalResponder<ClientWriteResult<Types>> {
 impl<T> ProposalResponder<T> {
     fn fail(&mut self, definite: bool) {
         self.completed = true;
-        // This fails only if the state machine has stopped.
-        let _ = self.fsm.send(FsmMsg::ProposalFailed {
+        self.fsm.send(FsmMsg::ProposalFailed {
             proposal: self.proposal,
             definite,
         });
@@ -92,12 +90,13 @@ fn write_outcome(result: &ClientWriteResult<Types>) -> WriteOutcome {
 #[cfg(test)]
 mod tests {
     use openraft::errors::ForwardToLeader;
+    use tokio::sync::mpsc;
 
     use super::*;
 
     fn complete(result: Option<ClientWriteResult<Types>>) -> Option<bool> {
         let (fsm, mut received) = mpsc::unbounded_channel();
-        let responder = ProposalResponder::new(9, fsm);
+        let responder = ProposalResponder::new(9, fsm.into());
         match result {
             Some(result) => responder.on_complete(result),
             None => drop(responder),

@@ -31,6 +31,7 @@ use crate::group::{GroupOptions, Raft};
 use crate::log_store::Unsynced;
 use crate::network::{Cadence, Pacing};
 use crate::peer::Peers;
+use crate::runtime;
 use crate::types::{LogId, NO_NODE, Types, Vote};
 
 /// The timers of one replica, and what the peer transport reports to them.
@@ -42,7 +43,7 @@ pub(crate) struct Timers {
     /// This field and the next two are for `network/pacing.rs`, which delays appends that may wait.
     pub(crate) pacing: Pacing,
     /// The index of the entry that was last appended to the log, if known.
-    pub(crate) appended: watch::Sender<Option<u64>>,
+    pub(crate) appended: runtime::watch::Sender<Option<u64>>,
     pub(crate) cadence: Arc<Cadence>,
     /// Whether the group is idle and its timers are paused; see [`quiet`].
     quiet: watch::Sender<bool>,
@@ -71,7 +72,7 @@ impl Timers {
             floor,
             state,
             pacing: Pacing::default(),
-            appended: watch::Sender::default(),
+            appended: runtime::watch::Sender::default(),
             cadence: peers.map(Peers::cadence).unwrap_or_default(),
             quiet: watch::Sender::new(false),
         })

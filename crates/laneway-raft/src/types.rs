@@ -7,6 +7,7 @@ use openraft::OptionalSend;
 use serde::{Deserialize, Serialize};
 
 use crate::responder::ProposalResponder;
+use crate::runtime::Runtime;
 
 /// No replica has this id: node numbers start at 1.
 pub(crate) const NO_NODE: u64 = 0;
@@ -53,7 +54,7 @@ impl openraft::RaftTypeConfig for Types {
     type MembershipEdit = openraft::ChangeMembers<u64, ()>;
     type Payload = Payload;
     type Entry = Entry;
-    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
+    type AsyncRuntime = Runtime;
     type Responder<T>
         = ProposalResponder<T>
     where

@@ -30,6 +30,7 @@ pub(crate) struct Caller<A> {
 pub(crate) struct Waiting<A> {
     answer: oneshot::Receiver<Result<A, RequestError>>,
     ticket: Arc<Ticket>,
+    since: Instant,
 }
 
 /// The timeouts of a request. Both count from its submission.
@@ -70,16 +71,20 @@ impl Ticket {
 /// Creates both ends of a reply channel.
 pub(crate) fn caller<A>(permit: Option<Permit>) -> (Caller<A>, Waiting<A>) {
     let (reply, answer) = oneshot::channel();
-    let ticket = Arc::new(Ticket::default());
+    let (ticket, since) = (Arc::new(Ticket::default()), Instant::now());
     (
         Caller {
             reply,
             ticket: Arc::clone(&ticket),
-            since: Instant::now(),
+            since,
             _permit: permit,
             charge: None,
         },
-        Waiting { answer, ticket },
+        Waiting {
+            answer,
+            ticket,
+            since,
+        },
     )
 }
 
@@ -115,7 +120,7 @@ impl<A> Waiting<A> {
     ///
     /// Cancel safety: dropping the future does not withdraw the request.
     pub(crate) async fn outcome(mut self, waits: Waits, whose: &dyn WhoseOutcome) -> Result<A, RequestError> {
-        let started = Instant::now();
+        let started = self.since;
         let mut deadline = started + waits.leader;
         loop {
             match tokio::time::timeout_at(deadline, &mut self.answer).await {

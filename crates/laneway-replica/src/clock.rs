@@ -103,7 +103,7 @@ struct LeaderClock {
 impl LeaderClock {
     /// The next wall stamp. It slews within 5 % of the monotonic clock's rate, so that a clock step neither
     /// releases all delayed work at once nor stalls it.
-    fn wall(&self, clock: &dyn Clock, mono: u64) -> WallTime {
+    fn wall(&self, clock: &dyn Clock, mono: u64, wall: u64) -> WallTime {
         let last = self.last.wall.0;
         let elapsed = mono.saturating_sub(self.last_mono);
         let slowest = last
@@ -114,12 +114,19 @@ impl LeaderClock {
         } else {
             last.saturating_add(elapsed + elapsed / 20)
         };
-        WallTime(
-            clock
-                .wall_us()
-                .min(fastest.max(clock.confirmed_us()))
-                .max(slowest),
-        )
+        WallTime(wall.min(fastest.max(clock.confirmed_us())).max(slowest))
+    }
+
+    /// The stamps of an entry that is made when the clocks show `mono` and `wall`.
+    fn stamps(&self, clock: &dyn Clock, mono: u64, wall: u64) -> Stamps {
+        let lease = self
+            .lease_anchor
+            .saturating_add(mono.saturating_sub(self.mono_anchor))
+            .max(self.last.lease.0);
+        Stamps {
+            lease: LeaseTime(lease),
+            wall: self.wall(clock, mono, wall),
+        }
     }
 
     /// Whether wall time may jump forward now. A log without stamps need not wait for the clock to settle.
@@ -193,27 +200,19 @@ impl TimeKeeper {
     /// What the stamps of an entry made now would be; `None` unless this node leads.
     pub(crate) fn peek(&self, clock: &dyn Clock) -> Option<Stamps> {
         let leader = self.leader.as_ref()?;
-        let mono = clock.monotonic_us();
-        let lease = leader
-            .lease_anchor
-            .saturating_add(mono.saturating_sub(leader.mono_anchor))
-            .max(leader.last.lease.0);
-        Some(Stamps {
-            lease: LeaseTime(lease),
-            wall: leader.wall(clock, mono),
-        })
+        Some(leader.stamps(clock, clock.monotonic_us(), clock.wall_us()))
     }
 
     /// The stamps of the next entry; `None` unless this node leads.
     pub(crate) fn next(&mut self, clock: &dyn Clock) -> Option<Stamps> {
-        let stamps = self.peek(clock)?;
         let leader = self.leader.as_mut()?;
-        let last = leader.last;
+        let (mono, wall) = (clock.monotonic_us(), clock.wall_us());
+        let (stamps, last) = (leader.stamps(clock, mono, wall), leader.last);
         assert!(
             stamps.lease >= last.lease && stamps.wall.0 >= last.wall.0.saturating_add(1),
             "stamps must advance: {stamps:?} after {last:?}"
         );
-        let off = clock.wall_us().abs_diff(stamps.wall.0);
+        let off = wall.abs_diff(stamps.wall.0);
         if off > WARN_OFFSET_US && !leader.warned {
             leader.warned = true;
             tracing::warn!(
@@ -221,7 +220,6 @@ impl TimeKeeper {
                 "the machine's clock differs from message timestamps, which converge on it by at most 5% of elapsed time: check the clock"
             );
         }
-        let mono = clock.monotonic_us();
         leader.may_jump = leader.may_jump && !leader.can_jump_now(clock, mono);
         leader.last = stamps;
         leader.last_mono = mono;

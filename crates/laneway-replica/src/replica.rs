@@ -16,7 +16,6 @@ use laneway_storage::rows::RowStore;
 use laneway_storage::snapshot::Generation;
 use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::{RecoveredPartition, Wal};
-use tokio::sync::mpsc;
 
 use crate::clock::ClusterClock;
 use crate::fence::FenceState;
@@ -174,24 +173,15 @@ fn check_log(
     Ok(())
 }
 
-/// Opens the Raft group. Its messages, replay included, go to `to_actor` in order until that returns false.
+/// Opens the Raft group. Its messages, replay included, go to `to_actor` in order.
 pub(crate) async fn open_group(
     context: &ReplicaContext,
     partition: PartitionId,
     checkpoint: Option<CheckpointName>,
     files: ReplicaFiles,
-    to_actor: impl Fn(FsmMsg) -> bool + Send + 'static,
+    to_actor: impl Fn(FsmMsg) + Send + Sync + 'static,
 ) -> Result<Group, OpenError> {
     let start_error = |what: String| OpenError::Start(partition, what);
-    let (fsm, mut messages) = mpsc::unbounded_channel();
-    // If the actor has ended, the channel closes, and Raft stops.
-    tokio::spawn(async move {
-        while let Some(message) = messages.recv().await {
-            if !to_actor(message) {
-                return;
-            }
-        }
-    });
     let applied = match checkpoint {
         Some(name) => AppliedState {
             applied: Some((name.index, name.term, name.leader)),
@@ -208,12 +198,12 @@ pub(crate) async fn open_group(
     let recovered = context.wal.recovered(partition);
     let checkpoint = applied.applied.map(|(index, _, _)| index);
     check_log(context, partition, &files, checkpoint, &recovered)?;
-    let group = Group::open(
+    let group = Group::open_with(
         options,
         context.wal.clone(),
         recovered,
         applied,
-        fsm,
+        Arc::new(to_actor),
         context.peers.clone(),
         Some(Arc::new(files.snapshots)),
     )

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Raft;
-use crate::fsm::{FsmMsg, Leadership};
+use crate::fsm::{Fsm, FsmMsg, Leadership};
 use crate::responder::ProposalResponder;
 use crate::timers::Timers;
 use crate::types::{EntryBody, LeaderId};
@@ -62,16 +62,12 @@ impl Drop for Pause {
 
 pub(super) struct Proposer {
     raft: Raft,
-    fsm: mpsc::UnboundedSender<FsmMsg>,
+    fsm: Fsm,
     leadership: watch::Receiver<Leadership>,
 }
 
 impl Proposer {
-    pub(super) fn new(
-        raft: Raft,
-        fsm: mpsc::UnboundedSender<FsmMsg>,
-        leadership: watch::Receiver<Leadership>,
-    ) -> Self {
+    pub(super) fn new(raft: Raft, fsm: Fsm, leadership: watch::Receiver<Leadership>) -> Self {
         Self {
             raft,
             fsm,
@@ -101,7 +97,7 @@ impl Proposer {
 
     /// Tells the state machine that the proposal is not in the log and never will be.
     fn reject(&self, proposal: u64) {
-        let _ = self.fsm.send(FsmMsg::ProposalFailed {
+        self.fsm.send(FsmMsg::ProposalFailed {
             proposal,
             definite: true,
         });

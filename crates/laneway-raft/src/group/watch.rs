@@ -1,42 +1,35 @@
 //! The task that tells the state machine about leadership changes, which it finds in openraft's metrics.
 
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
-use openraft::{AsyncRuntime, RaftTypeConfig, ServerState};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use super::Raft;
-use crate::fsm::{FsmMsg, Leadership};
+use crate::fsm::{Fsm, FsmMsg, Leadership};
+use crate::runtime::watch::Receiver as Latest;
 use crate::types::Types;
-
-type Runtime = <Types as RaftTypeConfig>::AsyncRuntime;
-type Latest<T> = <<Runtime as AsyncRuntime>::Watch as openraft::async_runtime::watch::Watch>::Receiver<T>;
 
 /// Holds no handle of the group, so that it does not keep the group alive.
 pub(super) struct LeadershipWatcher {
     node_id: u64,
     server: Latest<RaftServerMetrics<Types>>,
     metrics: Latest<RaftMetrics<Types>>,
-    fsm: mpsc::UnboundedSender<FsmMsg>,
+    fsm: Fsm,
     /// What was announced last. The group's handle and its other tasks read it.
     current: watch::Sender<Leadership>,
 }
 
 impl LeadershipWatcher {
     /// Announces the initial state: no leader, in the stored `term`.
-    pub(super) fn new(
-        node_id: u64,
-        term: u64,
-        raft: &Raft,
-        fsm: mpsc::UnboundedSender<FsmMsg>,
-    ) -> (Self, watch::Receiver<Leadership>) {
+    pub(super) fn new(node_id: u64, term: u64, raft: &Raft, fsm: Fsm) -> (Self, watch::Receiver<Leadership>) {
         let first = Leadership {
             term,
             leader: None,
             is_self: false,
         };
         let (current, seen) = watch::channel(first);
-        let _ = fsm.send(FsmMsg::LeadershipChanged(first));
+        fsm.send(FsmMsg::LeadershipChanged(first));
         (
             Self {
                 node_id,
@@ -75,14 +68,14 @@ impl LeadershipWatcher {
         // The watch keeps only the newest value, so it can miss the gap between two terms of this leader.
         // The state machine must see that gap, to drop what it planned in the old term.
         if last.is_self && next.is_self {
-            let _ = self.fsm.send(FsmMsg::LeadershipChanged(Leadership {
+            self.fsm.send(FsmMsg::LeadershipChanged(Leadership {
                 is_self: false,
                 leader: None,
                 ..last
             }));
         }
         self.current.send_replace(next);
-        let _ = self.fsm.send(FsmMsg::LeadershipChanged(next)); // the machine may be gone first
+        self.fsm.send(FsmMsg::LeadershipChanged(next));
     }
 }
 

@@ -18,11 +18,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use laneway_core::ids::PartitionId;
 use laneway_storage::wal::{Wal, WalEntry, WalError};
+use openraft::async_runtime::watch::{WatchReceiver, WatchSender};
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
+use crate::runtime::watch;
 use crate::supervise;
 use crate::types::Types;
 
@@ -67,7 +69,7 @@ impl Durable {
             progress,
         } = self;
         let is_durable = |progress: &Progress| progress.failed || wal.locate(*partition, index).is_some();
-        match progress.wait_for(is_durable).await {
+        match progress.wait_until(is_durable).await {
             Ok(progress) if !progress.failed => Ok(()),
             Ok(_) | Err(_) => Err(io::Error::other(
                 "the log failed before the entry was durable here",
@@ -166,7 +168,7 @@ impl Unsynced {
             let appends = &self.state.lock().appends;
             progress.failed || progress.closed || appends.front().is_none_or(|oldest| oldest.number >= next)
         };
-        match progress.wait_for(is_synced).await {
+        match progress.wait_until(is_synced).await {
             Ok(progress) if !progress.failed && !progress.closed => Ok(()),
             Ok(_) | Err(_) => Err(io::Error::other("the log ended before its entries were durable")),
         }

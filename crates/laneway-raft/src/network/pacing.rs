@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::stream::{Fuse, Stream, StreamExt};
-use tokio::sync::watch;
+use openraft::async_runtime::watch::{WatchReceiver, WatchSender};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{Cadence, Request};
+use crate::runtime::watch;
 use crate::timers::Timers;
 use crate::types::{LogId, Payload};
 
@@ -64,10 +65,7 @@ impl Pacing {
     }
 
     pub(crate) fn announce(&self, index: u64) {
-        self.0.send_if_modified(|state| {
-            state.announced = Some(index);
-            self.0.receiver_count() > 0
-        });
+        self.0.send_modify(|state| state.announced = Some(index));
     }
 
     /// Records an acknowledgment, and decides whether `peer` is spare.
@@ -149,9 +147,10 @@ impl<S: Stream<Item = Request> + Unpin> Paced<S> {
     pub(super) async fn next(&mut self, in_flight: bool) -> Option<Request> {
         if self.delayed.is_none() {
             if in_flight {
-                let has_unsent = |last: &Option<u64>| last.is_none() || *last > self.sent;
+                let sent = self.sent;
+                let has_unsent = move |last: &Option<u64>| last.is_none() || *last > sent;
                 // This cannot fail, because `Timers` holds the sender.
-                drop(self.appended.wait_for(has_unsent).await);
+                let _ = self.appended.wait_until(has_unsent).await;
                 self.gate.wait(true).await;
             }
             self.delayed = Some(self.requests.next().await?);
@@ -226,7 +225,7 @@ impl Gate {
         let now = Instant::now();
         self.cadence.count_append(now);
         self.due = None;
-        if self.state.borrow().announced > self.sent_commit {
+        if self.state.borrow_watched().announced > self.sent_commit {
             self.next_announcement = now + ANNOUNCEMENT_GAP;
         }
         self.sent_commit = request.leader_commit.map(|id| id.index);

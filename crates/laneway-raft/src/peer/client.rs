@@ -4,10 +4,9 @@
 //! by which [`Client::dispatch`] matches the responses. `link.rs` owns the socket and runs the reads and
 //! writes.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::Poll;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
@@ -16,6 +15,7 @@ use tokio::io::AsyncWrite;
 use tokio::sync::{mpsc, oneshot};
 
 use super::frame::{Frame, FrameError, Kind, Received, write_buffers};
+use crate::polling::requeue;
 
 const FRAMES_PER_WRITE_MAX: usize = 64;
 
@@ -63,8 +63,8 @@ pub(super) struct Client {
 /// The calls and streams that wait for responses, by number.
 #[derive(Debug, Default)]
 struct Pending {
-    calls: HashMap<u64, oneshot::Sender<Response>>,
-    streams: HashMap<u64, mpsc::Sender<Response>>,
+    calls: BTreeMap<u64, oneshot::Sender<Response>>,
+    streams: BTreeMap<u64, mpsc::Sender<Response>>,
     /// Why the connection ended, once it has.
     closed: Option<String>,
 }
@@ -235,10 +235,10 @@ impl Client {
     pub(super) fn close(&self, reason: &str) {
         let mut pending = self.pending.lock();
         pending.closed = Some(reason.to_owned());
-        for (_, call) in pending.calls.drain() {
+        for (_, call) in std::mem::take(&mut pending.calls) {
             let _ = call.send(Err(self.no_response(reason.to_owned())));
         }
-        for (_, stream) in pending.streams.drain() {
+        for (_, stream) in std::mem::take(&mut pending.streams) {
             let _ = stream.try_send(Err(self.no_response(reason.to_owned())));
         }
     }
@@ -289,40 +289,28 @@ impl Drop for ForgetCall<'_> {
     }
 }
 
-/// Lets ready tasks run first, so that their frames share a write. Unlike `yield_now`, it polls no sockets.
-async fn requeue() {
-    let mut polled = false;
-    std::future::poll_fn(|context| {
-        if std::mem::replace(&mut polled, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
 /// Writes queued frames in batches, skipping cancelled ones, until all senders are gone or a write fails.
 pub(super) async fn write_frames<W: AsyncWrite + Unpin, H: FrameGuard>(
     mut frames: mpsc::UnboundedReceiver<(Frame, H)>,
     output: &mut W,
     body_bytes_max: usize,
 ) -> Result<(), FrameError> {
-    let (mut batch, mut guards) = (Vec::new(), Vec::new());
+    let (mut batch, mut guards, mut buffers) = (Vec::new(), Vec::new(), Vec::new());
     while frames.recv_many(&mut batch, FRAMES_PER_WRITE_MAX).await > 0 {
+        // The frames of the tasks that are ready then share this write.
         requeue().await;
         while batch.len() < FRAMES_PER_WRITE_MAX
             && let Ok(frame) = frames.try_recv()
         {
             batch.push(frame);
         }
-        let mut buffers = Vec::new();
         let wanted = batch.drain(..).filter(|(_, guard)| !guard.is_cancelled());
         for (frame, guard) in wanted {
             buffers.extend(frame.encode(body_bytes_max)?);
             guards.push(guard);
         }
         write_buffers(output, &mut buffers).await?;
+        buffers.clear();
         guards.clear();
     }
     Ok(())

@@ -15,9 +15,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use laneway_core::ids::PartitionId;
 use laneway_storage::codec::checksum;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
 
 use crate::offload::offload;
+use crate::polling::timeout_unless_ready;
 
 /// Bytes before a frame's body.
 pub(crate) const HEADER_BYTES: usize = 24;
@@ -196,10 +196,10 @@ pub(crate) async fn read_frame<R: AsyncRead + Unpin>(
     max: usize,
 ) -> Result<Received, FrameError> {
     let (bytes, filled) = read_start(input).await?;
-    let header = timeout(FRAME_TIMEOUT, read_header(input, bytes, filled, max)).await;
+    let header = timeout_unless_ready(FRAME_TIMEOUT, read_header(input, bytes, filled, max)).await;
     let header = header.map_err(|_| FrameError::Stalled(FRAME_TIMEOUT))??;
     let limit = FRAME_TIMEOUT.saturating_add(transfer_time(header.body_bytes));
-    let body = timeout(limit, read_body(input, header.body_bytes)).await;
+    let body = timeout_unless_ready(limit, read_body(input, header.body_bytes)).await;
     header.with_body(body.map_err(|_| FrameError::Stalled(limit))??)
 }
 

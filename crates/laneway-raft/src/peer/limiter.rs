@@ -6,10 +6,12 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use openraft::async_runtime::watch::{WatchReceiver, WatchSender};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::frame::{BODY_BYTES_MAX, SMALL_BODY_BYTES_MAX};
 use super::handshake::Class;
+use crate::runtime::watch;
 
 /// Calls that are running, or whose response is not written yet.
 const CALLS_MAX: usize = 1024;
@@ -84,7 +86,7 @@ impl Limiter {
             limits,
             calls: Arc::new(Semaphore::new(limits.calls)),
             request_bytes: Arc::new(Semaphore::new(limits.request_bytes as usize)),
-            response_bytes: watch::Sender::new(0),
+            response_bytes: watch::Sender::default(),
         })
     }
 
@@ -93,10 +95,10 @@ impl Limiter {
         let call = Arc::clone(&self.calls).acquire_owned().await;
         let request = self.request(request_bytes).await;
         let pause = self.limits.response_bytes_pause;
-        if *self.response_bytes.borrow() >= pause {
+        if *self.response_bytes.borrow_watched() >= pause {
             let mut used = self.response_bytes.subscribe();
             // The sender is `self`.
-            let _ = used.wait_for(|used| *used < pause).await;
+            let _ = used.wait_until(|used| *used < pause).await;
         }
         self.response_bytes.send_modify(|used| *used += response_bytes);
         Permit {
@@ -151,7 +153,7 @@ impl Permit {
         let estimate = std::mem::replace(&mut self.response_bytes, bytes);
         self.limiter.response_bytes.send_modify(|used| *used += bytes);
         self.limiter.release_response(estimate);
-        if *self.limiter.response_bytes.borrow() > self.limiter.limits.response_bytes {
+        if *self.limiter.response_bytes.borrow_watched() > self.limiter.limits.response_bytes {
             return Err(Unread);
         }
         Ok(())
@@ -221,7 +223,7 @@ mod tests {
         assert!(waiting.as_mut().now_or_never().is_none());
         drop(first);
         assert!(waiting.now_or_never().is_some(), "it is woken");
-        assert_eq!(*limiter.response_bytes.borrow(), 0);
+        assert_eq!(*limiter.response_bytes.borrow_watched(), 0);
     }
 
     #[test]

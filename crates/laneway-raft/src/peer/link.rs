@@ -14,6 +14,7 @@ use super::client::{Client, PeerCallError, write_frames};
 use super::connect::Dialed;
 use super::frame::{FrameError, read_frame};
 use super::handshake::{Class, HandshakeError, Refused};
+use crate::polling::rare_event;
 
 /// Longest wait for a connection and for its handshake.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -179,12 +180,17 @@ impl Link {
             }
         };
         let writing = write_frames(frames, &mut stream.output, self.class.body_bytes_max());
+        let dismissed = async {
+            tokio::select! {
+                refused = inner.incompatible_with(&welcome, offer) => Reason::Refused(refused),
+                refused = inner.until_fenced(welcome.raft_id) => Reason::Refused(refused),
+                () = inner.stopping.cancelled() => Reason::Stopping,
+            }
+        };
         let reason = tokio::select! {
             error = reading => Reason::Frame(error),
-            refused = inner.incompatible_with(&welcome, offer) => Reason::Refused(refused),
-            refused = inner.until_fenced(welcome.raft_id) => Reason::Refused(refused),
             written = writing => written.err().map_or(Reason::Stopping, Reason::Frame),
-            () = inner.stopping.cancelled() => Reason::Stopping,
+            reason = rare_event(dismissed) => reason,
         };
         client.close(&reason.to_string());
         End { was_up: true, reason }

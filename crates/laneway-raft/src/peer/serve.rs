@@ -22,6 +22,7 @@ use super::transport::PeerStream;
 use super::{Inner, LocalReplica};
 use crate::group::Raft;
 use crate::offload::offload_future;
+use crate::polling::rare_event;
 use crate::snapshot::SNAPSHOT_CHUNK_BYTES_MAX;
 use crate::types::Types;
 
@@ -106,14 +107,20 @@ pub(super) async fn serve(
     let node = from.node();
     let mut connected = inner.connected(&from, class);
     inner.retry_now(node);
-    let error = tokio::select! {
-        error = serve_requests(Arc::clone(&inner), node, limiter, class.body_bytes_max(), stream) => error,
-        refused = inner.incompatible_with(&from, offer) => HandshakeError::RefusedLocally(refused).into(),
-        refused = inner.until_fenced(from.raft_id) => HandshakeError::RefusedLocally(refused).into(),
-        () = connected.replaced() => ServeError::Replaced,
-        () = inner.superseded(&from) => ServeError::Replaced,
-        () = inner.stopping.cancelled() => return,
+    let dismissed = async {
+        Some(tokio::select! {
+            refused = inner.incompatible_with(&from, offer) => HandshakeError::RefusedLocally(refused).into(),
+            refused = inner.until_fenced(from.raft_id) => HandshakeError::RefusedLocally(refused).into(),
+            () = connected.replaced() => ServeError::Replaced,
+            () = inner.superseded(&from) => ServeError::Replaced,
+            () = inner.stopping.cancelled() => return None,
+        })
     };
+    let error = tokio::select! {
+        error = serve_requests(Arc::clone(&inner), node, limiter, class.body_bytes_max(), stream) => Some(error),
+        error = rare_event(dismissed) => error,
+    };
+    let Some(error) = error else { return };
     match error {
         ServeError::Frame(FrameError::Ended | FrameError::Io(_)) | ServeError::Replaced => {
             tracing::debug!(node, ?class, %error, "connection from peer ended");
@@ -156,7 +163,7 @@ async fn serve_requests(
         written = write_frames(to_write, &mut output, max) => {
             written.err().unwrap_or(FrameError::Ended).into()
         }
-        () = unread.notified() => ServeError::Unread,
+        () = rare_event(unread.notified()) => ServeError::Unread,
     }
 }
 

@@ -14,13 +14,12 @@ use laneway_storage::snapshot::{IncomingSnapshot, SnapshotOffer};
 use laneway_storage::vfs::Vfs;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::{SNAPSHOT_CHUNK_BYTES_MAX, SnapshotPart, SnapshotStore};
 use crate::blocking::run_blocking;
-use crate::fsm::FsmMsg;
+use crate::fsm::{Fsm, FsmMsg};
 use crate::group::Raft;
 use crate::node_id::node_number;
 use crate::peer::{self, PeerCallError, Peers, SnapshotStatus, Verb};
@@ -43,7 +42,7 @@ pub(crate) struct Receiver {
     partition: PartitionId,
     store: Arc<dyn SnapshotStore>,
     peers: Peers,
-    fsm: mpsc::UnboundedSender<FsmMsg>,
+    fsm: Fsm,
     state: Mutex<State>,
 }
 
@@ -81,12 +80,7 @@ enum ReceiveError {
 }
 
 impl Receiver {
-    pub(crate) fn new(
-        partition: PartitionId,
-        store: Arc<dyn SnapshotStore>,
-        peers: Peers,
-        fsm: mpsc::UnboundedSender<FsmMsg>,
-    ) -> Self {
+    pub(crate) fn new(partition: PartitionId, store: Arc<dyn SnapshotStore>, peers: Peers, fsm: Fsm) -> Self {
         Self {
             partition,
             store,
@@ -233,7 +227,7 @@ impl Receiver {
             let placed = store.place(received).await;
             if placed == Ok(true) {
                 // If the state machine has already stopped, it is reopened from the snapshot anyway.
-                let _ = fsm.send(FsmMsg::SnapshotPlaced);
+                fsm.send(FsmMsg::SnapshotPlaced);
             }
             placed
         });

@@ -120,7 +120,8 @@ async fn start<R: Replica>(
     };
     let (actor_id, target) = (actor.get_id(), actor.clone());
     let replay = tokio::spawn(async move {
-        let forward = move |message| target.cast(Msg::Raft(message)).is_ok();
+        // If the actor has ended, the message is dropped. Raft stops at its next entry.
+        let forward = move |message| drop(target.cast(Msg::Raft(message)));
         let group = open_group(&context, id, checkpoint, files, forward).await?;
         // If the actor has ended, the supervisor restarts it.
         drop(actor.cast(Msg::GroupOpened(group)));

@@ -18,6 +18,9 @@ const ROUNDS_MAX: u32 = 3;
 /// An entry with this many commands gains little from more.
 const COMMANDS_ENOUGH: usize = 256;
 
+/// After this many entries in a row with one request each, the client is taken to be alone.
+const LONE_ENTRIES_MIN: u8 = 8;
+
 /// Progress towards the next entry.
 #[derive(Debug, Default)]
 pub(super) struct Gathering {
@@ -26,9 +29,24 @@ pub(super) struct Gathering {
     seen: usize,
     /// Long polls that were woken ahead of their messages.
     woken: Vec<ReadyKey>,
+    /// Entries in a row that had a single request.
+    lone_entries: u8,
 }
 
 impl Gathering {
+    /// Starts over, after `requests` were proposed.
+    pub(super) fn restart(&mut self, requests: usize) {
+        let lone_entries = if requests > 1 {
+            0
+        } else {
+            self.lone_entries.saturating_add(1)
+        };
+        *self = Self {
+            lone_entries,
+            ..Self::default()
+        };
+    }
+
     /// Whether to propose a claim although nothing is ready yet. True once for each early wake-up.
     pub(super) fn take_woken(&mut self, key: &ReadyKey) -> bool {
         let found = self.woken.iter().position(|woken| woken == key);
@@ -61,6 +79,10 @@ impl Running {
             return false;
         }
         self.wake_long_polls();
+        // A yield polls the sockets. If other clients come, they queue behind a commit and end this shortcut.
+        if queued == 1 && self.gathering.woken.is_empty() && self.gathering.lone_entries >= LONE_ENTRIES_MIN {
+            return false;
+        }
         self.gathering.seen = queued;
         self.gathering.rounds += 1;
         tokio::task::yield_now().await;

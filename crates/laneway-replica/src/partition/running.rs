@@ -115,6 +115,7 @@ impl Replica for Running {
     }
 
     fn flush(&mut self) {
+        let requests = self.driver.queued().len();
         offload(self.handle.link.admission.bytes_in_flight(), || {
             while let Some(stamps) = self.driver.next_stamps() {
                 let draft = self.draft_entry(stamps);
@@ -135,7 +136,7 @@ impl Replica for Running {
                 }
             }
         });
-        self.gathering = Gathering::default();
+        self.gathering.restart(requests);
     }
 
     fn apply_batch(&mut self, entries: Vec<CommittedEntry>, done: oneshot::Sender<()>) {
