@@ -28,7 +28,7 @@ use laneway_replica::partition::PartitionHandle;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 pub(crate) use self::backoff::Backoff;
 use self::health::Health;
@@ -58,12 +58,24 @@ struct State {
     injected_panics: Vec<Task>,
 }
 
+/// The time until the next multiple of `period`. Polls that wait for it share their wake-ups, which are most
+/// of what an idle node does. A multiple that is less than a quarter of `period` away is skipped.
+pub(crate) fn until_tick(clock: &dyn Clock, period: Duration) -> Duration {
+    let earliest = Duration::from_micros(clock.monotonic_us()) + period / 4;
+    period / 4 + period - Duration::from_nanos_u128(earliest.as_nanos() % period.as_nanos())
+}
+
 impl Runner {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
             state: Arc::default(),
         }
+    }
+
+    /// The pause of a loop that polls once in each `period`.
+    pub fn tick(&self, period: Duration) -> Sleep {
+        sleep(until_tick(&*self.clock, period))
     }
 
     /// While the cluster is fenced, tasks that change clients' data start no round, and their failures do not

@@ -13,6 +13,7 @@ mod connections;
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -106,13 +107,12 @@ impl ResponseBudget {
 
     /// Runs a request under this budget. Keep the returned charge until its response is sent.
     pub async fn scope<F: Future>(&self, request: F) -> (F::Output, Charge) {
-        let charged = async {
-            (
-                request.await,
-                CURRENT.with(|charge| charge.replace(self.charge(0))),
-            )
-        };
-        CURRENT.scope(RefCell::new(self.charge(0)), charged).await
+        let mut charged = pin!(CURRENT.scope(RefCell::new(self.charge(0)), request));
+        let output = charged.as_mut().await;
+        (
+            output,
+            charged.take_value().expect("it is taken once").into_inner(),
+        )
     }
 
     /// The size of the budget.

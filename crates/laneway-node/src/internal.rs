@@ -1,9 +1,9 @@
 //! Items that other Laneway crates need. They may change in any release.
 
 pub use laneway_core::internal::controls::{Due, Flag, Limit, Once, Rate, Setting, Unchanged};
+pub use laneway_raft::internal::{rare_event, requeue};
 pub use laneway_replica::internal::PipelineFaults;
 pub use laneway_storage::release_free_pages;
-pub use laneway_storage::wal::Wal;
 
 pub use crate::api::unsettled::Unsettled;
 pub use crate::backup::restore::restore_on;
@@ -36,6 +36,11 @@ pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_r
 pub use crate::state::traces::TraceReader;
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
 pub use crate::waiting::workers::{Consumer, Worker, as_worker};
+
+/// The runtime of a serving node.
+pub mod runtime {
+    pub use crate::runtime::{Governing, Governor, build};
+}
 
 /// What the archive needs from a serving node.
 pub mod archive {

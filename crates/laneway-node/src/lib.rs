@@ -17,6 +17,7 @@
 //! - `waiting` and [`budget`]: long polls, and memory for responses.
 //! - `routing`: slots to partitions, partitions to leaders, peer liveness.
 //! - `background`: runs and supervises every background task.
+//! - `runtime`: the Tokio runtime of a serving node.
 //! - `local_node` and `memory`: this node's identity, and its memory account.
 //! - `laneway_replica`: the actors that own the state machines.
 //!
@@ -57,6 +58,7 @@ mod quotas;
 pub mod registry;
 pub mod relay;
 mod routing;
+mod runtime;
 mod schedules;
 mod state;
 mod stuck;

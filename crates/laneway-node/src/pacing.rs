@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::api::ErrorClass;
 use crate::background::report_request_error;
+use crate::background::until_tick;
 use crate::routing::{Route, RouteTable, Router};
 
 /// How often to check for work, and how long to wait after an error.
@@ -56,7 +57,7 @@ pub(crate) async fn coordinate<Id: Ord + Copy, F: Future<Output = ()>>(
                 seen = None;
             }
             _ = version.changed() => {}
-            () = sleep(POLL) => {}
+            () = sleep(until_tick(&*replicas.clock, POLL)) => {}
         }
     }
 }

@@ -2,7 +2,6 @@
 
 mod deliveries;
 mod files;
-mod runtime;
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,6 +13,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_node::access::MasterKey;
 use laneway_node::dev::Link;
+use laneway_node::internal::runtime::{self, Governor};
 use laneway_node::{Node, NodeOptions, StartError};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -22,7 +22,6 @@ use tracing::{info, warn};
 
 use self::deliveries::Deliveries;
 use self::files::Sockets;
-use self::runtime::Governor;
 use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::otlp::Exporter;
 use crate::platform;
@@ -378,12 +377,11 @@ async fn ended(input_end: &mut Option<oneshot::Receiver<()>>) {
 
 /// Resolves when the node's log has failed, with the reason: nothing works from then on.
 async fn wait_for_failure(node: &Node) -> String {
-    let mut looks = tokio::time::interval(FAILURE_LOOK_EVERY);
     loop {
-        looks.tick().await;
         if let Some(failure) = node.failure() {
             return failure;
         }
+        node.background().tick(FAILURE_LOOK_EVERY).await;
     }
 }
 

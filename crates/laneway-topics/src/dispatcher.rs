@@ -7,7 +7,6 @@ use laneway_node::background::Task;
 use laneway_node::internal::consumer::Consumers;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use crate::directory::TABLE;
 use crate::topics::Topics;
@@ -71,7 +70,7 @@ async fn start_workers(topics: &Topics, workers: &Mutex<Consumers<Worker>>, retr
     let mut workers = workers.lock().await;
     let (mut queues, mut version) = (Vec::new(), None);
     loop {
-        sleep(POLL_INTERVAL).await;
+        topics.0.node.background().tick(POLL_INTERVAL).await;
         if topics.0.registry.revision(TABLE) == 0 {
             continue;
         }

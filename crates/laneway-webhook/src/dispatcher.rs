@@ -9,7 +9,7 @@ use laneway_node::budget::ResponseBudget;
 use laneway_node::internal::consumer::Consumers;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::address::AddressPolicy;
 use crate::outbound::Outbound;
@@ -122,7 +122,7 @@ async fn run(node: Node, options: Options, outbound: Outbound, stopped: oneshot:
 async fn reconcile_forever(context: &Context, workers: &Mutex<Consumers<Worker>>) {
     let mut workers = workers.lock().await;
     loop {
-        sleep(RECONCILE_INTERVAL).await;
+        context.node.background().tick(RECONCILE_INTERVAL).await;
         reconcile(context, &mut workers);
     }
 }

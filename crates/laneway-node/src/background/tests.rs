@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_raft::Leadership;
+use laneway_replica::clock::Clock;
 use laneway_replica::internal::PipelineFaults;
 use laneway_replica::options::NodeSettings;
 use laneway_replica::seams::Seams;
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::health::Health;
-use super::{Next, Runner, Task, TaskStats, report_error, report_request_error};
+use super::{Next, Runner, Task, TaskStats, report_error, report_request_error, until_tick};
 use crate::Node;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::internal::test_util::{Cluster, eventually, one_partition};
@@ -226,5 +227,26 @@ fn manual_describes_every_task() {
     let manual = std::fs::read_to_string(path).unwrap();
     for task in Task::ALL {
         assert!(manual.contains(&format!("`{}`", task.name())), "{task:?}");
+    }
+}
+
+#[derive(Debug)]
+struct StoppedClock(u64);
+
+impl Clock for StoppedClock {
+    fn monotonic_us(&self) -> u64 {
+        self.0
+    }
+
+    fn wall_us(&self) -> u64 {
+        0
+    }
+}
+
+#[test]
+fn polls_end_at_a_multiple_of_their_period() {
+    for (now_ms, wait_ms) in [(0, 200), (1_003, 197), (1_149, 51), (1_150, 250), (1_199, 201)] {
+        let wait = until_tick(&StoppedClock(now_ms * 1_000), Duration::from_millis(200));
+        assert_eq!(wait, Duration::from_millis(wait_ms), "at {now_ms} ms");
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{DiskCheck, Growth, conflict};
 use crate::api::RequestError;
-use crate::background::Next;
+use crate::background::{Next, until_tick};
 use crate::routing::{AtLeader, Confirm, unexpected};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -34,7 +34,7 @@ impl Growth {
         *obstacle = error.as_ref().map(|error| error.message.clone());
         let is_new = self.obstacle.send_replace(obstacle.clone()) != *obstacle;
         let Some(reason) = obstacle.as_deref() else {
-            return Ok(Next::after(POLL));
+            return Ok(Next::after(until_tick(&*self.router.replicas.clock, POLL)));
         };
         if is_new {
             tracing::info!(child = growth.count, reason, "a split has to wait");

@@ -252,7 +252,7 @@ impl Messages {
         let mut backoff = RetryDeadline::new(&self.replicas.limits);
         let mut unknown = None;
         loop {
-            let result = Box::pin(self.router.at_route(route, apply.clone())).await;
+            let result = self.router.at_route(route, apply.clone()).await;
             let retry = match &result {
                 Err(RouteError::Failed(error)) if error.class == ErrorClass::OutcomeUnknown => {
                     unknown = Some(error.clone());

@@ -362,7 +362,7 @@ impl<'a> Receiver<'a> {
         };
         let worker = self.owner.has_details().then(workers::current_name).flatten();
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
-        let filled = tokio::spawn(batch.fill(source, worker)).await;
+        let filled = tokio::spawn(Box::pin(batch.fill(source, worker))).await;
         let batch;
         (batch, self.outcome) = filled.map_err(|error| Error::from(unexpected(&error)))??;
         let Some(batch) = batch else { return Ok(()) };

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{AtLeader, Router};
 use crate::api::RequestError;
 use crate::background::report_request_error;
+use crate::background::until_tick;
 use crate::memory::{MemoryCharge, MemoryKind};
 
 /// How often a node that is full tells the leaders of its groups.
@@ -44,7 +45,7 @@ impl Router {
         }
         let mut warned: Option<Instant> = None;
         loop {
-            sleep(REPORT_EVERY).await;
+            sleep(until_tick(&*self.replicas.clock, REPORT_EVERY)).await;
             if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
                 && let Some(full) = self.full_memory()
             {

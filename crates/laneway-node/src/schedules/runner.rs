@@ -11,7 +11,7 @@ use laneway_core::time::WallTime;
 use laneway_replica::clock::Clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::delivery::Target;
 use super::progress::Progress;
@@ -54,7 +54,7 @@ impl Schedules {
         let (mut seen, mut synced) = (None, (self.now(), Instant::now()));
         let mut leadership = Leadership::default();
         loop {
-            sleep(POLL).await;
+            runner.tick(POLL).await;
             while tasks.try_join_next().is_some() {}
             let term = self.leading_term();
             if term != leadership.term {

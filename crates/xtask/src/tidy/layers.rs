@@ -30,7 +30,7 @@ const CRATES: &[(&str, Layers)] = &[
     (
         "crates/laneway-node/src",
         &[
-            &["hash", "identity", "memory", "options"],
+            &["hash", "identity", "memory", "options", "runtime"],
             &["api", "level_file"],
             &["background", "local_node", "process"],
             &["routing"],

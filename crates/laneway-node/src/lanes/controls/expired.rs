@@ -13,7 +13,7 @@ use laneway_replica::partition::{Ask, Running};
 use super::Lanes;
 use super::diagnose::read_header;
 use crate::api::RequestError;
-use crate::background::Next;
+use crate::background::{Next, until_tick};
 
 const POLL: Duration = Duration::from_millis(250);
 
@@ -22,7 +22,7 @@ const LANES_PER_POLL: usize = 256;
 pub(super) async fn dead_letter_exhausted(lanes: &Lanes) -> Result<Next, RequestError> {
     let replicas = &lanes.replicas;
     if !replicas.catalog.machine().has_controls() {
-        return Ok(Next::after(POLL));
+        return Ok(Next::after(until_tick(&*replicas.clock, POLL)));
     }
     let led: Vec<_> = lanes
         .router

@@ -25,11 +25,22 @@ const INLINE_SYNC_MAX: Duration = Duration::from_millis(1);
 const QUIET_MAX: f64 = 0.25;
 const QUIET_FOR: Duration = Duration::from_secs(15);
 
+/// No other worker can take a task that has yielded on a resting one. So a rest begins only straight from
+/// idleness. But Tokio sometimes polls the sockets in between, and a request that arrives just then waits for
+/// the rest to end. Rests are therefore short, unless the node is idle and should not wake up for nothing.
+const REST_MAX: Duration = Duration::from_millis(10);
+const IDLE_REST_MAX: Duration = Duration::from_millis(200);
+
+/// A node is idle if it does not sync, and its tasks take less than this share of a core.
+const IDLE_MAX: f64 = 0.05;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mode {
     pub(super) workers: usize,
     /// A worker writes the log when it has no other task.
     pub(super) writes_inline: bool,
+    /// How long a spare worker rests at a time.
+    pub(super) rest_max: Duration,
 }
 
 impl Mode {
@@ -37,6 +48,7 @@ impl Mode {
         Self {
             workers,
             writes_inline: false,
+            rest_max: REST_MAX,
         }
     }
 }
@@ -102,6 +114,11 @@ impl Policy {
             writes_inline: is_alone
                 && self.busy + self.syncing < INLINE_MAX * margin(self.mode.writes_inline)
                 && self.sync < INLINE_SYNC_MAX.as_secs_f64(),
+            rest_max: if sample.syncs == 0 && self.busy < IDLE_MAX {
+                IDLE_REST_MAX
+            } else {
+                REST_MAX
+            },
         };
         self.mode
     }
@@ -127,6 +144,7 @@ mod tests {
     const INLINE: Mode = Mode {
         workers: 1,
         writes_inline: true,
+        rest_max: REST_MAX,
     };
 
     fn sample(busy: f64, syncs: u32, sync_us: u64) -> Sample {
@@ -162,8 +180,20 @@ mod tests {
     #[test]
     fn one_saturated_tick_brings_back_all_workers() {
         let mut policy = Policy::new(8, 8);
-        assert_eq!(settle(&mut policy, &sample(0.0, 0, 0)), Some(INLINE));
+        assert_eq!(settle(&mut policy, &sample(0.1, 0, 0)), Some(INLINE));
         assert_eq!(policy.next(&sample(1.0, 0, 0)), Mode::threaded(8));
+    }
+
+    #[test]
+    fn only_an_idle_node_takes_long_rests() {
+        let mut policy = Policy::new(2, 2);
+        for (load, rest_max) in [
+            (sample(0.01, 0, 0), IDLE_REST_MAX),
+            (sample(0.01, 1, 200), REST_MAX),
+            (sample(0.2, 0, 0), REST_MAX),
+        ] {
+            assert_eq!(settle(&mut policy, &load).unwrap().rest_max, rest_max, "{load:?}");
+        }
     }
 
     #[test]

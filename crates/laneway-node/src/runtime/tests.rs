@@ -105,12 +105,12 @@ fn only_the_worker_that_was_idle_rests() {
     let (runtime, Governor(shared)) = build_for(NonZeroUsize::new(2).unwrap()).unwrap();
     drop(runtime);
     let counted = {
-        let mut state = shared.state();
+        let mut state = shared.state.lock();
         (state.mode, state.resting) = (Mode::threaded(1), 1);
         state.counted
     };
     let another = std::thread::spawn(|| ()).thread().id();
     shared.rest(another);
-    let state = shared.state();
+    let state = shared.state.lock();
     assert_eq!((state.resting, state.counted), (0, counted), "this thread rested");
 }

@@ -6,6 +6,11 @@
 //! when it runs out of tasks. A thread watches the load, and ends both when that worker is busy or stuck in a
 //! sync.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "it governs real threads, and the simulation has none"
+)]
+
 mod policy;
 #[cfg(test)]
 mod tests;
@@ -13,12 +18,14 @@ mod tests;
 use std::cell::Cell;
 use std::io;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
 
-use laneway_node::internal::{Wal, release_free_pages};
+use laneway_storage::release_free_pages;
+use laneway_storage::wal::Wal;
+use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -29,18 +36,13 @@ use self::policy::{Mode, Policy, Sample};
 /// A worker that is stuck holds up the node for at most two of these, which is well below a heartbeat.
 const TICK: Duration = Duration::from_millis(20);
 
-/// No other worker can take the tasks that yielded on a resting one, or the task in its LIFO slot. So a rest
-/// begins only straight from idleness. A race can still defeat that, and this keeps the harm well below an
-/// election timeout.
-const REST_MAX: Duration = Duration::from_millis(200);
-
 /// The allocator keeps a freed payload for the thread that read it from disk, until that thread works again
 /// or ends.
 const IDLE_THREAD_MAX: Duration = Duration::from_secs(1);
 
 /// Decides how many of a runtime's workers work, and whether they write the log.
 #[derive(Debug)]
-pub(super) struct Governor(Arc<Shared>);
+pub struct Governor(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -73,7 +75,7 @@ struct State {
 }
 
 /// Builds a runtime for `TOKIO_WORKER_THREADS` cores, or for all that the process may use.
-pub(super) fn build() -> io::Result<(Runtime, Governor)> {
+pub fn build() -> io::Result<(Runtime, Governor)> {
     let cores = match std::env::var("TOKIO_WORKER_THREADS") {
         Ok(text) => text
             .parse()
@@ -108,7 +110,7 @@ fn build_for(cores: NonZeroUsize) -> io::Result<(Runtime, Governor)> {
         .worker_threads(workers)
         .thread_keep_alive(IDLE_THREAD_MAX)
         .on_thread_park(move || parking.before_park())
-        .on_thread_unpark(move || unparked.state().count_awake(1))
+        .on_thread_unpark(move || unparked.state.lock().count_awake(1))
         .build()?;
     Ok((runtime, Governor(shared)))
 }
@@ -116,7 +118,7 @@ fn build_for(cores: NonZeroUsize) -> io::Result<(Runtime, Governor)> {
 impl Governor {
     /// Governs until the result is dropped. Before and afterwards all workers work, and the log's own thread
     /// writes.
-    pub(super) fn start(&self, wal: Wal) -> Governing {
+    pub fn start(&self, wal: Wal) -> Governing {
         let shared = Arc::clone(&self.0);
         wal.offer_writes(move || shared.take_write());
         let writer = tokio::spawn(Arc::clone(&self.0).write_when_due(wal.clone())).abort_handle();
@@ -137,7 +139,7 @@ impl Governor {
 
 /// See [`Governor::start`].
 #[derive(Debug)]
-pub(super) struct Governing {
+pub struct Governing {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
     writer: AbortHandle,
@@ -161,12 +163,8 @@ impl State {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn take_write(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let takes = state.mode.writes_inline && state.awake > 0;
         state.write_pending |= takes;
         takes
@@ -179,7 +177,7 @@ impl Shared {
         if LOADS_ENDED.replace(loads_ended) != loads_ended {
             release_free_pages();
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.count_awake(-1);
         if state.write_pending {
             drop(state);
@@ -196,7 +194,7 @@ impl Shared {
 
     /// Blocks the `idle` worker until it is needed. The caller has counted it as resting.
     fn rest(&self, idle: ThreadId) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if std::thread::current().id() != idle {
             // A busy worker took this task first, and would hold up its own.
             state.resting -= 1;
@@ -204,8 +202,8 @@ impl Shared {
         }
         state.count_awake(-1);
         let is_spare = |state: &mut State| self.workers - state.resting >= state.mode.workers;
-        let rested = self.rest_ended.wait_timeout_while(state, REST_MAX, is_spare);
-        let (mut state, _) = rested.unwrap_or_else(PoisonError::into_inner);
+        let rest_max = state.mode.rest_max;
+        self.rest_ended.wait_while_for(&mut state, is_spare, rest_max);
         state.resting -= 1;
         state.count_awake(1);
     }
@@ -215,14 +213,14 @@ impl Shared {
             self.write_due.notified().await;
             let began = Instant::now();
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 if !std::mem::take(&mut state.write_pending) {
                     continue;
                 }
                 state.writing_since = Some(began);
             }
             wal.write_inline();
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.writing_since = None;
             state.writing += began.elapsed();
         }
@@ -235,7 +233,7 @@ impl Shared {
             std::thread::sleep(TICK);
             let (now, syncs) = (Instant::now(), wal.syncs());
             let sample = {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 state.count_awake(0);
                 Sample {
                     elapsed: now - ticked,
@@ -257,7 +255,7 @@ impl Shared {
     /// Also passes a pending write to the log's thread, because a worker that is never idle would not get to
     /// it.
     fn set_mode(&self, mode: Mode, wal: &Wal) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let has_more_workers = mode.workers > state.mode.workers;
         state.mode = mode;
         let is_pending = std::mem::take(&mut state.write_pending);
