@@ -1,21 +1,13 @@
-//! The HTTP side of [`laneway_node::access`]: the caller, its queue patterns, and errors.
+//! The HTTP side of [`laneway_node::access`]: the caller's queue patterns, and errors.
 
 pub(crate) mod reads;
 pub(crate) mod scope;
 pub(crate) mod subscriptions;
 
-use axum::http::Extensions;
-use laneway_node::access::{AccessError, Denied, Principal};
+use laneway_node::access::{AccessError, Denied};
 use laneway_node::{ErrorClass, RequestError};
 
 use crate::error::ApiError;
-
-/// The caller of a request that has reached its handler.
-pub(crate) fn caller(extensions: &Extensions) -> &Principal {
-    extensions
-        .get()
-        .expect("the guard adds the caller to every request")
-}
 
 impl From<Denied> for ApiError {
     fn from(denied: Denied) -> Self {

@@ -125,7 +125,7 @@ impl Exchange<'_> {
             return Err(OverMemory::refusal().into());
         }
         let call = Call {
-            gateway: gateway.for_caller(&caller),
+            gateway: gateway.for_caller(caller.clone()),
             caller,
             service,
             protocol: self.protocol,

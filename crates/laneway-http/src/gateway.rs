@@ -29,17 +29,9 @@ mod hints;
 mod old_clients;
 mod shedding;
 
-/// Marks a request of this machine that came to another address of it than a loopback one.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FromOwnAddress;
-
 /// Marks a request that arrived over TLS.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OverTls;
-
-/// Marks a request whose body is received even when the memory is full.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Essential;
 
 /// Marks a request on a connection for which the node has no memory. It is served only if it is essential.
 #[derive(Clone, Copy, Debug)]
@@ -53,10 +45,18 @@ impl OverMemory {
     }
 }
 
-/// State of the gateway, and in a handler the authenticated caller and whether to omit bursts for it. Cheap
-/// to clone.
+/// The state that all requests share, and what is known about the current one. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Gateway(Arc<Shared>, Option<Principal>, bool);
+pub(crate) struct Gateway {
+    shared: Arc<Shared>,
+    /// The connection comes from this machine.
+    pub(crate) has_local_peer: bool,
+    /// Set once the request is admitted, as are the fields below.
+    principal: Option<Principal>,
+    /// The body is received even when the memory is full.
+    pub(crate) is_essential: bool,
+    omits_burst: bool,
+}
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -76,7 +76,7 @@ impl Deref for Gateway {
     type Target = Shared;
 
     fn deref(&self) -> &Shared {
-        &self.0
+        &self.shared
     }
 }
 
@@ -89,8 +89,8 @@ impl Gateway {
         labels: impl Iterator<Item = &'static str>,
         closing: watch::Receiver<bool>,
     ) -> Self {
-        Self(
-            Arc::new(Shared {
+        Self {
+            shared: Arc::new(Shared {
                 bodies: BodyReader::new(&options, node.memory()),
                 sends: Shedder::new(Instant::now()),
                 hints: LaneHints::default(),
@@ -106,23 +106,30 @@ impl Gateway {
                 failures: FailureLog::default(),
                 closing,
             }),
-            None,
-            false,
-        )
+            has_local_peer: false,
+            principal: None,
+            is_essential: false,
+            omits_burst: false,
+        }
     }
 
     /// The gateway for the handler of one request.
-    pub(crate) fn for_caller(&self, caller: &Principal) -> Self {
-        Self(
-            Arc::clone(&self.0),
-            self.requires_credentials().then(|| caller.clone()),
-            self.2,
-        )
+    pub(crate) fn for_caller(&self, caller: Principal) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            principal: Some(caller),
+            ..*self
+        }
+    }
+
+    /// The caller of a request that has reached its handler. It is anonymous if authentication is off.
+    pub(crate) fn principal(&self) -> &Principal {
+        self.principal.as_ref().expect("a handler's gateway has a caller")
     }
 
     /// `None` if authentication is off.
     pub(crate) fn caller(&self) -> Option<&Principal> {
-        self.1.as_ref()
+        self.principal.as_ref().filter(|_| self.requires_credentials())
     }
 
     pub(crate) fn requires_credentials(&self) -> bool {
@@ -163,8 +170,7 @@ impl Gateway {
     /// Receives the body of a request.
     pub(crate) async fn receive(&self, request: Request) -> Result<(Parts, Received), ApiError> {
         let (parts, body) = request.into_parts();
-        let is_essential = parts.extensions.get::<Essential>().is_some();
-        let received = self.bodies.read(&parts.headers, body, is_essential).await?;
+        let received = self.bodies.read(&parts.headers, body, self.is_essential).await?;
         // The client chooses how long its body takes.
         if let Some(caller) = self.caller()
             && self.node.access().is_revoked(caller).await?

@@ -13,7 +13,6 @@ use laneway_node::messages::Queue;
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::limits::CHECK_KIND_HEADER;
 
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
@@ -58,7 +57,7 @@ fn unknown_names<'a>(gateway: &Gateway, parts: &Parts, names: impl Iterator<Item
     if !is_checked(&parts.headers) {
         return Vec::new();
     }
-    let caller = caller(&parts.extensions);
+    let caller = gateway.principal();
     let (mut unknown, mut previous) = (BTreeSet::new(), None);
     for name in names {
         // A batch usually repeats one name.

@@ -43,6 +43,9 @@ pub(crate) fn without_cr(mut text: String) -> String {
 /// Decodes percent-encoding; what is no percent-encoding or no UTF-8 is refused.
 pub(crate) fn decode(text: &str) -> Result<String, ApiError> {
     let mut rest = text.as_bytes();
+    if !rest.contains(&b'%') {
+        return Ok(text.to_owned());
+    }
     while let Some(at) = rest.iter().position(|&byte| byte == b'%') {
         let digits = rest.get(at + 1..at + 3);
         if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {

@@ -1,6 +1,7 @@
 //! Warnings about input that is accepted but may not do what the client meant.
 
 use std::cell::RefCell;
+use std::pin::pin;
 
 use axum::http::HeaderValue;
 
@@ -15,8 +16,9 @@ tokio::task_local! {
 
 /// Runs a handler and returns its warnings as one header value.
 pub(crate) async fn collect<T>(handler: impl Future<Output = T>) -> (T, Option<HeaderValue>) {
-    let collecting = async { (handler.await, WARNINGS.with(RefCell::take)) };
-    let (output, warnings) = WARNINGS.scope(RefCell::default(), collecting).await;
+    let mut handler = pin!(WARNINGS.scope(RefCell::default(), handler));
+    let output = handler.as_mut().await;
+    let warnings = handler.take_value().unwrap_or_default().into_inner();
     if warnings.is_empty() {
         return (output, None);
     }

@@ -1,5 +1,7 @@
 //! `GET /health`, `/livez`, `/readyz`, `/readyz/node`
 
+use std::sync::LazyLock;
+
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -24,7 +26,9 @@ pub(crate) async fn health(gateway: Gateway, _: Request) -> Result<Response, Api
 
 /// For a supervisor of processes: that this one answers at all.
 pub(crate) async fn live(_: Gateway, _: Request) -> Result<Response, ApiError> {
-    Ok(json::response(StatusCode::OK, &answer("alive")))
+    static BODY: LazyLock<Vec<u8>> =
+        LazyLock::new(|| serde_json::to_vec(&answer("alive")).expect("plain data is written to memory"));
+    Ok(json::encoded_response(StatusCode::OK, BODY.as_slice().into()))
 }
 
 /// For a load balancer: whether the node serves all partitions, and if not, why.

@@ -8,11 +8,13 @@ use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
 use flate2::bufread::MultiGzDecoder;
-use http_body::Body as _;
+use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use laneway_node::budget::REQUEST_COPIES;
+use laneway_node::internal::requeue;
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use crate::error::ApiError;
@@ -182,8 +184,8 @@ impl BodyReader {
         let mut first = Bytes::new();
         let mut all = BytesMut::new();
         let mut length = 0usize;
-        loop {
-            let frame = match timeout(self.read_timeout, body.frame()).await {
+        while !body.is_end_stream() {
+            let frame = match self.next_frame(body).await {
                 Err(_) => return Err(ApiError::body_timeout()),
                 Ok(None) => break,
                 Ok(Some(Err(error))) => {
@@ -211,6 +213,20 @@ impl BodyReader {
         }
         let bytes = if all.is_empty() { first } else { all.freeze() };
         Ok(Received { bytes, length, held })
+    }
+
+    /// Most bodies arrive with their head, and need no timer. hyper passes one on only after it was asked
+    /// for.
+    async fn next_frame(
+        &self,
+        body: &mut Body,
+    ) -> Result<Option<Result<Frame<Bytes>, axum::Error>>, Elapsed> {
+        tokio::select! {
+            biased;
+            frame = body.frame() => return Ok(frame),
+            () = requeue() => {}
+        }
+        timeout(self.read_timeout, body.frame()).await
     }
 
     /// Unpacks a zstd frame that a body holds, of `bytes` bytes by its word. They count as if they had been

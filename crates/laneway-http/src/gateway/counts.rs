@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use prometheus_client::metrics::histogram::Histogram;
 
@@ -69,14 +69,15 @@ impl Counts {
     }
 
     /// Counts one answered request.
-    pub(crate) fn record(&self, verb: &str, status: u16, latency: Duration) {
+    pub(crate) fn record(&self, verb: &str, status: u16, received: Instant) {
+        let now = Instant::now();
         let class = usize::from(status / 100)
             .saturating_sub(2)
             .min(STATUS_CLASSES.len() - 1);
         let counts = &self.verbs[verb];
-        counts.latency.observe(latency.as_secs_f64());
+        counts.latency.observe((now - received).as_secs_f64());
         counts.by_class[class].fetch_add(1, Ordering::Relaxed);
-        self.tick(self.started.elapsed().as_secs());
+        self.tick((now - self.started).as_secs());
     }
 
     /// All requests.
@@ -155,7 +156,7 @@ mod tests {
     fn requests_are_counted_by_verb_and_class() {
         let counts = Counts::new(["pop", "push"].into_iter());
         for status in [200, 204, 404, 503, 100] {
-            counts.record("pop", status, Duration::ZERO);
+            counts.record("pop", status, Instant::now());
         }
         assert_eq!(counts.verbs["pop"].requests(), [3, 0, 1, 1]);
         assert_eq!(counts.verbs["push"].requests(), [0; 4]);

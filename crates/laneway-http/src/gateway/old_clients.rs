@@ -14,14 +14,14 @@ impl Gateway {
     /// The gateway for the handler of a request with these headers.
     pub(crate) fn for_client(mut self, headers: &HeaderMap) -> Self {
         // Later Rust clients name themselves, and the libraries of 0.4 ask for the check of a queue's kind.
-        self.2 = self.settings.omit_burst_for_old_clients
+        self.omits_burst = self.settings.omit_burst_for_old_clients
             && !headers.contains_key(header::USER_AGENT)
             && !headers.contains_key(CHECK_KIND_HEADER);
         self
     }
 
     pub(crate) fn omits_burst(&self) -> bool {
-        self.2
+        self.omits_burst
     }
 
     pub(crate) fn rate_to_wire(&self, rate: Rate) -> wire::Rate {

@@ -12,7 +12,7 @@ use laneway_node::{AckItem, AckOutcome, AckReply, AckRequest, FeatureLevel, Requ
 use laneway_wire::limits::{GROUP_DEFAULT, REASON_BYTES_MAX};
 use laneway_wire::{AckBatchRequest, AckResult};
 
-use crate::access::{caller, scope};
+use crate::access::scope;
 use crate::error::ApiError;
 use crate::failures::describe_acks;
 use crate::gateway::Gateway;
@@ -23,7 +23,7 @@ use crate::warning;
 pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
     let request = parse_single(request_id(&parts.headers)?, &received.bytes)?;
-    scope::check_acks(&gateway, caller(&parts.extensions), &request.items).await?;
+    scope::check_acks(&gateway, gateway.principal(), &request.items).await?;
     describe_acks(&gateway, &request.items, &received.bytes, false).await;
     answer(&gateway, request).await
 }
@@ -31,7 +31,7 @@ pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Respons
 pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
     let request = parse_batch(request_id(&parts.headers)?, &received.bytes)?;
-    scope::check_acks(&gateway, caller(&parts.extensions), &request.items).await?;
+    scope::check_acks(&gateway, gateway.principal(), &request.items).await?;
     describe_acks(&gateway, &request.items, &received.bytes, true).await;
     answer(&gateway, request).await
 }

@@ -15,7 +15,6 @@ use laneway_wire::limits::{
 };
 use laneway_wire::{ConfigureResponse, Given, Int, QueueOptions, QueueOptionsPatch, Text};
 
-use crate::access::caller;
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -28,7 +27,7 @@ pub(crate) async fn configure(gateway: Gateway, request: Request) -> Result<Resp
     // Configuring twice is the same as once: the id is checked like on every write, but needs no kept answer.
     request_id(&parts.headers)?;
     let request = parse(&received.bytes)?;
-    caller(&parts.extensions).check_queue(&request.queue)?;
+    gateway.principal().check_queue(&request.queue)?;
     let resets_encryption = !request.merge
         && request.patch.encryption_enabled == Patch::Keep
         && gateway

@@ -15,7 +15,6 @@ use laneway_wire::limits::{
 use laneway_wire::{FetchEntry, FetchRequest, FetchResponse, FetchedEntry, FetchedRecord, Int};
 
 use super::message::raw;
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -26,10 +25,10 @@ use crate::stamp;
 const RECORD_BYTES: usize = 100;
 
 pub(crate) async fn fetch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let (_, received) = gateway.receive(request).await?;
     let request = parse(&received.bytes)?;
     for read in &request.reads {
-        caller(&parts.extensions).check_queue(&read.queue)?;
+        gateway.principal().check_queue(&read.queue)?;
     }
     let reads = request.reads.clone();
     let fetched = gateway.node.fetch(request, gateway.closing()).await?;

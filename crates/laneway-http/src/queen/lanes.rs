@@ -10,7 +10,6 @@ use laneway_node::{LaneListing, LanePage, WrittenLane, budget};
 use laneway_wire::limits::{CHANGED_LANES_MAX, ENTRIES_MAX};
 use laneway_wire::{ChangedEntry, ChangedLane, ChangedLanes, ChangedRequest, ChangedResponse};
 
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -24,10 +23,10 @@ const CURSOR: &str = "lane-";
 type Listing = (String, Option<LaneListing>);
 
 pub(crate) async fn changed(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let (_, received) = gateway.receive(request).await?;
     let listings = parse(&received.bytes)?;
     for (queue, _) in &listings {
-        caller(&parts.extensions).check_queue(queue)?;
+        gateway.principal().check_queue(queue)?;
     }
     let wanted = listings.iter().filter_map(|(_, listing)| listing.clone());
     let _memory = budget::reserve_for_listing().await?;

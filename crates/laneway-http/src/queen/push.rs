@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_node::internal::Annotations;
@@ -20,7 +19,7 @@ use serde_json::value::RawValue;
 
 use super::spans::TracedPush;
 use super::{binary, headers};
-use crate::access::{caller, scope};
+use crate::access::scope;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{check_names, check_transaction_id, request_id};
@@ -32,7 +31,7 @@ const RESULT_BYTES: usize = 256;
 pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, mut received) = gateway.receive(request).await?;
     let request_id = request_id(&parts.headers)?;
-    let producer = producer(&parts);
+    let producer = producer(&gateway);
     let (mut request, counts) = if binary::is_binary(&parts.headers) {
         let binary::Body { items, counts, .. } = binary::push(&gateway.bodies, &mut received, producer)?;
         (PushRequest { request_id, items }, counts)
@@ -47,7 +46,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         binary::charge_messages(&gateway.bodies, &mut received, request.items.len() as u64)?;
         (request, false)
     };
-    scope::check_pushes(caller(&parts.extensions), &request.items)?;
+    scope::check_pushes(gateway.principal(), &request.items)?;
     let queues = request.items.iter().map(|item| &*item.queue);
     kinds::reject_message_queues(&gateway, &parts, queues).await?;
     headers::fit_to_level(&gateway, &mut request.items).await?;
@@ -88,8 +87,8 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
 }
 
 /// Who sends the messages of a request.
-pub(crate) fn producer(parts: &Parts) -> Option<Arc<str>> {
-    let subject = caller(&parts.extensions).subject()?;
+pub(crate) fn producer(gateway: &Gateway) -> Option<Arc<str>> {
+    let subject = gateway.principal().subject()?;
     Annotations {
         producer: Some(&subject),
         ..Annotations::default()

@@ -14,7 +14,6 @@ use laneway_wire::{
 };
 
 use super::configure::options;
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -25,10 +24,10 @@ use crate::{stamp, warning};
 /// The contract's word for how messages are kept.
 pub(super) const STORAGE: &str = "segments";
 
-pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let _memory = budget::reserve_for_listing().await?;
     let mut queues = gateway.node.queues().await?;
-    queues.retain(|queue| caller(request.extensions()).can_access(&queue.row.name));
+    queues.retain(|queue| gateway.principal().can_access(&queue.row.name));
     let list = QueueList {
         queues: queues.iter().map(row).collect(),
         kv_rows: 0,
@@ -56,7 +55,7 @@ pub(crate) async fn status_list(gateway: Gateway, request: Request) -> Result<Re
         .unwrap_or(QUEUES_LISTED_MAX);
     let _memory = budget::reserve_for_listing().await?;
     let mut queues = gateway.node.queues().await?;
-    queues.retain(|queue| caller(request.extensions()).can_access(&queue.row.name));
+    queues.retain(|queue| gateway.principal().can_access(&queue.row.name));
     let list = QueueStatusList {
         queues: queues.iter().take(limit).map(row).collect(),
     };

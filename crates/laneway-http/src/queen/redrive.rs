@@ -22,7 +22,6 @@ use laneway_wire::{
 use super::listing::{self, ArrayWriter, Listing};
 use super::message::{Address, raw, time};
 use super::queue::no_such_queue;
-use crate::access::caller;
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -113,10 +112,10 @@ async fn replayed(
     let (parts, received) = gateway.receive(request).await?;
     let (destination, audience) = destination(&received.bytes)?;
     if let Some(queue) = &destination.queue {
-        caller(&parts.extensions).check_queue(queue)?;
+        gateway.principal().check_queue(queue)?;
     }
     if destination.payload.is_some() {
-        caller(&parts.extensions).check(Permission::Send)?;
+        gateway.principal().check(Permission::Send)?;
     }
     let request_id = request_id(&parts.headers)?;
     let Some(letter) = letter else { return Ok(None) };

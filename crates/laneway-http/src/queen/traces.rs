@@ -21,7 +21,7 @@ use laneway_wire::{
 
 use super::listing::{self, ArrayWriter, Listing};
 use super::message::Address;
-use crate::access::{caller, scope};
+use crate::access::scope;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -33,10 +33,10 @@ use crate::stamp;
 const EVENT_DEFAULT: &str = "info";
 
 pub(crate) async fn record(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let (_, received) = gateway.receive(request).await?;
     let trace = parse(&received.bytes)?;
     let lane = trace.lane;
-    scope::check_objects(&gateway, caller(&parts.extensions), &[LaneObject::Lane(lane)]).await?;
+    scope::check_objects(&gateway, gateway.principal(), &[LaneObject::Lane(lane)]).await?;
     let Some(id) = gateway.node.record_trace(trace).await? else {
         return Err(ApiError::not_found(format!(
             "Partition not found: there is no lane {lane}; take the partitionId of the message"

@@ -33,7 +33,7 @@ use super::push::{self, Lanes};
 use super::spans::TracedPush;
 use super::state::riders::Riders;
 use super::{binary, headers};
-use crate::access::{caller, scope};
+use crate::access::scope;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::gateway::body::Received;
@@ -89,7 +89,7 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
     } = parsed;
     headers::fit_to_level(&gateway, &mut request.pushes).await?;
     gateway.bodies.charge(&mut received, riders.decoded_bytes())?;
-    let mut riders = match Box::pin(riders.admit(&gateway, caller(&parts.extensions))).await? {
+    let mut riders = match Box::pin(riders.admit(&gateway, gateway.principal())).await? {
         Ok(riders) => riders,
         Err(error) => return Ok(rolled_back(BundleId(0), "queue_not_found", error)),
     };
@@ -138,7 +138,7 @@ impl Parsed {
     /// Sends pushes to message queues if the request asks for that, and checks the caller's rights to acks
     /// and messages.
     async fn admit(&mut self, gateway: &Gateway, parts: &Parts) -> Result<(), ApiError> {
-        let (caller, request) = (caller(&parts.extensions), &mut self.request);
+        let (caller, request) = (gateway.principal(), &mut self.request);
         if !request.pushes.is_empty() || self.messages.iter().any(MessageOp::is_send) {
             caller.check(Permission::Send)?;
         }
@@ -192,7 +192,7 @@ fn queue_results<'a>(
 
 /// Reads and checks a body of either form.
 fn read(gateway: &Gateway, parts: &Parts, received: &mut Received) -> Result<Parsed, Unfit> {
-    let (producer, invalid_headers) = (push::producer(parts), headers::Invalid::at(gateway));
+    let (producer, invalid_headers) = (push::producer(gateway), headers::Invalid::at(gateway));
     if !binary::is_binary(&parts.headers) {
         check_size(received.bytes.len())?;
         return parse(producer, &received.bytes, invalid_headers);

@@ -12,7 +12,6 @@ use laneway_wire::queues::{
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::gateway::body::Received;
@@ -64,7 +63,7 @@ impl Call {
     }
 
     pub(crate) fn caller(&self) -> &Principal {
-        caller(&self.parts.extensions)
+        self.gateway.principal()
     }
 
     /// The base URL under which the caller reaches this service.

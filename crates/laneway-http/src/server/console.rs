@@ -73,7 +73,9 @@ async fn render(gateway: Gateway, view: View, query: String, headers: HeaderMap)
     }
 }
 
-async fn get(gateway: Gateway, target: String, headers: HeaderMap) -> Option<ApiResponse> {
+async fn get(mut gateway: Gateway, target: String, headers: HeaderMap) -> Option<ApiResponse> {
+    // A proxy's headers are not forwarded, so the guard could not tell a local browser from a remote one.
+    gateway.has_local_peer = false;
     if target == laneway_console::DEV_SETTINGS {
         let body = serde_json::to_vec(&gateway.node.dev()?.settings()).ok()?;
         return Some(ApiResponse { status: 200, body });

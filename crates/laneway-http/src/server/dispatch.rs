@@ -20,7 +20,6 @@ use tracing::{Instrument, debug_span};
 use super::audit::{self, Audited};
 use super::router::{self, Endpoint, Route, UNROUTED_LABEL};
 use super::{charged, console, essential, guard};
-use crate::access::caller;
 use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
@@ -105,28 +104,29 @@ async fn unrouted(endpoint: Option<&Endpoint>, request: Request) -> Response {
 
 /// Counts the response, and logs it if it is a failure.
 fn record(gateway: &Gateway, label: &'static str, started: Instant, response: Response) -> Response {
-    gateway
-        .counts
-        .record(label, response.status().as_u16(), started.elapsed());
+    gateway.counts.record(label, response.status().as_u16(), started);
     if let Some(failure) = response.extensions().get::<Failure>() {
         gateway.failures.note(label, failure);
     }
     response
 }
 
-async fn run(gateway: &Gateway, route: &'static Route, mut request: Request) -> Response {
+async fn run(gateway: &Gateway, route: &'static Route, request: Request) -> Response {
     // Before authentication, which a cluster that has lost its quorum could not do.
     if let Some(fence) = gateway.node.archive().fence()
         && !essential::passes_fence(route)
     {
         return reject(fence.error().into(), request).await;
     }
-    if let Err(error) = guard::admit(gateway, route, &mut request).await {
-        return reject(error, request).await;
-    }
-    if let Err(error) = essential::admit(route, &mut request) {
-        return reject(error, request).await;
-    }
+    let caller = guard::admit(gateway, route, request.uri(), request.headers()).await;
+    let gateway = &match caller.and_then(|caller| Ok((caller, essential::admit(route, &request)?))) {
+        Ok((caller, is_essential)) => {
+            let mut gateway = gateway.for_caller(caller).for_client(request.headers());
+            gateway.is_essential = is_essential;
+            gateway
+        }
+        Err(error) => return reject(error, request).await,
+    };
     let admit = || gateway.sends.admit(expected_body_bytes(&request), Instant::now());
     let send = match (route.permission == Permission::Send).then(admit).transpose() {
         Ok(send) => send,
@@ -149,9 +149,9 @@ async fn handle_audited(
     request: Request,
 ) -> Response {
     let audited = Audited {
-        gateway: gateway.for_caller(caller(request.extensions())),
+        gateway: gateway.clone(),
         route,
-        caller: caller(request.extensions()).clone(),
+        caller: gateway.principal().clone(),
         action,
         uri: request.uri().clone(),
     };
@@ -195,9 +195,7 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     };
     let span = debug_span!("request", verb = route.label, request_id);
     let bytes = expected_body_bytes(&request);
-    let gateway_of_caller = gateway.for_caller(caller(request.extensions()));
-    let gateway_of_caller = gateway_of_caller.for_client(request.headers());
-    let mut handler = super::worker::start_handler(route, gateway_of_caller, request);
+    let mut handler = super::worker::start_handler(route, gateway.clone(), request);
     let handled = pin!(offload_future(bytes, handler.as_mut()).instrument(span));
     let collected = pin!(warning::collect(handled));
     let response = pin!(async {

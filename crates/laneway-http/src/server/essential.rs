@@ -5,7 +5,7 @@ use laneway_node::access::Permission;
 
 use super::router::Route;
 use crate::error::ApiError;
-use crate::gateway::{Essential, OverMemory};
+use crate::gateway::OverMemory;
 
 const PROBE_PATHS: [&str; 6] = [
     "/livez",
@@ -33,14 +33,14 @@ fn is_essential(route: &Route) -> bool {
     }
 }
 
-/// Marks an essential request as such, and refuses any other one if there is no memory for its connection.
-pub(super) fn admit(route: &Route, request: &mut Request) -> Result<(), ApiError> {
-    if is_essential(route) {
-        request.extensions_mut().insert(Essential);
-    } else if request.extensions().get::<OverMemory>().is_some() {
+/// Returns whether the request is essential, and refuses any other one if there is no memory for its
+/// connection.
+pub(super) fn admit(route: &Route, request: &Request) -> Result<bool, ApiError> {
+    let is_essential = is_essential(route);
+    if !is_essential && request.extensions().get::<OverMemory>().is_some() {
         return Err(OverMemory::refusal());
     }
-    Ok(())
+    Ok(is_essential)
 }
 
 /// Whether the route changes nothing, so that its response may be refused after it was built.

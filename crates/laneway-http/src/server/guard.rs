@@ -1,10 +1,9 @@
 //! Decides whether a request may reach its handler.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 
-use axum::extract::{ConnectInfo, Request};
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, Uri, header};
 pub(crate) use laneway_node::access::Permission;
 use laneway_node::access::{API_KEY_PREFIX, Denied, Principal};
 use laneway_wire::limits::PROJECT_HEADER;
@@ -13,7 +12,7 @@ use super::router::Route;
 use super::scope;
 use crate::browser;
 use crate::error::ApiError;
-use crate::gateway::{FromOwnAddress, Gateway};
+use crate::gateway::Gateway;
 use crate::names::only_value;
 
 static ANONYMOUS: LazyLock<Principal> = LazyLock::new(Principal::anonymous);
@@ -34,8 +33,13 @@ const STATUS_PATHS: [&str; 8] = [
 /// A proxy on the node's machine connects from there on behalf of anybody.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
-/// Authenticates and authorizes the caller, and adds its [`Principal`] to the request's extensions.
-pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Request) -> Result<(), ApiError> {
+/// Authenticates and authorizes the caller.
+pub(super) async fn admit(
+    gateway: &Gateway,
+    route: &Route,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> Result<Principal, ApiError> {
     let path = route.operation.path;
     let permission = match path {
         // It names the queues of every project.
@@ -46,30 +50,25 @@ pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Reques
         ANONYMOUS.clone()
     } else if gateway.requires_credentials() {
         // A browser never adds a bearer token by itself, so the origin needs no check.
-        let token = bearer_token(request.headers())?;
+        let token = bearer_token(headers)?;
         let caller = authenticate(gateway, path, token).await?;
         caller.check(permission)?;
-        let uri = request.uri();
         Box::pin(scope::check_route(gateway, &caller, route, uri)).await?;
         caller
     } else {
-        if path.starts_with("/admin/") && !is_local(request) {
+        if path.starts_with("/admin/") && !is_local(gateway.has_local_peer, headers) {
             return Err(ApiError::forbidden(
                 "without authentication, admin routes accept only direct callers on this machine: turn on API keys to use them from elsewhere",
             ));
         }
         let changes_state = route.operation.method != "get" || permission == Permission::Receive;
-        browser::check(
-            request.headers(),
-            changes_state,
-            &gateway.settings.allowed_origins,
-        )?;
+        browser::check(headers, changes_state, &gateway.settings.allowed_origins)?;
         ANONYMOUS.clone()
     };
     if !matches!(
         permission,
         Permission::Public | Permission::Monitor | Permission::Cluster
-    ) && let Some(project) = only_value(request.headers(), PROJECT_HEADER)?
+    ) && let Some(project) = only_value(headers, PROJECT_HEADER)?
     {
         let project = project.to_str().unwrap_or_default();
         caller = Box::pin(gateway.node.access().enter_project(&caller, project)).await?;
@@ -78,8 +77,7 @@ pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Reques
             return Err(Denied::Project.into());
         }
     }
-    request.extensions_mut().insert(caller);
-    Ok(())
+    Ok(caller)
 }
 
 async fn authenticate(gateway: &Gateway, path: &str, token: &str) -> Result<Principal, ApiError> {
@@ -102,13 +100,15 @@ async fn authenticate(gateway: &Gateway, path: &str, token: &str) -> Result<Prin
     caller?.ok_or_else(|| ApiError::unauthenticated("the API key is invalid or revoked"))
 }
 
-pub(super) fn is_local(request: &Request) -> bool {
-    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
-    let is_loopback = peer.is_some_and(|ConnectInfo(peer)| peer.ip().to_canonical().is_loopback());
-    let is_proxied = PROXY_HEADERS
-        .iter()
-        .any(|name| request.headers().contains_key(*name));
-    (is_loopback || request.extensions().get::<FromOwnAddress>().is_some()) && !is_proxied
+/// `own` is the one address that is listened on. With all of them there is loopback, and a container's own
+/// address is that of whoever forwards connections into it.
+pub(super) fn is_local_peer(peer: SocketAddr, own: Option<IpAddr>) -> bool {
+    peer.ip().to_canonical().is_loopback() || own == Some(peer.ip())
+}
+
+/// Whether the caller itself is on this machine.
+pub(super) fn is_local(has_local_peer: bool, headers: &HeaderMap) -> bool {
+    has_local_peer && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
 pub(super) fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
@@ -125,37 +125,25 @@ pub(super) fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
+    use axum::http::{HeaderName, HeaderValue};
 
     use super::*;
 
     #[test]
     fn only_direct_loopback_peers_are_local() {
-        let check = |peer: Option<&str>, header: &str| {
-            let mut request = Request::builder()
-                .header(header, "1")
-                .body(Body::empty())
-                .unwrap();
-            if let Some(peer) = peer {
-                let peer: SocketAddr = peer.parse().unwrap();
-                request.extensions_mut().insert(ConnectInfo(peer));
-            }
-            is_local(&request)
+        let check = |peer: &str, header: &str| {
+            let name = HeaderName::try_from(header).unwrap();
+            let headers = HeaderMap::from_iter([(name, HeaderValue::from_static("1"))]);
+            is_local(is_local_peer(peer.parse().unwrap(), None), &headers)
         };
         for near in ["127.0.0.1:5", "127.9.9.9:5", "[::1]:5", "[::ffff:127.0.0.1]:5"] {
-            assert!(check(Some(near), "accept"), "{near}");
+            assert!(check(near, "accept"), "{near}");
             for header in ["Forwarded", "Via", "X-Forwarded-For", "X-Real-IP"] {
-                assert!(!check(Some(near), header), "{near} {header}");
+                assert!(!check(near, header), "{near} {header}");
             }
         }
-        for far in [
-            None,
-            Some("10.0.0.1:5"),
-            Some("0.0.0.0:5"),
-            Some("[fe80::1]:5"),
-            Some("[::ffff:10.0.0.1]:5"),
-        ] {
-            assert!(!check(far, "accept"), "{far:?}");
+        for far in ["10.0.0.1:5", "0.0.0.0:5", "[fe80::1]:5", "[::ffff:10.0.0.1]:5"] {
+            assert!(!check(far, "accept"), "{far}");
         }
     }
 }

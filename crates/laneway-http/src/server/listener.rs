@@ -3,20 +3,20 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::ConnectInfo;
 use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use laneway_node::Node;
+use laneway_node::internal::rare_event;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
@@ -26,8 +26,8 @@ use tracing::{debug, error, warn};
 use super::metered::{LARGE_HEADS_MAX, Metered};
 use super::overflow::Overflow;
 use super::slot::{CONNECTION_BYTES, Slot};
-use super::{dev, platform, router};
-use crate::gateway::{FromOwnAddress, Gateway, OverMemory, OverTls};
+use super::{dev, guard, platform, router};
+use crate::gateway::{Gateway, OverMemory, OverTls};
 use crate::options::{HttpOptions, HttpSettings};
 
 /// Pause after a failed accept that says something of this process (no file descriptors left), not of one
@@ -91,8 +91,9 @@ pub async fn serve_with(
                 if !slot.is_admitted() {
                     overflow.add(&slot, gateway.options.connections_max);
                 }
-                let (large_heads, gateway) = (Arc::clone(&large_heads), gateway.clone());
-                Connection { stream, peer, own, slot, large_heads, gateway }.spawn(&mut connections, closing.clone());
+                let (large_heads, mut gateway) = (Arc::clone(&large_heads), gateway.clone());
+                gateway.has_local_peer = guard::is_local_peer(peer, own);
+                Connection { stream, peer, slot, large_heads, gateway }.spawn(&mut connections, closing.clone());
             }
         }
     }
@@ -150,9 +151,6 @@ fn report(ended: Result<(), JoinError>) {
 struct Connection {
     stream: TcpStream,
     peer: SocketAddr,
-    /// The one address that is listened on. With all of them there is loopback, and a container's own address
-    /// is that of whoever forwards connections into it.
-    own: Option<IpAddr>,
     slot: Arc<Slot>,
     large_heads: Arc<Semaphore>,
     gateway: Gateway,
@@ -169,7 +167,6 @@ impl Connection {
         let Self {
             stream,
             peer,
-            own,
             slot,
             large_heads,
             gateway,
@@ -190,14 +187,9 @@ impl Connection {
             slot.charge().grow(TLS_BYTES);
         }
         let stream = Metered::new(stream, Arc::clone(&slot), large_heads);
-        let from_here = own == Some(peer.ip());
         let service = service_fn(|mut request: hyper::Request<Incoming>| {
-            request.extensions_mut().insert(ConnectInfo(peer));
             if over_tls {
                 request.extensions_mut().insert(OverTls);
-            }
-            if from_here {
-                request.extensions_mut().insert(FromOwnAddress);
             }
             if !slot.begin_request() {
                 request.extensions_mut().insert(OverMemory);
@@ -219,7 +211,7 @@ impl Connection {
         );
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = closed(&mut closing) => {
+            () = rare_event(closed(&mut closing)) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }

@@ -2,13 +2,13 @@
 //! admin routes.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hyper::body::Incoming;
@@ -26,12 +26,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::dispatch::error_response;
-use super::guard::{bearer_token, is_local};
+use super::guard::{bearer_token, is_local, is_local_peer};
 use crate::admin::health;
 use crate::browser::{self, Cors};
 use crate::error::ApiError;
 use crate::exposition::{Page, Value};
-use crate::gateway::FromOwnAddress;
 use crate::gateway::body::discard;
 use crate::options::{HttpOptions, HttpSettings};
 use crate::sqs::service::Service;
@@ -83,7 +82,7 @@ pub async fn serve_standby(
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < connections_max => match accepted {
                 Ok((stream, peer)) => {
-                    connections.spawn(Arc::clone(&site).serve(stream, peer, own == Some(peer.ip())));
+                    connections.spawn(Arc::clone(&site).serve(stream, peer, own));
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a connection");
@@ -96,17 +95,16 @@ pub async fn serve_standby(
 }
 
 impl Site {
-    async fn serve(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, is_own_address: bool) {
+    async fn serve(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, own: Option<IpAddr>) {
         let Ok(Ok((stream, _))) = timeout(READ_TIMEOUT, self.settings.tls.accept(stream)).await else {
             return;
         };
-        let service = service_fn(|mut request: hyper::Request<Incoming>| {
-            request.extensions_mut().insert(ConnectInfo(peer));
-            if is_own_address {
-                request.extensions_mut().insert(FromOwnAddress);
-            }
-            let site = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(site.respond(request.map(Body::new)).await) }
+        let service = service_fn(|request: hyper::Request<Incoming>| {
+            let (site, is_local) = (
+                Arc::clone(&self),
+                is_local(is_local_peer(peer, own), request.headers()),
+            );
+            async move { Ok::<_, Infallible>(site.respond(request.map(Body::new), is_local).await) }
         });
         // Without keep-alive, no client is left on this listener after a promotion.
         let connection = http1::Builder::new()
@@ -120,13 +118,13 @@ impl Site {
         }
     }
 
-    async fn respond(&self, request: Request) -> Response {
+    async fn respond(&self, request: Request, is_local: bool) -> Response {
         let cors = Cors::of(&request, &self.settings.allowed_origins);
         if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
             return preflight;
         }
         let mut response = self
-            .route(request)
+            .route(request, is_local)
             .await
             .unwrap_or_else(IntoResponse::into_response);
         cors.inspect(|cors| cors.allow(&mut response));
@@ -136,7 +134,7 @@ impl Site {
         response
     }
 
-    async fn route(&self, request: Request) -> Result<Response, ApiError> {
+    async fn route(&self, request: Request, is_local: bool) -> Result<Response, ApiError> {
         let (method, path) = (
             request.method().clone(),
             request.uri().path().trim_end_matches('/').to_owned(),
@@ -155,11 +153,11 @@ impl Site {
             }
             ("GET" | "HEAD", "/metrics" | "/metrics/prometheus") => Ok(self.metrics()),
             ("GET", "/admin/v1/standby") => {
-                self.admit(&request, false)?;
+                self.admit(&request, is_local, false)?;
                 Ok(self.status())
             }
             ("POST", "/admin/v1/standby/promote") => {
-                if let Err(error) = self.admit(&request, true) {
+                if let Err(error) = self.admit(&request, is_local, true) {
                     discard_body(request).await;
                     return Err(error);
                 }
@@ -186,7 +184,7 @@ impl Site {
     }
 
     /// The API keys are in a catalog that may lack a revocation, so only the master key counts.
-    fn admit(&self, request: &Request, changes_state: bool) -> Result<(), ApiError> {
+    fn admit(&self, request: &Request, is_local: bool, changes_state: bool) -> Result<(), ApiError> {
         if self.requires_credentials {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let now = WallTime(u64::try_from(now.as_micros()).unwrap_or(u64::MAX));
@@ -202,7 +200,7 @@ impl Site {
                 "a standby accepts only its master key; pass --master-key-file",
             ));
         }
-        if !is_local(request) {
+        if !is_local {
             return Err(ApiError::forbidden(
                 "without authentication, admin routes accept only direct callers on this machine: turn on API keys to use them from elsewhere",
             ));

@@ -9,7 +9,6 @@ use laneway_wire::limits::{GROUP_DEFAULT, WORKER_HEADER};
 
 use super::partial;
 use super::router::Route;
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, values};
@@ -39,7 +38,7 @@ pub(super) fn start_handler(
     if !is_lane && !route.operation.path.ends_with("/visibility") {
         return Box::pin(as_worker(worker, partial::start_handler(route, gateway, request)));
     }
-    let caller = caller(request.extensions()).clone();
+    let caller = gateway.principal().clone();
     let in_path = Segments::of(request.uri().path()).get(2).unwrap_or_default();
     let renewal = partial::start_handler(route, gateway.clone(), request);
     Box::pin(as_worker(worker, async move {

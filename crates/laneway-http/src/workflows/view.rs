@@ -60,6 +60,9 @@ fn add_details(job: &mut wire::Job, JobDetails { spec, attempts, .. }: JobDetail
     job.name = Some(String::from(spec.name)).filter(|name| !name.is_empty());
     (job.max_attempts, job.arguments_truncated) = (spec.retry.attempts_max, spec.is_truncated);
     job.arguments = arguments.map(|bytes| {
+        if let Ok(text) = std::str::from_utf8(bytes) {
+            return text.to_owned();
+        }
         // The cut may have divided a character.
         let partial = bytes.utf8_chunks().last().filter(|_| spec.is_truncated);
         let end = bytes.len() - partial.map_or(0, |chunk| chunk.invalid().len());

@@ -8,7 +8,7 @@ use laneway_node::PopSource;
 use laneway_node::access::Permission;
 
 use super::{Format, hints_field, lane_source, parse, queue_name, queue_source, respond};
-use crate::access::{caller, scope};
+use crate::access::scope;
 use crate::error::ApiError;
 use crate::failures::describe_acks;
 use crate::gateway::Gateway;
@@ -32,7 +32,7 @@ async fn ack_and_pop(
     source: fn(&str) -> Result<PopSource, ApiError>,
 ) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
-    let caller = caller(&parts.extensions);
+    let caller = gateway.principal();
     caller.check(Permission::Settle)?;
     let query = parts.uri.query().unwrap_or_default();
     let pop = parse(

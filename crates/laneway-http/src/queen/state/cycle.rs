@@ -18,7 +18,7 @@ use laneway_wire::state::*;
 
 use super::streams::{check_key, find_query, lane_id, read_body, too_large};
 use super::{aborted, op, position_of};
-use crate::access::{caller, scope};
+use crate::access::scope;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -49,11 +49,8 @@ pub(super) fn parse(
 }
 
 pub(crate) async fn cycle(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
-    let ((given, pushes), caller) = (
-        parse(&received.bytes, producer(&parts))?,
-        caller(&parts.extensions),
-    );
+    let (_, received) = gateway.receive(request).await?;
+    let ((given, pushes), caller) = (parse(&received.bytes, producer(&gateway))?, gateway.principal());
     let (query, lane) = (
         find_query(&gateway, caller, &given.query_id).await?,
         lane_id(&given.partition_id)?,

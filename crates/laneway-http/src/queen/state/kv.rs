@@ -15,7 +15,6 @@ use laneway_wire::state::{KV_OPERATIONS_MAX, KvOperation, KvPrecondition, KvResu
 pub(super) use self::request::{KV, KvCall, Prefix};
 pub(super) use self::results::row;
 use super::{aborted, scope_and_name};
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -25,9 +24,9 @@ pub(super) fn parse(body: &[u8]) -> Result<KvCall, ApiError> {
 }
 
 pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let (_, received) = gateway.receive(request).await?;
     Ok(
-        match run(&gateway, caller(&parts.extensions), parse(&received.bytes)?).await? {
+        match run(&gateway, gateway.principal(), parse(&received.bytes)?).await? {
             Ok(results) => json::response(StatusCode::OK, &Results { results }),
             Err(failed) => json::response(StatusCode::OK, &failed),
         },
@@ -65,7 +64,7 @@ pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, 
     Ok(
         match run(
             &gateway,
-            caller(&parts.extensions),
+            gateway.principal(),
             KvCall::new(vec![operation], false)?,
         )
         .await?

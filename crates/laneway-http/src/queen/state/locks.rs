@@ -13,7 +13,6 @@ use laneway_node::internal::state::{Fetch, Found, StateResult};
 use laneway_wire::state::*;
 
 use super::{Api, op, position_of, run, ttl_seconds};
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
@@ -35,8 +34,8 @@ pub(super) struct LockOp {
 }
 
 pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
-    let (operations, caller) = (parse(&received.bytes)?, caller(&parts.extensions));
+    let (_, received) = gateway.receive(request).await?;
+    let (operations, caller) = (parse(&received.bytes)?, gateway.principal());
     for LockOp { key, action, .. } in &operations {
         caller.check(if action.is_read() {
             Permission::StateRead

@@ -10,7 +10,6 @@ use laneway_wire::state::{KvOperation, StateScope, StateTotals, StreamDeleted, S
 
 use super::kv::{KV, Prefix, row};
 use super::{page, page_query};
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -74,7 +73,7 @@ pub(crate) async fn keys(gateway: Gateway, request: Request) -> Result<Response,
         limit,
         fetch,
     } = Prefix::of(given)?;
-    caller(&parts.extensions).check_queue(prefix.scope())?;
+    gateway.principal().check_queue(prefix.scope())?;
     let listing = gateway
         .node
         .state()

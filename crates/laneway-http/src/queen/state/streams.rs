@@ -14,7 +14,6 @@ use laneway_wire::state::*;
 use serde::Deserialize;
 
 use super::{aborted, op, page_limit, page_query, run, value_of};
-use crate::access::caller;
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -79,7 +78,7 @@ fn read_too_large() -> ApiError {
 }
 
 pub(crate) async fn register(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let (_, received) = gateway.receive(request).await?;
     let StreamRegistration {
         name,
         source_queue,
@@ -100,8 +99,7 @@ pub(crate) async fn register(gateway: Gateway, request: Request) -> Result<Respo
         .iter()
         .chain([&source_queue])
         .try_for_each(|queue| check_names(queue, None, None))?;
-    let may_change =
-        |query: &Query| Ok::<_, ApiError>(caller(&parts.extensions).check_queue(&query.source_queue)?);
+    let may_change = |query: &Query| Ok::<_, ApiError>(gateway.principal().check_queue(&query.source_queue)?);
     let query = Query {
         name: name.clone(),
         source_queue,
@@ -149,9 +147,9 @@ pub(crate) async fn register(gateway: Gateway, request: Request) -> Result<Respo
 }
 
 pub(crate) async fn state(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let (_, received) = gateway.receive(request).await?;
     let given: StreamStateRequest<'_> = read_body(&received.bytes)?;
-    let query = find_query(&gateway, caller(&parts.extensions), &given.query_id).await?;
+    let query = find_query(&gateway, gateway.principal(), &given.query_id).await?;
     let (scope, prefix) = (
         query.scope(lane_id(&given.partition_id)?),
         given.key_prefix.as_deref().unwrap_or_default(),
@@ -258,7 +256,7 @@ pub(crate) async fn lanes(gateway: Gateway, request: Request) -> Result<Response
             limit: limit.try_into().ok(),
         }
     };
-    let query = find_query(&gateway, caller(&parts.extensions), &given.query_id).await?;
+    let query = find_query(&gateway, gateway.principal(), &given.query_id).await?;
     let after = given
         .after
         .as_deref()
@@ -297,8 +295,8 @@ pub(crate) async fn lanes(gateway: Gateway, request: Request) -> Result<Response
 }
 
 pub(crate) async fn claim(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
-    let (given, caller): (StreamClaim, _) = (read_body(&received.bytes)?, caller(&parts.extensions));
+    let (_, received) = gateway.receive(request).await?;
+    let (given, caller): (StreamClaim, _) = (read_body(&received.bytes)?, gateway.principal());
     caller.check(Permission::Receive)?;
     let query = find_query(&gateway, caller, &given.query_id).await?;
     let group = given

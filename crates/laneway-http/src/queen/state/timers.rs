@@ -18,7 +18,6 @@ use laneway_wire::state::{Results, TIMER_OPERATIONS_MAX, TimerPeek, TimerResult,
 use self::request::TIMERS;
 pub(super) use self::request::{TimerOp, parse_all};
 use super::{op, page, page_query, run, scope_and_name};
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::check_names;
@@ -100,14 +99,14 @@ pub(super) fn parse(body: &[u8], producer: Option<&Arc<str>>) -> Result<Vec<Time
 
 pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, mut received) = gateway.receive(request).await?;
-    let timers = parse(&received.bytes, producer(&parts).as_ref())?;
+    let timers = parse(&received.bytes, producer(&gateway).as_ref())?;
     gateway.bodies.charge(
         &mut received,
         timers.iter().map(TimerOp::payload_bytes).sum::<usize>() as u64,
     )?;
     let queues: Vec<_> = timers.iter().filter_map(TimerOp::scheduled_queue).collect();
     kinds::reject_message_queues(&gateway, &parts, queues.into_iter()).await?;
-    let results = apply(&gateway, caller(&parts.extensions), timers).await?;
+    let results = apply(&gateway, gateway.principal(), timers).await?;
     Ok(json::response(StatusCode::OK, &Results { results }))
 }
 
@@ -121,7 +120,7 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
         txn,
         schedule: None,
     };
-    let results = apply(&gateway, caller(&parts.extensions), vec![timer]).await?;
+    let results = apply(&gateway, gateway.principal(), vec![timer]).await?;
     Ok(json::response(StatusCode::OK, &results[0]))
 }
 

@@ -16,7 +16,6 @@ use laneway_wire::state::{
 };
 use laneway_wire::{Object, TransactionRequest, TransactionResult};
 
-use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
@@ -188,7 +187,7 @@ pub(super) async fn admit(gateway: &Gateway, parts: &Parts, ops: &mut [MessageOp
     if ops.is_empty() {
         return Ok(());
     }
-    let (caller, trace_parent) = (caller(&parts.extensions), gateway.trace_parent(&parts.headers));
+    let (caller, trace_parent) = (gateway.principal(), gateway.trace_parent(&parts.headers));
     let mut ids = Vec::new();
     for op in ops {
         caller.project().clone_into(&mut op.queue.project);
