@@ -19,13 +19,13 @@ use crate::messages::MessageQueues;
 
 /// What `--check` compares with: the counts of a plain release build for x86-64 Linux.
 const RECORDED: [(&str, f64); 7] = [
-    ("an idle second", 482_000.0),
-    ("an empty request", 20_100.0),
-    ("a lane push", 153_000.0),
-    ("a message send", 162_000.0),
-    ("a receive and its ack", 383_000.0),
-    ("a job, from its send until its result is read", 725_000.0),
-    ("a lane push on three nodes, with 64 senders", 150_000.0),
+    ("an idle second", 461_000.0),
+    ("an empty request", 16_800.0),
+    ("a lane push", 124_000.0),
+    ("a message send", 131_000.0),
+    ("a receive and its ack", 299_000.0),
+    ("a job, from its send until its result is read", 588_000.0),
+    ("a lane push on three nodes, with 64 senders", 141_000.0),
 ];
 
 const GROWTH_MAX: f64 = 1.1;
