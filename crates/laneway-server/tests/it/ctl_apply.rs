@@ -60,6 +60,24 @@ fn second_run_and_export_change_nothing() {
 }
 
 #[test]
+fn export_and_prune_leave_out_lane_queues_named_with_dots() {
+    let ctl = Ctl::start();
+    for queue in [".", "..", "orders"] {
+        ctl.ok(&format!("push {queue} 1"));
+    }
+    let output = ctl.command("export --json").output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("\"..\" is left out"));
+    let exported = ctl.json("export");
+    assert_eq!(exported["laneQueues"].as_array().unwrap().len(), 1);
+    assert_eq!(exported["laneQueues"][0]["name"], "orders");
+    assert_eq!(
+        ctl.run(0, "apply -f - --prune", &exported.to_string()),
+        "no changes\n"
+    );
+}
+
+#[test]
 fn omitted_settings_stay_and_only_prune_deletes() {
     let ctl = Ctl::start();
     ctl.run(0, "apply -f -", FILE);

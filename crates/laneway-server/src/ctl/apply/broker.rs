@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::definitions::{CONTROLS, Definitions, Fields, Key, Kind, fields_of, take};
 use super::plan::{Action, Change};
 use super::secrets::HIDDEN;
+use crate::ctl::terminal::note;
 
 /// The fields of responses that are not settings.
 #[rustfmt::skip]
@@ -134,6 +135,17 @@ fn unless_deleted<T>(read: Result<T, ClientError>) -> Result<Option<T>, ClientEr
     }
 }
 
+/// A push can create a lane queue or group called `.` or `..`, which neither a URL nor a file can name.
+fn fits_a_path(name: &str) -> bool {
+    let fits = !matches!(name, "." | "..");
+    if !fits {
+        note(&format!(
+            "the lane queue or group {name:?} is left out, because a file cannot name it"
+        ));
+    }
+    fits
+}
+
 async fn lane_queues(client: &Client, are_in_file: bool) -> Result<Vec<QueueRow<'static>>> {
     match client.queues().await {
         Err(ClientError::Refused(refusal))
@@ -217,7 +229,7 @@ impl Live {
         needs_rates: bool,
     ) -> Result<()> {
         let needs_rates = needs_rates && !queues.is_empty();
-        for queue in queues {
+        for queue in queues.into_iter().filter(|queue| fits_a_path(&queue.name)) {
             let mut fields = fields_of(&queue.options);
             if is_wanted(&queue.name)
                 && let Some(controls) = unless_deleted(client.lane_controls(&queue.name).await)?
@@ -229,7 +241,7 @@ impl Live {
         }
         if needs_rates {
             for one in client.group_rates().await?.rates {
-                if is_wanted(&one.queue) {
+                if is_wanted(&one.queue) && fits_a_path(&one.queue) && fits_a_path(&one.consumer_group) {
                     let fields =
                         fields_of(&serde_json::json!({"name": one.consumer_group, "rate": one.rate}));
                     self.add(Kind::GroupRate, &one.queue, fields, None)?;
