@@ -18,6 +18,14 @@ from celery_rig import Site
 from conftest import WAIT, forward, wait_until
 
 from laneway import InvalidRequestError
+from laneway.testing import dev_broker
+
+
+@pytest.fixture(scope="module")
+def url():
+    """`ctl export` reads everything, so it must not meet what other files left."""
+    with dev_broker() as url:
+        yield url
 
 
 @pytest.fixture(scope="module")

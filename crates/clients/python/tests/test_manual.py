@@ -23,6 +23,12 @@ import laneway
 ROOT = Path(__file__).parents[4]
 BLOCK = re.compile(r"^(<!-- walkthrough: skip -->\n)?```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 DONE = "--- end of block"
+# All programs share one log. Without a buffer, another's line could land between the words of a `print`.
+WHOLE_LINES = """
+import sys
+for stream in sys.stdout, sys.stderr:
+    stream.reconfigure(line_buffering=True, write_through=False)
+"""
 
 
 class Reader:
@@ -34,7 +40,8 @@ class Reader:
         binary = shutil.which(os.environ.get("LANEWAY_BINARY") or "laneway")
         (programs / "laneway").symlink_to(Path(binary).resolve())
         path = os.pathsep.join([str(programs), str(Path(python).parent), os.environ["PATH"]])
-        settings = {"PATH": path, "LANEWAY_URL": url, "PYTHONUNBUFFERED": "1", "no_proxy": "*"}
+        (programs / "sitecustomize.py").write_text(WHOLE_LINES)
+        settings = {"PATH": path, "LANEWAY_URL": url, "PYTHONPATH": str(programs), "no_proxy": "*"}
         self.environment = {**os.environ, **settings, **variables}
         self.shell = self.start("exec bash -e")
 
