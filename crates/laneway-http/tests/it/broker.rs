@@ -255,6 +255,13 @@ impl Broker {
         json!({"queues": queues, "letters": letters, "digests": digests})
     }
 
+    /// Each group's applied index, the catalog's first. It covers every request that has been answered, which
+    /// `/admin/v1/status` does not: that shows Raft's metrics, and they follow a moment later.
+    pub(crate) async fn applied_indexes(&self) -> Vec<u64> {
+        let digests = self.node.digests().await.unwrap();
+        digests.iter().map(|group| group.applied_index).collect()
+    }
+
     /// Asks again until the condition holds, for at most ten seconds.
     pub(crate) async fn until(&self, target: &str, condition: impl Fn(&Value) -> bool) {
         let started = Instant::now();

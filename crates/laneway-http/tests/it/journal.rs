@@ -67,12 +67,12 @@ async fn journal_holds_commands_answers_and_messages_at_their_positions() {
     let at = usize::try_from(position.index).unwrap();
     assert_eq!(records[at].position(), position);
     assert!(records[0].commands.is_empty(), "{:?}", records[0]);
-    // The queue's creation may share the entry.
-    let push = records[at].commands.last().unwrap();
-    assert!(
-        matches!(&push.command, Command::Push(push) if push.lane == "p"),
-        "{push:?}"
-    );
+    // The queue's creation may share the entry, before the push or after it.
+    let push = records[at]
+        .commands
+        .iter()
+        .find(|applied| matches!(&applied.command, Command::Push(push) if push.lane == "p"))
+        .unwrap_or_else(|| panic!("no push in {:?}", records[at]));
     assert_eq!(push.stored[0].transaction_id, "order-1");
     assert_eq!(push.stored[0].payload_hash, payload_hash(br#"{"n":1}"#));
     // Lease ids have 128 bits and survive.

@@ -6,11 +6,7 @@ use super::start;
 use crate::broker::Broker;
 
 async fn catalog_index(broker: &Broker) -> u64 {
-    let status = broker.get("/admin/v1/status").await.json();
-    let mut groups = status["groups"].as_array().unwrap().iter();
-    groups.find(|group| group["partition"] == "catalog").unwrap()["applied_index"]
-        .as_u64()
-        .unwrap()
+    broker.applied_indexes().await[0]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

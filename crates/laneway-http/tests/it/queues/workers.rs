@@ -12,9 +12,7 @@ async fn fifo_with_three(broker: &Broker, settings: Value) {
 }
 
 async fn log_entries(broker: &Broker) -> u64 {
-    let status = broker.get("/admin/v1/status").await.json();
-    let groups = status["groups"].as_array().unwrap().iter();
-    groups.map(|group| group["last_index"].as_u64().unwrap()).sum()
+    broker.applied_indexes().await.iter().sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
