@@ -1,4 +1,4 @@
-//! Looks a message up by its id in any number of queues, with one request to each partition.
+//! Looks a message up by its id in any number of queues, by asking every partition.
 //!
 //! A message that was scheduled or moved is in an index by a tag of its id. Any other was appended in the
 //! millisecond that its id begins with, and each lane is sorted by that time.
@@ -37,6 +37,10 @@ const READ_BYTES: u64 = 256 << 10;
 
 /// How often the index is asked, because a message can move while it is looked for.
 const INDEX_READS_MAX: usize = 3;
+
+/// A search misses a moving message if it reads the target's partition before the copy arrives, and the
+/// source's after the original has gone. The next search then finds the copy.
+const SEARCHES_MAX: usize = 2;
 
 /// An unsettled message.
 #[derive(Debug, Serialize, Deserialize)]
@@ -95,8 +99,15 @@ impl Messages {
         queues: Vec<QueueId>,
         id: MessageId,
     ) -> Result<Search<(Found, ControlView)>, RequestError> {
-        let parts = self.router.ask_all(LookUp { queues, id }).await?;
-        let found = match parts.into_iter().fold(Search::Absent, Search::or) {
+        let (request, mut search) = (LookUp { queues, id }, Search::Absent);
+        for _ in 0..SEARCHES_MAX {
+            let parts = self.router.ask_all(request.clone()).await?;
+            search = parts.into_iter().fold(Search::Absent, Search::or);
+            if !matches!(search, Search::Absent) {
+                break;
+            }
+        }
+        let found = match search {
             Search::Found(found) => found,
             other => return Ok(other.filter_map(|_| None)),
         };

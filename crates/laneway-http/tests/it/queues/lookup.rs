@@ -1,5 +1,7 @@
 //! Finding a message by the id that its send returned.
 
+use std::time::Duration;
+
 use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::internal::test_util::eventually;
 use laneway_node::messages::{DEFAULT_PROJECT, QueuePatch, QueueRef};
@@ -124,6 +126,20 @@ async fn a_message_is_found_in_every_state_until_its_ack() {
         .get(&format!("/v1/messages/{}?queue=no", id_of(&sent[0])))
         .await;
     assert_error(&unknown, 404, "queue_not_found");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_is_found_while_it_moves_to_its_dead_letter_queue() {
+    let broker = with_dead_letter_queue().await;
+    for _ in 0..100 {
+        let sent = send(&broker, "jobs", json!([{"body": "x"}])).await;
+        // `find` fails if the message is missing even once.
+        let follow = async || while find(&broker, &sent[0]).await["state"] != "deadLetter" {};
+        let moved = async { tokio::join!(fail(&broker, 1), follow(), follow(), follow()) };
+        tokio::time::timeout(Duration::from_secs(30), moved)
+            .await
+            .unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
