@@ -31,8 +31,11 @@ impl FeatureLevel {
     /// Every stored form and peer call that release 0.5 adds.
     #[doc(hidden)]
     pub const RELEASE_0_5: Self = Self(5);
+    /// Every stored form and peer call that release 0.6 adds.
+    #[doc(hidden)]
+    pub const RELEASE_0_6: Self = Self(6);
     /// The highest level of this build.
-    pub const LATEST: Self = Self::RELEASE_0_5;
+    pub const LATEST: Self = Self::RELEASE_0_6;
 }
 
 impl fmt::Display for FeatureLevel {
