@@ -21,6 +21,7 @@ pub mod dead_letters;
 mod deployment;
 mod error;
 mod extend;
+pub mod failover;
 pub mod failures;
 mod fetch;
 mod figures;

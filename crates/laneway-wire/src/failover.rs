@@ -1,0 +1,21 @@
+//! The headers with which clients and nodes handle a node's failure. A broker before 0.6 ignores them.
+
+/// In a response: another node would serve the client better. The value is the reason.
+pub const AVOID_HEADER: &str = "x-laneway-avoid";
+
+/// In a request, with the value 1: a node without a quorum rejects it at once, and does not wait for a
+/// leader.
+pub const FAIL_FAST_HEADER: &str = "x-laneway-fail-fast";
+
+/// In a receive or pop: 32 random hex digits, which are new for each attempt.
+pub const RECEIVE_ID_HEADER: &str = "x-laneway-receive-id";
+
+/// In a receive or pop: the ids of earlier ones whose responses were lost, separated by commas. The broker
+/// returns their messages to the queue.
+pub const LOST_RECEIVES_HEADER: &str = "x-laneway-lost-receives";
+
+/// The most ids in [`LOST_RECEIVES_HEADER`].
+pub const LOST_RECEIVES_MAX: usize = 8;
+
+/// In a receive, with the value 1: the worker confirms the start of a job's last attempt.
+pub const CONFIRMS_START_HEADER: &str = "x-laneway-confirms-start";
