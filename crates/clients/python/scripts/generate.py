@@ -1,5 +1,6 @@
-"""Writes `_wire.py` and `api.py` from a broker's OpenAPI document: `generate.py URL [--check]`."""
+"""Writes `_wire.py`, `_views.pyi` and `api.py` from a broker's OpenAPI: `generate.py URL [--check]`."""
 
+import ast
 import json
 import keyword
 import re
@@ -25,6 +26,23 @@ from typing import Any
 from ._request import Request as Request
 from ._wire import *
 '''
+VIEWS = '''# mypy: disable-error-code="misc, overload-overlap, override"
+"""The types of the plain dicts that methods such as `info` return.
+
+Programs use them both as `dict[str, Any]` and as the types of `laneway.api`, which only a subclass of `Any`
+allows. As in typeshed, `X | Any` is a value that may be `None`, and that needs no check for it.
+"""
+
+from typing import Any, Literal, TypeVar, overload
+
+from . import _wire as wire
+
+_T = TypeVar("_T")
+
+class List(list[_T], Any): ...
+class Dict(dict[str, _T], Any): ...
+'''
+RETURNED = "FoundMessage Job Queue QueueDetailWithLaneCount Schedule Topic TopicSubscription Workflow"
 SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool"}
 
 
@@ -39,6 +57,34 @@ def types(document: Any) -> str:
     text = run(CODEGEN, json.dumps(document))
     # The library does not depend on typing_extensions.
     return text[text.index("from __future__") :].replace("from typing_extensions ", "from ._request ")
+
+
+def views(wire: str) -> str:
+    """A class for each `TypedDict` that is in `RETURNED`, or is part of one."""
+    nodes = ast.parse(wire).body
+    classes = {node.name: node for node in nodes if isinstance(node, ast.ClassDef)}
+    names, text = RETURNED.split(), VIEWS
+
+    def rename(found: re.Match[str]) -> str:
+        name = found[0]
+        if name in classes and name not in names:
+            names.append(name)
+        if name in classes or name in ("Any", "Literal") or name.startswith("'"):
+            return name
+        return {"None": "Any", "list[": "List[", "dict[str, ": "Dict["}.get(name, f"wire.{name}")
+
+    # `rename` appends to the list.
+    for name in names:
+        keys: dict[str, list[str]] = {}
+        for field in classes[name].body:
+            if isinstance(field, ast.AnnAssign):
+                kind = re.sub(r"^NotRequired\[(.*)]$", r"\1", ast.unparse(field.annotation))
+                kind = re.sub(r"'.*?'|\b[A-Z]\w*|list\[|dict\[str, ", rename, kind)
+                keys.setdefault(kind, []).append(ast.unparse(field.target))
+        text += f"class {name}(Dict[Any]):\n"
+        for key, kind in [*((f"Literal{each}", kind) for kind, each in keys.items()), ("str", "Any")]:
+            text += f"    @overload\n    def __getitem__(self, key: {key}, /) -> {kind}: ...\n"
+    return text
 
 
 def hint(schema: Any) -> str:
@@ -96,7 +142,9 @@ def main() -> None:
         for path, operations in document["paths"].items()
         for method, operation in operations.items()
     ]
-    for name, source in {"_wire.py": types(document), "api.py": API + "".join(functions)}.items():
+    wire = types(document)
+    sources = {"_wire.py": wire, "_views.pyi": views(wire), "api.py": API + "".join(functions)}
+    for name, source in sources.items():
         options = f"--quiet --no-cache --stdin-filename src/laneway/{name}"
         text = run(f"ruff format {options}", run(f"ruff check --select I --fix {options}", HEADER + source))
         if "--check" not in sys.argv:

@@ -13,9 +13,9 @@ use super::{Language, side_by_side};
 use crate::broker::Broker;
 use crate::repo::{self, run, say};
 
-const PYTHON: &str = "crates/clients/python";
-const TYPESCRIPT: &str = "crates/clients/typescript";
-const AGENTS: &str = "chaos-tests/clients/libraries";
+pub(crate) const PYTHON: &str = "crates/clients/python";
+pub(crate) const TYPESCRIPT: &str = "crates/clients/typescript";
+pub(crate) const AGENTS: &str = "chaos-tests/clients/libraries";
 
 const DJANGO_PYTHONS: [&str; 3] = ["python3.12", "python3.13", "python3.14"];
 const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
@@ -118,7 +118,7 @@ fn build_rust_agent() -> Result<PathBuf> {
     Ok(repo::prebuilt("examples/agent").unwrap_or_else(built))
 }
 
-fn install_python() -> Result<()> {
+pub(crate) fn install_python() -> Result<()> {
     if !python().exists() {
         run(Command::new("python3")
             .args(["-m", "venv"])
@@ -151,6 +151,20 @@ fn install_django() -> Result<Option<PathBuf>> {
     Ok(Some(python))
 }
 
+/// Needs [`install_python`].
+pub(crate) fn pytest(binary: &Path) -> Result<Command> {
+    let mut pytest = python_module("pytest");
+    if let Some(python) = install_django()? {
+        pytest.env("DJANGO_PYTHON", python);
+    }
+    // Each process starts its own broker. A file stays in one process, so that its fixtures start once.
+    pytest
+        .args(["--quiet", "-p", "no:cacheprovider"])
+        .args(["--numprocesses", "3", "--dist", "loadfile"])
+        .env("LANEWAY_BINARY", binary);
+    Ok(pytest)
+}
+
 fn check_python(binary: &Path) -> Result<()> {
     run_generator(python_module("scripts.generate"), binary, &["--check"])?;
     let agent = repo::root().join(AGENTS).join("agent.py");
@@ -163,16 +177,8 @@ fn check_python(binary: &Path) -> Result<()> {
     run(python_module("mypy")
         .args(["--strict", "--cache-dir"])
         .args([folder().join("mypy"), agent])
-        .args(["src", "examples", "scripts"]))?;
-    let mut pytest = python_module("pytest");
-    if let Some(python) = install_django()? {
-        pytest.env("DJANGO_PYTHON", python);
-    }
-    // Each process starts its own broker. A file stays in one process, so that its fixtures start once.
-    run(pytest
-        .args(["--quiet", "-p", "no:cacheprovider"])
-        .args(["--numprocesses", "3", "--dist", "loadfile"])
-        .env("LANEWAY_BINARY", binary))?;
+        .args(["src", "examples", "scripts", "tests/typed_program.py"]))?;
+    run(&mut pytest(binary)?)?;
 
     // This builds the wheel from the source archive, and so checks both.
     let archives = tempfile::tempdir()?;
@@ -305,7 +311,7 @@ fn python() -> PathBuf {
     folder().join("python/bin/python")
 }
 
-fn python_module(module: &str) -> Command {
+pub(crate) fn python_module(module: &str) -> Command {
     let mut command = without_settings(&python());
     command
         .current_dir(repo::root().join(PYTHON))
@@ -313,7 +319,7 @@ fn python_module(module: &str) -> Command {
     command
 }
 
-fn npm(folder: &Path) -> Command {
+pub(crate) fn npm(folder: &Path) -> Command {
     let mut command = without_settings(Path::new("npm"));
     command.current_dir(folder).args(NPM_OPTIONS);
     command

@@ -45,6 +45,7 @@ from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, JobS
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from . import _views as views
     from . import _wire as wire
 
 T = TypeVar("T")
@@ -156,7 +157,7 @@ class AsyncClient:
     def message_queue(self, name: str) -> AsyncMessageQueue:
         return AsyncMessageQueue(self, name)
 
-    async def find_message(self, id: str) -> wire.FoundMessage | None:
+    async def find_message(self, id: str) -> views.FoundMessage | None:
         """The body, state, attempts and errors of the message whose send returned `id`, in any queue.
 
         None if nothing is known of it, as after its ack in a message queue.
@@ -174,7 +175,7 @@ class AsyncClient:
         name: str | None = None,
         state: JobState | None = None,
         since: datetime | float | timedelta | None = None,
-    ) -> AsyncIterator[wire.Job]:
+    ) -> AsyncIterator[views.Job]:
         """The `status` of each job that the broker keeps, newest first. `since` is a time or an age."""
         cursor: str | None = ""
         while cursor is not None:
@@ -193,16 +194,18 @@ class AsyncClient:
     def topic(self, name: str) -> AsyncTopic:
         return AsyncTopic(self, name)
 
-    async def topics(self) -> list[wire.Topic]:
+    async def topics(self) -> views.List[views.Topic]:
         """The `info` of every topic."""
-        return await self._transport.list_all("/v1/topics", "topics")
+        found = await self._transport.list_all("/v1/topics", "topics")
+        return cast("views.List[views.Topic]", found)
 
     def schedule(self, name: str) -> AsyncSchedule:
         return AsyncSchedule(self._transport, name)
 
-    async def schedules(self) -> list[wire.Schedule]:
+    async def schedules(self) -> views.List[views.Schedule]:
         """The `info` of every schedule."""
-        return await self._transport.list_all("/v1/schedules", "schedules")
+        found = await self._transport.list_all("/v1/schedules", "schedules")
+        return cast("views.List[views.Schedule]", found)
 
     def kv(self, namespace: str) -> AsyncKv:
         return AsyncKv(self._transport, namespace)
@@ -365,15 +368,15 @@ class AsyncLaneQueue(BaseLaneQueue):
         elif "retry_delay" in settings:
             self._transport.settings.retried_at_once.discard(self.name)
 
-    async def info(self) -> wire.QueueDetailWithLaneCount:
+    async def info(self) -> views.QueueDetailWithLaneCount:
         """The broker's description of the queue, with its lanes and counts."""
-        return cast("wire.QueueDetailWithLaneCount", await self._transport.call("GET", self._path()))
+        return cast("views.QueueDetailWithLaneCount", await self._transport.call("GET", self._path()))
 
     async def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
         """The newest dead letters of all groups."""
         return await _dead_letters.find(self._transport, "lane", self.name, None, limit)
 
-    async def find_message(self, id: str) -> wire.FoundMessage | None:
+    async def find_message(self, id: str) -> views.FoundMessage | None:
         """Like the client's `find_message`, in this queue and its dead letters."""
         return await _lookup.find_message(self._transport, id, "lane", self.name)
 
@@ -598,9 +601,9 @@ class AsyncMessageQueue(BaseMessageQueue):
         _check_fifo(await self.info(), fifo)
         return False
 
-    async def info(self) -> wire.Queue:
+    async def info(self) -> views.Queue:
         """The broker's description of the queue, with its settings and `approximate` counts."""
-        return cast("wire.Queue", await self._transport.call("GET", self._path))
+        return cast("views.Queue", await self._transport.call("GET", self._path))
 
     async def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
         """This queue's newest messages in its dead-letter queue, or if it has none, those in itself."""
@@ -609,7 +612,7 @@ class AsyncMessageQueue(BaseMessageQueue):
         dead = await self._client.message_queue(redrive["deadLetterQueue"]).info()
         return await _dead_letters.find(self._transport, "message", dead["name"], self.name, limit)
 
-    async def find_message(self, id: str) -> wire.FoundMessage | None:
+    async def find_message(self, id: str) -> views.FoundMessage | None:
         """Like the client's `find_message`, in this queue and its dead letters."""
         return await _lookup.find_message(self._transport, id, "message", self.name)
 

@@ -14,7 +14,7 @@ from ._retries import Backoff
 from ._transport import Transport, escape, new_id
 
 if TYPE_CHECKING:
-    from . import _wire as wire
+    from . import _views as views
 
 
 class AsyncSchedule:
@@ -43,7 +43,7 @@ class AsyncSchedule:
         keep: int | timedelta | None = None,
         max_attempts: int | None = None,
         backoff: float | timedelta | Backoff | None = None,
-    ) -> wire.Schedule:
+    ) -> views.Schedule:
         """Creates or replaces it, and returns its `info`. With a `lane`, `queue` is a lane queue.
 
         Without `paused`, a paused schedule stays paused. With `keep`, each run is a job with a record.
@@ -64,13 +64,13 @@ class AsyncSchedule:
         if paused is not None:
             return await self._put(body)
 
-        async def read_and_put() -> wire.Schedule:
+        async def read_and_put() -> views.Schedule:
             return await self._put(body | {"paused": await self._is_paused()})
 
         return await at_level(self._transport, 4, lambda: self._put(body, "?keepPaused=true"), read_and_put)
 
-    async def _put(self, body: object, query: str = "") -> wire.Schedule:
-        return cast("wire.Schedule", await self._transport.call("PUT", self._path + query, body))
+    async def _put(self, body: object, query: str = "") -> views.Schedule:
+        return cast("views.Schedule", await self._transport.call("PUT", self._path + query, body))
 
     async def _is_paused(self) -> bool:
         try:
@@ -81,9 +81,9 @@ class AsyncSchedule:
                 raise
             return False
 
-    async def info(self) -> wire.Schedule:
+    async def info(self) -> views.Schedule:
         """The broker's description of it, with `nextRuns`, `lastRunAt` and `lastError`."""
-        return cast("wire.Schedule", await self._transport.call("GET", self._path))
+        return cast("views.Schedule", await self._transport.call("GET", self._path))
 
     async def run(self) -> Sent:
         """Sends the message once more, now."""

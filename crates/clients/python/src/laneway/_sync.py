@@ -43,7 +43,7 @@ from ._workflows import JobState, WorkflowOptions
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from . import _wire as wire
+    from . import _views as views
     from ._sync_jobs import CoroutineJobFunction
 
 T = TypeVar("T")
@@ -101,7 +101,7 @@ class Client:
     def message_queue(self, name: str) -> MessageQueue:
         return MessageQueue(self, name)
 
-    def find_message(self, id: str) -> wire.FoundMessage | None:
+    def find_message(self, id: str) -> views.FoundMessage | None:
         """The body, state, attempts and errors of the message whose send returned `id`, in any queue.
 
         None if nothing is known of it, as after its ack in a message queue.
@@ -119,10 +119,10 @@ class Client:
         name: str | None = None,
         state: JobState | None = None,
         since: datetime | float | timedelta | None = None,
-    ) -> Iterator[wire.Job]:
+    ) -> Iterator[views.Job]:
         """The `status` of each job that the broker keeps, newest first. `since` is a time or an age."""
 
-        def page(cursor: str) -> tuple[list[wire.Job], str | None]:
+        def page(cursor: str) -> tuple[list[views.Job], str | None]:
             return self._run(
                 lambda via: _workflows.list_page(via._transport, queue, name, state, since, cursor)
             )
@@ -143,14 +143,14 @@ class Client:
     def topic(self, name: str) -> Topic:
         return Topic(self, name)
 
-    def topics(self) -> list[wire.Topic]:
+    def topics(self) -> views.List[views.Topic]:
         """The `info` of every topic."""
         return self._run(AsyncClient.topics)
 
     def schedule(self, name: str) -> Schedule:
         return Schedule(self, lambda client: client.schedule(name))
 
-    def schedules(self) -> list[wire.Schedule]:
+    def schedules(self) -> views.List[views.Schedule]:
         """The `info` of every schedule."""
         return self._run(AsyncClient.schedules)
 
@@ -379,7 +379,7 @@ class LaneQueue(BaseLaneQueue):
         """Creates the queue, or changes the given settings of an existing one."""
         self._client._run(lambda client: client.lane_queue(self.name).create(**settings))
 
-    def info(self) -> wire.QueueDetailWithLaneCount:
+    def info(self) -> views.QueueDetailWithLaneCount:
         """The broker's description of the queue, with its lanes and counts."""
         return self._client._run(lambda client: client.lane_queue(self.name).info())
 
@@ -387,7 +387,7 @@ class LaneQueue(BaseLaneQueue):
         """The newest dead letters of all groups."""
         return self._client._run(lambda client: client.lane_queue(self.name).dead_letters(limit))
 
-    def find_message(self, id: str) -> wire.FoundMessage | None:
+    def find_message(self, id: str) -> views.FoundMessage | None:
         """Like the client's `find_message`, in this queue and its dead letters."""
         return self._client._run(lambda client: client.lane_queue(self.name).find_message(id))
 
@@ -514,7 +514,7 @@ class MessageQueue(BaseMessageQueue):
         """Creates the queue, or changes the given settings of an existing one."""
         self._client._run(lambda client: client.message_queue(self.name).create(**settings))
 
-    def info(self) -> wire.Queue:
+    def info(self) -> views.Queue:
         """The broker's description of the queue, with its settings and `approximate` counts."""
         return self._client._run(lambda client: client.message_queue(self.name).info())
 
@@ -522,7 +522,7 @@ class MessageQueue(BaseMessageQueue):
         """This queue's newest messages in its dead-letter queue, or if it has none, those in itself."""
         return self._client._run(lambda client: client.message_queue(self.name).dead_letters(limit))
 
-    def find_message(self, id: str) -> wire.FoundMessage | None:
+    def find_message(self, id: str) -> views.FoundMessage | None:
         """Like the client's `find_message`, in this queue and its dead letters."""
         return self._client._run(lambda client: client.message_queue(self.name).find_message(id))
 

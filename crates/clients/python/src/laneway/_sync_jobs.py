@@ -15,7 +15,7 @@ from ._transport import run_test_jobs
 from ._workflows import JobCall, JobState, Plan, WorkflowOptions
 
 if TYPE_CHECKING:
-    from . import _wire as wire
+    from . import _views as views
     from ._async import AsyncClient
     from ._sync import Client
 
@@ -37,7 +37,7 @@ class JobHandle(Generic[R]):
         """It existed before the call that returned this handle."""
         self._client, self._convert = client, convert
 
-    def status(self) -> wire.Job:
+    def status(self) -> views.Job:
         """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
         return self._client._run(lambda client: client.job(self.id).status())
 
@@ -70,11 +70,11 @@ class WorkflowHandle:
         """It existed before the call that returned this handle."""
         self._client = client
 
-    def status(self) -> wire.Workflow:
+    def status(self) -> views.Workflow:
         """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
         return self._client._run(lambda client: client.workflow_handle(self.id).status())
 
-    def wait(self, timeout: float | timedelta | None = None) -> wire.Workflow:
+    def wait(self, timeout: float | timedelta | None = None) -> views.Workflow:
         """Returns the `status` once it has ended or is parked. A `TimeoutError` cancels nothing."""
         run_test_jobs(is_waiting=True)
         return self._client._run(lambda client: client.workflow_handle(self.id).wait(timeout))
@@ -83,10 +83,10 @@ class WorkflowHandle:
         """Also stops its running jobs. False if it has already succeeded."""
         return self._client._run(lambda client: client.workflow_handle(self.id).cancel())
 
-    def jobs(self, step: str, state: JobState | None = None) -> Iterator[wire.Job]:
+    def jobs(self, step: str, state: JobState | None = None) -> Iterator[views.Job]:
         """The `status` of each job of a step, in the order added."""
 
-        def page(cursor: str) -> tuple[list[wire.Job], str | None]:
+        def page(cursor: str) -> tuple[list[views.Job], str | None]:
             return self._client._run(lambda via: via.workflow_handle(self.id)._page(step, state, cursor))
 
         cursor: str | None = ""

@@ -12,7 +12,7 @@ from ._producer import TopicProducer
 from ._transport import escape
 
 if TYPE_CHECKING:
-    from . import _wire as wire
+    from . import _views as views
     from ._async import AsyncClient, AsyncLaneQueue, AsyncMessageQueue
     from ._sync import LaneQueue, MessageQueue
 
@@ -34,8 +34,8 @@ class AsyncTopic:
                 raise
             await self._transport.call("PATCH", self._path, body)
 
-    async def info(self) -> wire.Topic:
-        return cast("wire.Topic", await self._transport.call("GET", self._path))
+    async def info(self) -> views.Topic:
+        return cast("views.Topic", await self._transport.call("GET", self._path))
 
     async def delete(self) -> None:
         """Also deletes its subscriptions and their backlogs."""
@@ -127,9 +127,10 @@ class AsyncTopic:
         body = {"filter": None if filter is None else dict(filter), **_json.given(filterScope=filter_scope)}
         await self._transport.call("PATCH", f"{self._path}/subscriptions/{escape(id)}", body)
 
-    async def subscriptions(self) -> list[wire.TopicSubscription]:
+    async def subscriptions(self) -> views.List[views.TopicSubscription]:
         """The broker's description of each, with its `id`, `backlog` and `lastError`."""
-        return await self._transport.list_all(f"{self._path}/subscriptions", "subscriptions")
+        found = await self._transport.list_all(f"{self._path}/subscriptions", "subscriptions")
+        return cast("views.List[views.TopicSubscription]", found)
 
     async def unsubscribe(self, id: str) -> None:
         await self._transport.call("DELETE", f"{self._path}/subscriptions/{escape(id)}", is_idempotent=False)

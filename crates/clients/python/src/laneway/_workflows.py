@@ -22,13 +22,13 @@ from ._send import MessageSendOptions, check_names, message_item
 from ._transport import Transport, backoff, escape, new_id
 
 if TYPE_CHECKING:
-    from . import _wire as wire
+    from . import _views as views
     from ._async import AsyncClient
     from ._job_functions import Declared
 
 T = TypeVar("T")
 R = TypeVar("R", covariant=True)
-S = TypeVar("S", "wire.Job", "wire.Workflow")
+S = TypeVar("S", "views.Job", "views.Workflow")
 
 JobState = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
 When = Literal["succeeded", "failed", "ended"]
@@ -183,7 +183,7 @@ async def list_page(
     state: JobState | None,
     since: datetime | float | timedelta | None,
     cursor: str,
-) -> tuple[list[wire.Job], str | None]:
+) -> tuple[list[views.Job], str | None]:
     given = {
         "queue": queue,
         "name": name and name.encode()[:_NAME_BYTES_MAX].decode(errors="ignore"),
@@ -295,7 +295,7 @@ class _Record(Generic[S]):
         return f"{type(self).__name__}(id={self.id!r})"
 
 
-class AsyncJobHandle(_Record["wire.Job"], Generic[R]):
+class AsyncJobHandle(_Record["views.Job"], Generic[R]):
     """A job that was sent. `client.job(id)` makes one in any process."""
 
     _collection, _unfinished = "jobs", ("waiting", "ready", "running")
@@ -345,16 +345,16 @@ class AsyncJobHandle(_Record["wire.Job"], Generic[R]):
         return max(0, started + seconds - monotonic())
 
 
-class AsyncWorkflowHandle(_Record["wire.Workflow"]):
+class AsyncWorkflowHandle(_Record["views.Workflow"]):
     """A workflow that was started. `client.workflow_handle(id)` makes one in any process."""
 
     _collection, _unfinished = "workflows", ("running",)
 
-    async def wait(self, timeout: float | timedelta | None = None) -> wire.Workflow:
+    async def wait(self, timeout: float | timedelta | None = None) -> views.Workflow:
         """Returns the `status` once it has ended or is parked. A `TimeoutError` cancels nothing."""
         return await self._wait(timeout)
 
-    async def jobs(self, step: str, state: JobState | None = None) -> AsyncIterator[wire.Job]:
+    async def jobs(self, step: str, state: JobState | None = None) -> AsyncIterator[views.Job]:
         """The `status` of each job of a step, in the order added."""
         cursor: str | None = ""
         while cursor is not None:
@@ -369,7 +369,7 @@ class AsyncWorkflowHandle(_Record["wire.Workflow"]):
 
     async def _page(
         self, step: str, state: JobState | None, cursor: str
-    ) -> tuple[list[wire.Job], str | None]:
+    ) -> tuple[list[views.Job], str | None]:
         query = "".join(
             f"&{name}={escape(text)}" for name, text in [("state", state), ("cursor", cursor)] if text
         )

@@ -1,0 +1,35 @@
+"""For mypy: what `info` and the like return passes for a plain dict, and for its type in `api`."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import laneway
+from laneway import api
+
+
+def as_plain_dicts(client: laneway.Client, key: str) -> list[dict[str, Any]]:
+    info, job = client.message_queue("q").info(), client.job("id").status()
+    print(info["approximate"]["visible"] + 1, info["redrive"][key], job["error"].upper(), job.pop("id"))
+    info["note"] = "mine"
+    steps: list[dict[str, Any]] = client.workflow_handle("id").wait()["steps"]
+    topics: list[dict[str, Any]] = client.topics()
+    return [info, info["approximate"], client.lane_queue("q").info(), *steps, *topics]
+
+
+async def as_plain_dicts_with_asyncio(client: laneway.AsyncClient) -> dict[str, Any] | None:
+    print((await client.message_queue("q").info())["approximate"]["visible"])
+    return await client.find_message("id") or await client.schedule("s").info()
+
+
+def as_api_types(client: laneway.Client) -> tuple[api.Queue, list[api.Topic], Iterator[api.Job]]:
+    return client.message_queue("q").info(), client.topics(), client.jobs()
+
+
+def as_a_list_of_api_types(client: laneway.Client) -> list[api.Job]:
+    return list(client.jobs())
+
+
+def with_typed_fields(client: laneway.Client) -> int:
+    if counts := client.message_queue("q").info()["approximate"]:
+        return counts["visible"]
+    return client.job("id").status()["attempts"]
