@@ -35,4 +35,4 @@ jobs:
       # Root is for apt-get, and for the tests that cut networks and fill disks.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
       - if: inputs.release-check
-        run: sudo env "PATH=$PATH" "HOME=$HOME" cargo xtask release-check
+        run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run release-check
