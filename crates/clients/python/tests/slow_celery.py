@@ -317,3 +317,21 @@ def test_every_task_runs_and_every_callback_is_sent_once_through_faults(tmp_path
             note.delay("takers", seconds=WAIT)
         wait_until(lambda: set(site.notes("takers")) == {"b@test", "c@test"})
         assert len(site.app.control.ping(limit=2, timeout=WAIT)) == 2
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
+def test_a_worker_runs_tasks_and_responds_to_pings_while_any_node_stays_frozen(tmp_path, pool):
+    # No request times out within the test.
+    options = {"timeout": 600, "delivery_timeout": 300}
+    settings = {"broker_transport_options": options, "result_backend_transport_options": options}
+    with three_nodes(tmp_path) as cluster, Site(cluster.await_ready(), tmp_path, **settings) as site:
+        site.worker("a", pool, "--without-mingle")
+        for number, (_, pid) in cluster.nodes().items():
+            assert site.task("echo").delay(0).get(WAIT) == 0
+            os.kill(pid, signal.SIGSTOP)
+            try:
+                assert site.task("echo").delay(number).get(WAIT) == number
+                assert site.app.control.ping(limit=1, timeout=WAIT)
+            finally:
+                os.kill(pid, signal.SIGCONT)
+            cluster.await_ready()

@@ -23,6 +23,9 @@ class LanewayError(Exception):
     status, if the whole request failed with one. `retryable` says that a retry is safe and may succeed.
     """
 
+    # Its node is down and another is up, so the first retry needs no backoff.
+    _fails_over = False
+
     def __init__(
         self, message: str, code: str = "unknown", status: int | None = None, retryable: bool = False
     ) -> None:
@@ -177,6 +180,10 @@ def of_detail(detail: wire.ErrorDetail) -> LanewayError:
 
 def is_worth_retrying(error: LanewayError) -> bool:
     return error.retryable and error.code not in _FULL_CODES
+
+
+def is_disk_full(error: LanewayError) -> bool:
+    return error.status == 507 or error.code == "storage_full"
 
 
 def may_have_applied(error: LanewayError) -> bool:

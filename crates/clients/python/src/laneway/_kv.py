@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from . import _durations
-from ._transport import PAGE_MAX, Transport
+from ._transport import PAGE_MAX, Transport, in_halves
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -69,6 +69,9 @@ class AsyncKv:
         """Those of up to 4,096 keys that exist. Beyond 4 MiB, it takes several reads."""
         if isinstance(keys, str):
             raise TypeError("get_many needs a list of keys, not one")
+        return {entry.key: entry for entry in await in_halves(list(set(keys)), self._read)}
+
+    async def _read(self, keys: Iterable[str]) -> Sequence[Entry]:
         found: dict[str, Entry] = {}
         unread = set(keys)
         while unread:
@@ -76,7 +79,7 @@ class AsyncKv:
             result = await self._transport.operate("/api/v1/kv", read)
             found |= {row["key"]: _entry(row) for row in result["rows"]}
             unread = unread.difference(found, result["missing"]) if result["truncated"] else set()
-        return found
+        return [*found.values()]
 
     async def put(self, key: str, value: object, **options: Unpack[PutOptions]) -> Written:
         return await self._write(write("put", self.namespace, key, options, value=value))

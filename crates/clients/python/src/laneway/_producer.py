@@ -18,16 +18,17 @@ from typing import TYPE_CHECKING
 from . import _errors
 from ._errors import InvalidRequestError, LanewayError
 from ._message import Sent
+from ._nodes import Node
 from ._routing import Router
-from ._transport import Node, Transport, backoff, closed, escape, new_id
+from ._transport import Retries, Transport, closed, escape, new_id
 
 if TYPE_CHECKING:
     from . import _wire as wire
 
 BUFFER_MESSAGES_MAX = 10_000
 BUFFER_BYTES_MAX = 32 << 20
-# A larger message travels alone.
-_REQUEST_BYTES_MAX = 1 << 20
+# A larger message travels alone. With its framing, a request stays below nginx's default limit of 1 MiB.
+_REQUEST_BYTES_MAX = 1_000_000
 
 # Per queue and node. Few first attempts make sends coalesce. Requests that are being retried count only
 # towards the second limit, so that a partition that is down does not stop the others.
@@ -82,6 +83,13 @@ class _Send:
     future: asyncio.Future[Sent]
     is_finished: bool = False
     may_be_stored: bool = False
+
+
+@dataclass(slots=True)
+class _Request:
+    sends: list[_Send]
+    retries: Retries
+    id: str = field(default_factory=new_id)
 
 
 @dataclass(slots=True)
@@ -179,14 +187,14 @@ class Producer(ABC):
         lanes = dict.fromkeys(send.lane for send in sends if send.lane is not None)
         if lanes:
             self.router.refresh_if_due()
-        request_id = new_id()
+        request = self._request(sends)
         try:
             try:
-                await self._attempt(node, sends, request_id)
+                await self._attempt(node, request)
             finally:
                 destination.first_attempts -= 1
                 self._schedule_flush()
-            await self._retry(sends, request_id)
+            await self._retry(request)
         except Exception as error:
             # Such as a response of another server. No sender may be left waiting.
             for send in sends:
@@ -198,18 +206,20 @@ class Producer(ABC):
                 self._make_ready(lane)
             self._schedule_flush()
 
-    async def _retry(self, sends: list[_Send], request_id: str) -> None:
-        failures = 0
-        while not all(send.is_finished for send in sends):
-            failures += 1
-            self.router.refresh_soon()
-            await asyncio.sleep(backoff(failures))
-            await self._attempt(None, sends, request_id)
+    def _request(self, sends: list[_Send]) -> _Request:
+        return _Request(sends, Retries(self._transport.nodes, max(send.deadline for send in sends)))
 
-    async def _attempt(self, preferred: Node | None, sends: list[_Send], request_id: str) -> None:
-        node, items = self._transport.pick(preferred), b",".join(send.item for send in sends)
+    async def _retry(self, request: _Request) -> None:
+        while not all(send.is_finished for send in request.sends):
+            self.router.refresh_soon()
+            await request.retries.pause()
+            await self._attempt(None, request)
+
+    async def _attempt(self, preferred: Node | None, request: _Request) -> None:
+        sends = request.sends
+        node, items = self._transport.nodes.pick(preferred), b",".join(send.item for send in sends)
         try:
-            results = await self._post(node, items, request_id, sends[0].traceparent)
+            results = await self._post(node, items, request.id, sends[0].traceparent)
         except LanewayError as error:
             if error.status == 400 or error.code == "name_too_long":
                 # Every node rejects these bytes, so no earlier attempt has stored them.
@@ -222,17 +232,21 @@ class Producer(ABC):
                 # One message that is invalid, over a quota or above the feature level makes the broker reject
                 # all. Halving finds it and keeps the order.
                 for half in (sends[: len(sends) // 2], sends[len(sends) // 2 :]):
-                    request_id = new_id()
-                    await self._attempt(preferred, half, request_id)
-                    await self._retry(half, request_id)
+                    part = self._request(half)
+                    await self._attempt(preferred, part)
+                    await self._retry(part)
                 return
             results = [error] * len(sends)
-        is_repeated = monotonic() < max(send.deadline for send in sends) and any(
-            isinstance(result, LanewayError) and _errors.is_worth_retrying(result) and not send.is_finished
+        errors = [
+            result
             for send, result in zip(sends, results, strict=True)
-        )
+            if isinstance(result, LanewayError) and not send.is_finished
+        ]
+        if any(map(_errors.is_disk_full, errors)):
+            self._transport.nodes.mark_down(node)
+        is_repeated = any(map(request.retries.allow, errors))
         for send, result in zip(sends, results, strict=True):
-            if isinstance(result, LanewayError) and result.retryable:
+            if isinstance(result, LanewayError) and (result.retryable or _errors.is_disk_full(result)):
                 send.may_be_stored |= _errors.may_have_applied(result)
                 if is_repeated:
                     continue

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 from xxhash import xxh3_64_intdigest
 
 from ._errors import LanewayError
-from ._transport import Node, Transport, escape
+from ._nodes import Node
+from ._transport import Transport, escape
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -44,10 +45,10 @@ class Router:
 
     def refresh_if_due(self) -> None:
         """Asks every node in the background, which also tells which node is behind which URL."""
-        if self._is_routed and len(self._transport.nodes) > 1 and monotonic() >= self._refresh_at:
+        if self._is_routed and self._transport.nodes.can_fail_over and monotonic() >= self._refresh_at:
             self._refresh_at = monotonic() + _REFRESH_SECONDS
-            for node in self._transport.nodes:
-                if node not in self._refreshes or self._refreshes[node].done():
+            for node in self._transport.nodes.all:
+                if node.is_up and (node not in self._refreshes or self._refreshes[node].done()):
                     self._refreshes[node] = asyncio.create_task(self._ask(node))
 
     def refresh_soon(self) -> None:

@@ -6,7 +6,7 @@ import os
 import signal
 import threading
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
@@ -79,9 +79,9 @@ def stop_on_signals(stop: Callable[[], object]) -> Iterator[None]:
         raise handler.raised
 
 
-def is_from_signal_handler(error: BaseException) -> bool:
+def is_from_signal_handler(error: BaseException, numbers: Iterable[int] = _SIGNALS) -> bool:
     """A signal handler runs, and raises, in the middle of whatever the main thread does."""
-    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in _SIGNALS]
+    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in numbers]
     return any(frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__))
 
 

@@ -15,7 +15,8 @@ from . import _errors, _json
 from ._errors import LanewayError
 from ._failures import ErrorDetails
 from ._message import UNPARSED, Message
-from ._transport import Transport, escape, new_id
+from ._receives import Receives
+from ._transport import Transport, escape, in_halves, new_id
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -54,6 +55,19 @@ class Settlement:
     @property
     def has_result(self) -> bool:
         return self.verb == "ack" and bool(self.message._result)
+
+
+class BatchLimit:
+    """The most settlements in a request. It halves when one was too large, as for a proxy, and grows back."""
+
+    def __init__(self, most: int) -> None:
+        self.count = self._most = most
+
+    def on_too_large(self, count: int) -> None:
+        self.count = max(1, count // 2)
+
+    def on_success(self) -> None:
+        self.count = min(self.count + 1, self._most)
 
 
 class Source(Protocol):
@@ -103,6 +117,7 @@ class LaneSource:
         mode = "all" if start == "oldest" else "new"
         self._pop = f"/api/v1/pop/queue/{escape(queue)}?consumerGroup={escape(group)}&subscriptionMode={mode}"
         self._headers = _WANT_HINTS
+        self._receives = Receives()
 
     def identify(self, concurrency: int) -> None:
         # A renewal names only a lease.
@@ -121,13 +136,21 @@ class LaneSource:
                 "acknowledgments": [_ack(settlement) for settlement in settlements],
                 "consumerGroup": self._group,
             }
-            path = path if count else "/api/v1/ack/batch"
-            response = await self._transport.request("POST", path, _json.encode(acks), headers=self._headers)
-            results, popped = (response["acks"], response["messages"]) if count else (response, [])
+            body = _json.encode(acks)
+            if not count:
+                path = "/api/v1/ack/batch"
+                results = await self._transport.request("POST", path, body, headers=self._headers)
+                return [_rejection(result) for result in results], []
+            with self._receives.attempt() as ids:
+                response = await self._transport.request("POST", path, body, headers=self._headers | ids)
+            results, popped = response["acks"], response["messages"]
         else:
             seconds = wait + self._transport.settings.timeout
             path += f"&wait=true&timeout={wait * 1000}"
-            response = await self._transport.request("GET", path, headers=self._headers, seconds=seconds)
+            with self._receives.attempt() as ids:
+                response = await self._transport.request(
+                    "GET", path, headers=self._headers | ids, seconds=seconds, is_poll=wait > 0
+                )
             popped = response["messages"] if response else []
         if popped:
             self.hints = response.get("hints") or _NO_HINTS
@@ -145,7 +168,8 @@ class LaneSource:
         lanes = {message.lane: message for message in messages}
         if response["renewed"] >= len(lanes):
             return [None] * len(messages)
-        lost = dict(zip(lanes, await self._find_lost(list(lanes.values()), seconds), strict=True))
+        rejections = await in_halves(list(lanes.values()), lambda part: self._find_lost(part, seconds))
+        lost = dict(zip(lanes, rejections, strict=True))
         return [lost[message.lane] for message in messages]
 
     async def _find_lost(self, messages: Sequence[Message], seconds: float) -> Rejections:
@@ -219,6 +243,7 @@ class MessageSource:
         self.queue, self._transport = queue, transport
         self._path = f"/v1/queues/{escape(queue)}"
         self._headers = _WANT_HINTS
+        self._receives = Receives()
 
     def identify(self, concurrency: int) -> None:
         self._headers = _WANT_HINTS | _identity(concurrency)
@@ -239,9 +264,15 @@ class MessageSource:
         else:
             body["waitTime"] = wait
         seconds = wait + self._transport.settings.timeout
-        response: wire.ReceiveResponse = await self._transport.request(
-            "POST", f"{self._path}/receive", _json.encode(body), headers=self._headers, seconds=seconds
-        )
+        with self._receives.attempt() as ids:
+            response: wire.ReceiveResponse = await self._transport.request(
+                "POST",
+                f"{self._path}/receive",
+                _json.encode(body),
+                headers=self._headers | ids,
+                seconds=seconds,
+                is_poll=wait > 0,
+            )
         if response["messages"]:
             self.hints = response.get("hints") or _NO_HINTS
         return _rejections(response.get("acks") or []), [self._message(item) for item in response["messages"]]
@@ -250,7 +281,7 @@ class MessageSource:
         changes: list[wire.VisibilityChange] = [
             {"receipt": message._receipt, "visibilityTimeout": lease} for message in messages
         ]
-        return await self._settle("visibility", changes, seconds)
+        return await in_halves(changes, lambda part: self._settle("visibility", part, seconds))
 
     async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
         return await self._post(verb, _json.encode({"receipts": entries}), seconds)

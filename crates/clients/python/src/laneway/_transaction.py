@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from time import monotonic
@@ -23,7 +22,7 @@ from ._send import (
     message_item,
     push_item,
 )
-from ._transport import Transport, backoff, new_id
+from ._transport import Retries, Transport, new_id
 from ._workflows import AsyncJobHandle, JobCall
 
 if TYPE_CHECKING:
@@ -208,8 +207,10 @@ class Operations(Generic[H]):
 
     async def _post(self, transport: Transport) -> None:
         headers = {"traceparent": traceparent} if (traceparent := _tracing.traceparent()) else None
-        deadline = monotonic() + transport.settings.delivery_timeout
-        failures, overtaken, may_have_committed = 0, 0, False
+        retries = Retries(transport.nodes, monotonic() + transport.settings.delivery_timeout)
+        overtaken, may_have_committed = 0, False
+        # The broker could apply KV writes, timers and sends without a dedup id twice.
+        is_idempotent = not (self._writes or self._timers or self._has_unique_keys)
         while True:
             try:
                 response: wire.TransactionResponse = await transport.request(
@@ -218,6 +219,7 @@ class Operations(Generic[H]):
                     self._body(),
                     headers=headers,
                     seconds=transport.settings.attempt_timeout,
+                    is_idempotent=is_idempotent,
                 )
                 if response["success"]:
                     return
@@ -232,14 +234,11 @@ class Operations(Generic[H]):
                 raise TransactionError(response.get("error") or "rolled back", code)
             except LanewayError as error:
                 may_have_committed |= _errors.may_have_applied(error)
-                # The broker could apply KV writes, timers and sends without a dedup id twice.
-                is_unsafe = may_have_committed and (self._writes or self._timers or self._has_unique_keys)
-                if not _errors.is_worth_retrying(error) or is_unsafe or monotonic() >= deadline:
+                if (may_have_committed and not is_idempotent) or not retries.allow(error):
                     if may_have_committed:
                         raise _errors.outcome_unknown("the transaction may have committed", error) from None
                     raise
-            failures += 1
-            await asyncio.sleep(backoff(failures))
+            await retries.pause()
 
     def _body(self) -> bytes:
         guards = [_json.encode(permit._guard | {"expect": permit.token}) for permit in self._guards]

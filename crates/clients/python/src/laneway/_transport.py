@@ -10,11 +10,11 @@ import os
 import random
 import re
 import ssl
-from collections.abc import Coroutine, Mapping, Sequence
-from dataclasses import dataclass
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from datetime import timedelta
 from time import monotonic
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol, TypeVar, cast
 from urllib.parse import quote, unquote
 
 import aiohttp
@@ -22,6 +22,10 @@ from yarl import URL
 
 from . import _durations, _errors, _json
 from ._errors import LanewayError, NotFoundError, UnavailableError
+from ._nodes import AVOID_HEADER, IDLE_SECONDS_MAX, Attempt, Health, Node, Nodes, health_of
+
+T = TypeVar("T")
+R = TypeVar("R")
 
 _log = logging.getLogger("laneway")
 
@@ -31,14 +35,15 @@ DELIVERY_TIMEOUT_MAX = 300
 # The most keys or timers that the broker lists in one response.
 PAGE_MAX = 1000
 
-# Seconds for which a node is used only if all others have failed too.
-_AVOID_AFTER_TIMEOUT = 30.0
-_AVOID_AFTER_ERROR = 2.0
+_PROBE_SECONDS_MAX = 3.0
+# A write that met a full disk is retried for this long, while that node's leaders move.
+_DISK_FULL_SECONDS = 2.0
 
 # Each needs a connection. Sends, transactions, workers and the renewals of locks never wait for these.
 _CALLS_MAX = 128
-_LONG_POLLS_MAX = 64
-# For the waits beyond `_LONG_POLLS_MAX`, which take turns to read their status.
+_LONG_POLLS_MIN = 64
+_LONG_POLLS_MAX = 1024
+# For the waits that get no long poll, which take turns to read their status.
 _SHORT_POLLS_MAX = 8
 
 # aiohttp warns of a larger body, unless it can read that in pieces.
@@ -52,9 +57,46 @@ _NO_BROKER = "start a broker with `laneway dev`, or set LANEWAY_URL to the addre
 _QUEUE_IN_PATH = re.compile(r"(?:/queues/|[?&]queue=)([^/?&]+)")
 
 
-def backoff(failures: int) -> float:
+def backoff(failures: int, last: LanewayError | None = None) -> float:
     """Seconds to wait after so many failures in a row."""
+    if failures == 1 and last and last._fails_over:
+        return 0
     return min(_BACKOFF_MAX, _BACKOFF_MIN * 2.0 ** min(failures - 1, 10)) * random.uniform(0.5, 1)
+
+
+class Retries:
+    """Decides whether and when one operation is tried again."""
+
+    def __init__(self, nodes: Nodes, deadline: float) -> None:
+        self._nodes, self._deadline = nodes, deadline
+        self._disk_full_deadline = math.inf
+        self._failures = 0
+        self._last: LanewayError | None = None
+
+    def allow(self, error: LanewayError) -> bool:
+        now, self._last = monotonic(), error
+        if _errors.is_disk_full(error) and self._nodes.can_fail_over:
+            self._disk_full_deadline = min(self._disk_full_deadline, now + _DISK_FULL_SECONDS, self._deadline)
+            return now < self._disk_full_deadline
+        return _errors.is_worth_retrying(error) and now < self._deadline
+
+    async def pause(self) -> None:
+        self._failures += 1
+        seconds = backoff(self._failures, self._last)
+        if self._last and _errors.is_disk_full(self._last):
+            seconds = min(seconds, _DISK_FULL_SECONDS / 8)
+        await asyncio.sleep(seconds)
+
+
+async def in_halves(items: Sequence[T], send: Callable[[Sequence[T]], Awaitable[Sequence[R]]]) -> list[R]:
+    """Splits a batch for as long as it is too large, as for a proxy. Raises if a single item is."""
+    try:
+        return list(await send(items))
+    except LanewayError as error:
+        if error.status != 413 or len(items) < 2:
+            raise
+    middle = len(items) // 2
+    return await in_halves(items[:middle], send) + await in_halves(items[middle:], send)
 
 
 def escape(name: str) -> str:
@@ -99,12 +141,16 @@ class Settings:
             raise ValueError("the token must be ASCII, without spaces or control characters")
         # With the second, the broker creates no lane queue that has the name of a message queue.
         self.headers = {"Content-Type": "application/json", "Laneway-Check-Kind": "1"}
+        # A node without a quorum then refuses a request at once, so that it can be retried at another.
+        self.headers["x-laneway-fail-fast"] = "1"
         if token:
             self.headers["Authorization"] = f"Bearer {token}"
 
         # The lane queues that this client has given a `retry_delay` of 0. The broker stores that as no delay
         # set, for which it tells workers to back off.
         self.retried_at_once: set[str] = set()
+        # It is kept here so that a forked child, which has a transport of its own, inherits it.
+        self.urls_down: set[str] = set()
 
 
 def _base_url(text: str, has_ca: bool) -> str:
@@ -122,10 +168,12 @@ def _base_url(text: str, has_ca: bool) -> str:
     return str(url).rstrip("/")
 
 
-@dataclass(eq=False)
-class Node:
-    url: str
-    avoid_until: float = 0.0
+def _long_polls_max() -> int:
+    """A quarter of the files that the process may open, less those for the client's other requests."""
+    files = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else 0
+    if files < 0:
+        return _LONG_POLLS_MAX
+    return max(_LONG_POLLS_MIN, min(files // 4 - _CALLS_MAX - _LONG_POLLS_MIN, _LONG_POLLS_MAX))
 
 
 class StandIn(Protocol):
@@ -143,19 +191,33 @@ class StandIn(Protocol):
     async def run_jobs_async(self, is_waiting: bool) -> None: ...
 
 
+class _Cancellation:
+    """Interrupts the current task as `asyncio.timeout` does, which Python 3.10 lacks."""
+
+    def __init__(self) -> None:
+        self._task = cast(Any, asyncio.current_task())
+        self._earlier = self._task.cancelling() if sys.version_info >= (3, 11) else 0
+
+    def request(self) -> None:
+        self._task.cancel()
+
+    def withdraw(self) -> bool:
+        """Returns false if the program has cancelled the task too."""
+        return sys.version_info < (3, 11) or self._task.uncancel() <= self._earlier
+
+
 class Transport:
     stand_in: ClassVar[StandIn | None] = None
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        # A random order spreads clients over the nodes.
-        self.nodes = [Node(url) for url in random.sample(settings.urls, len(settings.urls))]
+        self.nodes = Nodes(settings.urls, settings.urls_down, self._probe)
         self._session: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self._calls = asyncio.Semaphore(_CALLS_MAX)
-        self.long_polls = asyncio.Semaphore(_LONG_POLLS_MAX)
+        self.long_polls = asyncio.Semaphore(_long_polls_max())
         self.short_polls = asyncio.Semaphore(_SHORT_POLLS_MAX)
         # The nodes that no connection has reached since any node last responded.
         self._unreachable: set[Node] = set()
@@ -191,15 +253,10 @@ class Transport:
         self._is_closed = True
         for task in self._tasks:
             task.cancel()
+        await self.nodes.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._session:
             await self._session.close()
-
-    def pick(self, preferred: Node | None = None) -> Node:
-        now = monotonic()
-        if preferred and preferred.avoid_until <= now:
-            return preferred
-        return min(self.nodes, key=lambda node: max(node.avoid_until, now))
 
     async def request(
         self,
@@ -212,15 +269,23 @@ class Transport:
         seconds: float | None = None,
         is_text: bool = False,
         also_ok: int | None = None,
+        is_idempotent: bool = True,
+        is_poll: bool = False,
     ) -> Any:
-        """Makes one attempt of at most `seconds`, and returns the JSON body or `None`."""
+        """Makes one attempt of at most `seconds`, and returns the JSON body or `None`.
+
+        If it `is_idempotent`, it fails as soon as the client leaves its node.
+        """
         if self.stand_in:
             self.check_usable()
             options = {"headers": headers, "seconds": seconds, "is_text": is_text, "also_ok": also_ok}
             return await self.stand_in.request(method, path, body, **options)
-        session, node = self._open(), node or self.pick()
+        session, node = self._open(), node or self.nodes.pick()
         seconds = seconds or self.settings.timeout
-        avoid_for = _AVOID_AFTER_ERROR
+        cancellation = _Cancellation()
+        attempt = Attempt(node, cancellation.request if is_idempotent else None, is_poll)
+        health: Health | None = None
+        self.nodes.begin(attempt, asyncio.get_running_loop())
         try:
             async with session.request(
                 method,
@@ -233,36 +298,59 @@ class Transport:
             ) as response:
                 status, content = response.status, await response.read()
             self._unreachable.clear()
+            health = health_of(200 if status == also_ok else status, AVOID_HEADER in response.headers)
             if 200 <= status < 300 or status == also_ok:
                 return None if status == 204 else content.decode() if is_text else _json.decode(content)
             error = _errors.of_response(status, _error_body(content))
-        except aiohttp.ClientConnectorCertificateError as cause:
-            error = LanewayError(f"{node.url}: {cause.certificate_error}", "certificate")
-        except aiohttp.ClientConnectorError as cause:
-            error = self._cannot_connect(node, cause.os_error)
-        except aiohttp.ConnectionTimeoutError:
-            avoid_for = _AVOID_AFTER_TIMEOUT
-            error = self._cannot_connect(node, "timed out")
-        except asyncio.TimeoutError:
-            avoid_for = _AVOID_AFTER_TIMEOUT
-            error = UnavailableError(f"{node.url} did not respond in {seconds:g} s", "timeout", None, True)
-        except (aiohttp.ClientError, OSError, ValueError) as cause:
-            text = f"no valid response from {node.url}: {type(cause).__name__}"
-            error = UnavailableError(text, "connection", None, True)
+        except asyncio.CancelledError:
+            if not attempt.is_aborted or not cancellation.withdraw():
+                raise
+            error = UnavailableError(f"{node.url} went down before it responded", "timeout", None, True)
+        except (aiohttp.ClientError, asyncio.TimeoutError, OSError, ValueError) as cause:
+            error = self._explain(node, cause, seconds)
+            health = Health.FAILING if error.code == "connection" else Health.UNREACHABLE
+        finally:
+            self.nodes.end(attempt, health)
         if isinstance(error, NotFoundError) and (queue := _QUEUE_IN_PATH.search(path)):
             error = NotFoundError(f"queue {unquote(queue[1])!r}: {error}", error.code, error.status)
         if _errors.is_worth_retrying(error):
-            node.avoid_until = max(node.avoid_until, monotonic() + avoid_for)
+            # After a 429 the node is still up, but another may have room.
+            self.nodes.demote(node)
+        error._fails_over = error.status != 429 and not node.is_up and self.nodes.pick().is_up
         # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
         raise error
+
+    async def _probe(self, node: Node) -> Health | None:
+        url = URL(f"{node.url}/livez", encoded=True)
+        timeout = aiohttp.ClientTimeout(total=_PROBE_SECONDS_MAX)
+        try:
+            async with self._open().get(url, timeout=timeout, allow_redirects=False) as response:
+                await response.read()
+        except asyncio.TimeoutError:
+            return None
+        except (aiohttp.ClientError, OSError, ValueError):
+            return Health.UNREACHABLE
+        return health_of(response.status, AVOID_HEADER in response.headers)
+
+    def _explain(self, node: Node, cause: Exception, seconds: float) -> LanewayError:
+        if isinstance(cause, aiohttp.ClientConnectorCertificateError):
+            return LanewayError(f"{node.url}: {cause.certificate_error}", "certificate")
+        if isinstance(cause, aiohttp.ClientConnectorError):
+            return self._cannot_connect(node, cause.os_error)
+        if isinstance(cause, aiohttp.ConnectionTimeoutError):
+            return self._cannot_connect(node, "timed out")
+        if isinstance(cause, asyncio.TimeoutError):
+            return UnavailableError(f"{node.url} did not respond in {seconds:g} s", "timeout", None, True)
+        text = f"no valid response from {node.url}: {type(cause).__name__}"
+        return UnavailableError(text, "connection", None, True)
 
     def _cannot_connect(self, node: Node, cause: object) -> LanewayError:
         """Warns when the last node fails too, because retries would hide that until the delivery timeout."""
         is_news = node not in self._unreachable
         self._unreachable.add(node)
-        if len(self._unreachable) < len(self.nodes):
+        if len(self._unreachable) < len(self.nodes.all):
             return UnavailableError(f"cannot connect to {node.url}: {cause}", "connect", None, True)
-        others = "".join(f" or {each.url}" for each in self.nodes if each is not node)
+        others = "".join(f" or {each.url}" for each in self.nodes.all if each is not node)
         text = f"cannot connect to {node.url}{others}: {cause}; {_NO_BROKER}"
         if is_news:
             _log.warning("%s", text)
@@ -280,6 +368,7 @@ class Transport:
         is_text: bool = False,
         also_ok: int | None = None,
         takes_turn: bool = True,
+        is_poll: bool = False,
     ) -> Any:
         """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied.
 
@@ -287,24 +376,31 @@ class Transport:
         """
         content = None if body is None else _json.encode(body)
         deadline = monotonic() + self.settings.delivery_timeout
-        failures, seconds = 0, seconds or self.settings.attempt_timeout
+        retries = Retries(self.nodes, deadline)
         while True:
             if takes_turn:
                 await self._take_turn(deadline)
             try:
                 return await self.request(
-                    method, path, content, headers=headers, seconds=seconds, is_text=is_text, also_ok=also_ok
+                    method,
+                    path,
+                    content,
+                    headers=headers,
+                    seconds=seconds or self.settings.attempt_timeout,
+                    is_text=is_text,
+                    also_ok=also_ok,
+                    is_idempotent=is_idempotent,
+                    is_poll=is_poll,
                 )
             except LanewayError as error:
                 if not is_idempotent and _errors.may_have_applied(error):
                     raise _errors.outcome_unknown("the request may have been applied", error) from None
-                if not _errors.is_worth_retrying(error) or monotonic() >= deadline:
+                if not retries.allow(error):
                     raise
             finally:
                 if takes_turn:
                     self._calls.release()
-            failures += 1
-            await asyncio.sleep(backoff(failures))
+            await retries.pause()
 
     async def _take_turn(self, deadline: float) -> None:
         self.check_usable()
@@ -337,7 +433,9 @@ class Transport:
         if not self._session:
             self._session = aiohttp.ClientSession(
                 # One limit for all would let long polls hold up acks. Calls, waits and sends have their own.
-                connector=aiohttp.TCPConnector(limit=0, ssl=self.settings.tls or True),
+                connector=aiohttp.TCPConnector(
+                    limit=0, ssl=self.settings.tls or True, keepalive_timeout=IDLE_SECONDS_MAX
+                ),
                 headers=self.settings.headers,
                 cookie_jar=aiohttp.DummyCookieJar(),
                 # Neither proxy variables nor ~/.netrc apply.

@@ -13,12 +13,12 @@ from time import monotonic
 from typing import TypedDict
 
 from . import _django, _durations, _tracing
-from ._dispatcher import Dispatcher, StartHandler, check_handler, check_result
+from ._dispatcher import Dispatcher, Failed, StartHandler, check_handler, check_result, fail
 from ._errors import RETRY_DELAY_MAX, LanewayError
 from ._leases import Lease
 from ._message import Message
 from ._signals import is_from_signal_handler
-from ._sources import Settlement, Source
+from ._sources import BatchLimit, Settlement, Source
 from ._transport import backoff
 
 _log = logging.getLogger("laneway")
@@ -36,6 +36,7 @@ _POLL_PAUSE = 0.1
 # How long a handler has to end once it was interrupted at shutdown.
 _INTERRUPT_SECONDS = 1.0
 _LOG_INTERVAL = 10.0
+_SHORT_ERROR_CHARS = 100
 
 
 class WorkerOptions(TypedDict, total=False):
@@ -114,6 +115,7 @@ class AsyncWorker:
         # Every message from its receive until the broker has confirmed its settlement.
         self._leases: dict[Message, Lease] = {}
         self._outbox: list[Settlement] = []
+        self._batch_limit = BatchLimit(source.batch_max)
         self._poll: asyncio.Task[None] | None = None
         self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._dispatcher = Dispatcher(
@@ -218,7 +220,7 @@ class AsyncWorker:
         passed_over: set[str] = set()
         for settlement in self._outbox:
             lane = settlement.message.lane
-            fits = len(taken) < source.batch_max and (source.mixes_verbs or settlement.verb == verb)
+            fits = len(taken) < self._batch_limit.count and (source.mixes_verbs or settlement.verb == verb)
             if fits and lane not in passed_over:
                 taken.append(settlement)
             else:
@@ -239,9 +241,14 @@ class AsyncWorker:
                 settlements, count, self._lease_seconds, wait, self._dispatcher.wants_one_per_group()
             )
             error = self._confirm(settlements, rejections)
+            self._batch_limit.on_success()
         except LanewayError as failure:
-            if failure.status in (400, 413) and any(each.details for each in settlements):
-                # A broker before 0.4 does not know the details, and they may be too large.
+            if failure.status == 413 and settlements:
+                self._batch_limit.on_too_large(len(settlements))
+                self._put_back(settlements if len(settlements) > 1 else self._shrink(settlements[0]))
+                return False
+            if failure.status == 400 and any(each.details for each in settlements):
+                # A broker before 0.4 does not know the details.
                 return await self._exchange([replace(each, details=None) for each in settlements], 0, 0)
             error = failure
             if _is_transient(error):
@@ -254,10 +261,24 @@ class AsyncWorker:
         if error:
             self._report(error)
             self._failures += 1
-            await asyncio.sleep(backoff(self._failures))
+            await asyncio.sleep(backoff(self._failures, error))
         else:
             self._failures = 0
         return bool(messages)
+
+    def _shrink(self, settlement: Settlement) -> list[Settlement]:
+        """What to send in place of a settlement that is too large by itself."""
+        message = settlement.message
+        if settlement.has_result:
+            text = f"the result of {len(message._result)} bytes is too large for the broker or a proxy (413)"
+            return [fail(message, Failed("dead-letter", text), self._dispatcher._backoff(message))]
+        if settlement.details:
+            return [replace(settlement, details=None)]
+        if settlement.error and len(settlement.error) > _SHORT_ERROR_CHARS:
+            return [replace(settlement, error=settlement.error[:_SHORT_ERROR_CHARS])]
+        _log.error("the %s of %r got status 413, so it returns when its lease ends", settlement.verb, message)
+        self._forget(message)
+        return []
 
     def _accept(self, messages: list[Message]) -> None:
         lease = Lease(

@@ -19,7 +19,7 @@ from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError
 from ._message import Sent
 from ._pickles import with_default_fields
 from ._send import MessageSendOptions, check_names, message_item
-from ._transport import Transport, backoff, escape, new_id
+from ._transport import Transport, backoff, escape, in_halves, new_id
 
 if TYPE_CHECKING:
     from . import _views as views
@@ -148,10 +148,13 @@ async def send(client: AsyncClient, call: JobCall, attributes: Mapping[str, str]
 
 async def add(client: AsyncClient, workflow: str, step: str, receipt: str, jobs: list[StepJob]) -> int:
     path, added = f"{_path('workflows', workflow)}/steps/{escape(step)}/jobs", 0
-    for page in _pages(await _encode(client, jobs)):
+
+    async def post(page: Sequence[dict[str, Any]]) -> Any:
         body = {"receipt": receipt, "jobs": page}
-        response = await _post_jobs(client, path, body, (job["queue"] for job in page))
-        added += sum(not job["duplicate"] for job in response["jobs"])
+        return (await _post_jobs(client, path, body, (job["queue"] for job in page)))["jobs"]
+
+    for page in _pages(await _encode(client, jobs)):
+        added += sum(not job["duplicate"] for job in await in_halves(page, post))
     return added
 
 
@@ -220,7 +223,17 @@ def _path(collection: str, id: str) -> str:
 
 
 async def _within(seconds: float, request: Awaitable[T]) -> T:
-    return await asyncio.wait_for(request, None if seconds == math.inf else seconds)
+    """Like `asyncio.wait_for`, which before Python 3.12 ignores a cancellation as the request ends."""
+    if seconds == math.inf:
+        return await request
+    task = asyncio.ensure_future(request)
+    try:
+        if not (await asyncio.wait([task], timeout=seconds))[0]:
+            raise asyncio.TimeoutError
+        return task.result()
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
 
 
 class _Record(Generic[S]):
@@ -270,7 +283,7 @@ class _Record(Generic[S]):
         if not is_watched:
             # It may have ended since its last turn.
             with contextlib.suppress(asyncio.TimeoutError):
-                status = await asyncio.wait_for(self.status(), self._transport.settings.timeout)
+                status = await _within(self._transport.settings.timeout, self.status())
                 if status["state"] not in self._unfinished:
                     return status
         raise TimeoutError(f"the {self._collection[:-1]} {self.id} has not ended after {seconds:g} s")
@@ -279,9 +292,8 @@ class _Record(Generic[S]):
         wait = math.ceil(min(left, _WAIT_SECONDS_MAX))
         path, seconds = f"{self._path}?waitTime={wait}", wait + self._transport.settings.attempt_timeout
         async with self._transport.long_polls:
-            return cast(
-                S, await _within(left, self._transport.call("GET", path, seconds=seconds, takes_turn=False))
-            )
+            poll = self._transport.call("GET", path, seconds=seconds, takes_turn=False, is_poll=True)
+            return cast(S, await _within(left, poll))
 
     async def _short_poll(self) -> S:
         """Waiting for a long poll instead would leave a result unread for as long as other jobs run."""

@@ -7,12 +7,13 @@ import contextlib
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from time import monotonic
 
 from .._errors import AuthError, LanewayError, NotFoundError
 from .._leases import Lease
 from .._message import Message
-from .._sources import MessageSource, Rejections, Settlement, Verb
-from .._transport import backoff
+from .._sources import BatchLimit, MessageSource, Rejections, Settlement, Verb
+from .._transport import Retries, backoff
 from ._exchanges import BINDING_SECONDS, Exchanges, Queue
 from ._session import WAIT, Session, operation
 
@@ -89,6 +90,7 @@ class Consumer:
         self._leases: dict[Message, Lease] = {}
         self._unclaimed: dict[Message, bool] = {}
         self._unsent: list[Settlement] = []
+        self._batch_limit = BatchLimit(_BATCH_MAX)
         self._is_stopped = False
         self._receiver: asyncio.Task[None] | None = None
         self._settler: asyncio.Task[None] | None = None
@@ -101,8 +103,15 @@ class Consumer:
             self._binder = self.session.transport.spawn(self._renew_bindings())
 
     async def get(self) -> Message | None:
-        _, messages = await self._source.exchange([], 1, self._options.lease_seconds, 0, False)
-        return next(iter(await self._admit(messages, 1)), None)
+        transport = self.session.transport
+        retries = Retries(transport.nodes, monotonic() + transport.settings.timeout)
+        while True:
+            try:
+                return next(iter(await self._admit(await self._exchange([], 1), 1)), None)
+            except LanewayError as error:
+                if not retries.allow(error):
+                    raise
+            await retries.pause()
 
     def claim(self, message: Message) -> bool:
         """Takes a delivered message, unless it has since been released or lost."""
@@ -164,7 +173,7 @@ class Consumer:
                 failures, is_gone = failures + 1, is_gone or isinstance(error, NotFoundError)
                 if failures == 1:
                     _log.warning("cannot receive from %r, and will keep trying: %s", self.queue.name, error)
-                await asyncio.sleep(backoff(failures))
+                await asyncio.sleep(backoff(failures, error))
 
     async def _receive(self, has_backlog: bool) -> bool:
         """Returns whether more messages are likely to wait."""
@@ -217,7 +226,7 @@ class Consumer:
                     await self.session.apply([operation("delete", key)])
 
     def _take(self, verb: Verb) -> list[Settlement]:
-        batch = [each for each in self._unsent if each.verb == verb][:_BATCH_MAX]
+        batch = [each for each in self._unsent if each.verb == verb][: self._batch_limit.count]
         taken = set(batch)
         self._unsent = [each for each in self._unsent if each not in taken]
         return batch
@@ -242,9 +251,13 @@ class Consumer:
         lease = self._options.lease_seconds
         try:
             rejections, messages = await self._source.exchange(settlements, count, lease, 0, False)
+            self._batch_limit.on_success()
             return messages
         except LanewayError as error:
-            rejections = [error] * len(settlements)
+            if error.status == 413 and len(settlements) > 1:
+                self._batch_limit.on_too_large(len(settlements))
+            else:
+                rejections = [error] * len(settlements)
             raise
         finally:
             for settlement, rejection in zip(settlements, rejections, strict=True):

@@ -19,8 +19,9 @@ from xxhash import xxh3_64_hexdigest
 
 from .._errors import AuthError, InvalidRequestError, LanewayError, UnavailableError
 from .._kv import AsyncKv
+from .._nodes import Node
 from .._threads import LoopThread
-from .._transport import Settings, new_id
+from .._transport import Settings, in_halves, new_id
 from ._shortcut import ShortcutTransport
 
 T = TypeVar("T")
@@ -29,13 +30,15 @@ Operation = dict[str, Any]
 DAY = 86_400
 NAMESPACE = "celery"
 SCHEMES = ("laneway", "laneways")
-# The seconds of a long poll. A node that hangs holds up a consumer for this long, plus the timeout.
+# The seconds of a long poll.
 WAIT = 10
 # The shortest life of an unused temporary queue. Celery asks for 10 s, which a failover could use up.
 EXPIRES_AFTER_MIN = 60
 
 _PORT_DEFAULT = 6632
 _OPERATIONS_MAX = 256
+# A new connection asks the next node too after this long. Airflow allows a new process a second to send.
+_CHECK_STAGGER_SECONDS = 0.1
 # A queue's name may have 80 characters, and its dead-letter queue needs a suffix.
 _NAME_MAX = 75
 _URL_REMEDY = (
@@ -110,14 +113,15 @@ class Session:
     """Its coroutines run on its own thread, so leases are renewed whatever the worker's threads do."""
 
     def __init__(self, address: Address) -> None:
-        self.transport = ShortcutTransport(address.settings())
+        settings = address.settings()
+        self._thread = LoopThread()
+        self.transport = ShortcutTransport(settings, self._thread.loop)
         self.pid, self.id = os.getpid(), new_id()[:12]
         self.kv = AsyncKv(self.transport, NAMESPACE)
         # Awaited when the process exits.
         self.closers: list[Callable[[], Awaitable[None]]] = []
         self._address, self._parts = address, dict[object, Any]()
         self._queues_to_delete: set[str] = set()
-        self._thread = LoopThread()
         self.run = self._thread.run
         atexit.register(self.close)
 
@@ -162,23 +166,43 @@ class Session:
 
     async def check(self) -> None:
         """Raises `ImproperlyConfigured` for what no retry can fix, and `UnavailableError` for an outage."""
-        problems = []
-        for node in sorted(self.transport.nodes, key=lambda node: node.avoid_until):
-            try:
-                await self.transport.request("GET", "/v1/routing", node=node)
-                return
-            except UnavailableError as error:
-                problems.append(str(error))
-            except AuthError as error:
-                remedy = "give a key with the role read-write, as laneway://:TOKEN@HOST or in LANEWAY_TOKEN"
-                raise ImproperlyConfigured(f"{node.url} refused the token ({error}): {remedy}") from None
-            except LanewayError as error:
-                remedy = "use Laneway's HTTP port, with laneways:// if it has TLS"
-                if error.code == "certificate":
-                    remedy = "set LANEWAY_CA_FILE"
-                raise ImproperlyConfigured(f"cannot use {node.url} ({error}): {remedy}") from None
+        problems, nodes = [], self.transport.nodes.by_preference()
+        checks = [
+            asyncio.create_task(self._check(node, at * _CHECK_STAGGER_SECONDS))
+            for at, node in enumerate(nodes)
+        ]
+        try:
+            for check in asyncio.as_completed(checks):
+                try:
+                    for slower in nodes[: nodes.index(await check)]:
+                        self.transport.nodes.demote(slower)
+                    return
+                except UnavailableError as error:
+                    problems.append(str(error))
+        finally:
+            for task in checks:
+                task.cancel()
+            await asyncio.gather(*checks, return_exceptions=True)
         remedy = "check that Laneway runs there, and that the URL begins with laneways:// only if it has TLS"
         raise UnavailableError(f"{'; '.join(problems)}: {remedy}", "connect", None, True)
+
+    async def _check(self, node: Node, delay: float) -> Node:
+        await asyncio.sleep(delay)
+        try:
+            await self.transport.request("GET", "/v1/routing", node=node)
+        except UnavailableError as error:
+            # It is a broker, and the requests that follow are retried through its election.
+            if error.code != "no_leader":
+                raise
+        except AuthError as error:
+            remedy = "give a key with the role read-write, as laneway://:TOKEN@HOST or in LANEWAY_TOKEN"
+            raise ImproperlyConfigured(f"{node.url} refused the token ({error}): {remedy}") from None
+        except LanewayError as error:
+            remedy = "use Laneway's HTTP port, with laneways:// if it has TLS"
+            if error.code == "certificate":
+                remedy = "set LANEWAY_CA_FILE"
+            raise ImproperlyConfigured(f"cannot use {node.url} ({error}): {remedy}") from None
+        return node
 
     async def create_temporary_queue(self, name: str, expires_after: int, **settings: object) -> None:
         body = {"name": name, **settings}
@@ -202,10 +226,13 @@ class Session:
 
     async def apply(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
         """Applies KV operations that are safe to repeat, in as many calls as they need."""
-        results = []
+
+        async def post(part: Sequence[Operation]) -> Any:
+            return (await self.transport.call("POST", *commit_request(part)))["results"]
+
+        results: list[dict[str, Any]] = []
         for start in range(0, len(operations), _OPERATIONS_MAX):
-            request = commit_request(operations[start : start + _OPERATIONS_MAX])
-            results += (await self.transport.call("POST", *request))["results"]
+            results += await in_halves(operations[start : start + _OPERATIONS_MAX], post)
         return results
 
     def operate(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
@@ -219,11 +246,14 @@ class Session:
                 return response
         return self.run(self.transport.call("POST", path, body, headers=headers))
 
-    def attempt(self, path: str, body: object, wait: float = 0) -> Any:
+    def attempt(
+        self, path: str, body: object, wait: float = 0, headers: Mapping[str, str] | None = None
+    ) -> Any:
         """Blocks for a POST that is not repeated, and whose response may take `wait` seconds longer."""
         content, seconds = msgspec.json.encode(body), self.transport.settings.attempt_timeout + wait
-        response = self.transport.post_here(path, content, {}, wait)
-        return response or self.run(self.transport.request("POST", path, content, seconds=seconds))
+        return self.transport.post_here(path, content, headers or {}, wait) or self.run(
+            self.transport.request("POST", path, content, headers=headers, seconds=seconds, is_poll=wait > 0)
+        )
 
     def close(self) -> None:
         if self.is_usable:

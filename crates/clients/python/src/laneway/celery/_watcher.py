@@ -17,6 +17,7 @@ from typing import Any
 from celery import exceptions
 
 from .._errors import LanewayError
+from .._receives import Receives
 from ._results import Record, Results, is_ready, is_small
 from ._session import EXPIRES_AFTER_MIN, WAIT, Session
 
@@ -46,6 +47,7 @@ class Watcher:
         self._session, self._results = session, session.part(Results)
         self._queue = session.queue_name(f"celery-results.{session.id}")
         self._is_receiving, self._waited = False, 0.0
+        self._receives = Receives()
         self._lock = threading.Lock()
         self._inboxes: dict[str, list[Inbox]] = {}
         # The tasks that were sent with the queue's name or read ahead, each with its final record, if known.
@@ -155,7 +157,8 @@ class Watcher:
             # The waiters then read again, which reports an error that lasts. The process's exit cancels.
             with contextlib.suppress(LanewayError, CancelledError):
                 while self._inboxes or monotonic() - self._waited < WAIT:
-                    messages = self._session.attempt(path, request, WAIT)["messages"]
+                    with self._receives.attempt() as ids:
+                        messages = self._session.attempt(path, request, WAIT, ids)["messages"]
                     notices = [json.loads(each["body"]) for each in messages if each["receiveCount"] == 1]
                     for key, record in sorted(notices, key=lambda notice: (notice[1] or {}).get("number", 0)):
                         self._publish(key, record)
