@@ -182,6 +182,30 @@ def test_an_argument_that_loses_its_type_or_a_part_is_logged_once(client, caplog
     assert text in message
 
 
+class Product(BaseModel):
+    model_config = ConfigDict(str_to_lower=True, str_strip_whitespace=True)
+    price: float = 1.0
+    currency: str = " EUR"
+    since: date | None = None
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+@pytest.mark.parametrize(
+    "update", [{}, {"price": "9.5"}, {"currency": "USD "}, {"since": datetime(2030, 1, 2)}]
+)
+def test_a_field_that_was_never_validated_arrives_validated(caplog, update):
+    sent = Product(currency="eur").model_copy(update=update) if update else Product()
+    assert arrival(list[Product], [sent]) == [Product(**{"currency": "eur", **update})]
+    [message] = caplog.messages
+    assert "is changed by a validator" in message
+
+
+def test_an_ordinary_model_is_not_walked_field_by_field(monkeypatch):
+    monkeypatch.delattr("laneway._changes._parts")
+    monkeypatch.delattr("laneway._aliases._Reader")
+    assert arrival(Product, product := Product(currency="eur")) == product
+
+
 def test_an_annotation_may_ask_for_a_richer_type(caplog):
     twice = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
     assert arrival(datetime, twice).isoformat() == twice.isoformat()

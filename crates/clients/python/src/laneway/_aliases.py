@@ -7,6 +7,7 @@ that workers in other languages know.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 from typing import Any
 
@@ -19,8 +20,26 @@ _MISSING: Any = object()
 
 def readable(model: Any, value: object) -> object:
     """The JSON value of a model, with each field where the model looks for it."""
-    schema = getattr(model, "__pydantic_core_schema__", None)
-    return value if schema is None else _Reader().move(schema, value, by_alias=True)
+    if not _has_moved_fields(model):
+        return value
+    return _Reader().move(model.__pydantic_core_schema__, value, by_alias=True)
+
+
+@functools.lru_cache(maxsize=1024)
+def _has_moved_fields(model: Any) -> bool:
+    pending, seen = [getattr(model, "__pydantic_core_schema__", None)], set()
+    while pending:
+        if id(part := pending.pop()) in seen:
+            continue
+        seen.add(id(part))
+        if isinstance(part, Mapping):
+            differ = part.get("validation_alias") != part.get("serialization_alias")
+            if differ or part.get("validate_by_alias") is False:
+                return True
+            pending += part.values()
+        elif isinstance(part, (list, tuple)):
+            pending += part
+    return False
 
 
 class _Reader:

@@ -34,17 +34,36 @@ def compare(name: str, sent: object, arrived: object) -> str | None:
     that a class's own code changes. Programs rely on these, as on a `UUID` that arrives as its text.
     """
     remarks: list[str] = []
-    pending: list[tuple[_Pair, bool]] = [((name, sent, arrived), False)]
+    pending: list[tuple[_Pair, bool, bool]] = [((name, sent, arrived), False, False)]
     while pending:
-        (where, sent, arrived), may_change = pending.pop()
+        (where, sent, arrived), may_change, is_in_model = pending.pop()
+        if _is_unchanged(sent, arrived):
+            continue
+        is_in_model = is_in_model or _is_model(arrived)
         may_change = may_change or _has_own_code(cast(Hashable, type(arrived)))
         try:
-            pending += [(part, may_change) for part in _parts(where, sent, arrived, remarks)]
+            pending += [(part, may_change, is_in_model) for part in _parts(where, sent, arrived, remarks)]
         except _Changed:
-            if not may_change:
+            if not may_change and not (is_in_model and _is_normalized(sent, arrived)):
                 raise
             remarks.append(f"{where} is changed by a validator or serializer")
     return remarks[0] if remarks else None
+
+
+def _is_unchanged(sent: object, arrived: object) -> bool:
+    """Spares nearly every value the slow walk through its parts."""
+    try:
+        return type(sent) is type(arrived) and (sent == arrived) is True
+    except Exception:
+        # Such as an array or a signalling NaN.
+        return False
+
+
+def _is_normalized(sent: object, arrived: object) -> bool:
+    """pydantic does not validate a default, an assignment or `model_copy`, so the reader is the first to."""
+    if isinstance(sent, str) and isinstance(arrived, str):
+        return arrived.strip() in (each.strip() for each in (sent, sent.lower(), sent.upper()))
+    return arrived is not None and type(sent) is not type(arrived)
 
 
 @functools.lru_cache
