@@ -2,19 +2,22 @@
 
 from contextlib import ExitStack
 
-from conftest import WAIT
+import psycopg
+from conftest import WAIT, wait_until
 from postgres import postgres
 from test_work_command import Shop
 
 JOBS = """
 import os
 import laneway
+from laneway import _django
 from asgiref.sync import sync_to_async
 from django.conf import settings
 
 database = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": %d}
 database |= {"NAME": "postgres", "USER": "postgres"}
-settings.configure(DATABASES={"default": database, "kept": {**database, "CONN_MAX_AGE": None}})
+ages = {"default": 0, "kept": None, "brief": 1e-9}
+settings.configure(DATABASES={alias: {**database, "CONN_MAX_AGE": age} for alias, age in ages.items()})
 
 from django.db import connections
 
@@ -23,7 +26,8 @@ def backends():
     return [cursor.execute("SELECT pg_backend_pid()").fetchone()[0] for cursor in cursors]
 
 @laneway.Client().message_queue(os.environ["QUEUE"]).job(max_attempts=1)
-def query(job):
+def query(job, idle=3600):
+    _django.IDLE_SECONDS = idle
     return backends()
 
 @laneway.AsyncClient().message_queue(os.environ["QUEUE"] + "-async").job(name="query", max_attempts=1)
@@ -49,7 +53,13 @@ def test_jobs_go_on_after_the_database_restarts(tmp_path, url, client, name):
         server.stop()
         server.start()
         restarted = backends()
+        with psycopg.connect(server.url, autocommit=True) as connection:
+            for shop in shops:
+                pids = shop.send("query", idle=0).result(WAIT)
+                sql = "SELECT pid FROM pg_stat_activity WHERE pid = ANY(%s)"
+                # An idle worker keeps only the connection without a maximum age.
+                wait_until(lambda: connection.execute(sql, [pids]).fetchall() == [(pids[1],)])  # noqa: B023
     kept = [[a == b for a, b in zip(*pair, strict=True)] for pair in zip(first, second, strict=True)]
-    # Blocking handlers follow CONN_MAX_AGE. Async ones share connections, which stay while they work.
-    assert kept == [[False, True]] * 2 + [[True, True]] * 2
+    # Blocking handlers follow a CONN_MAX_AGE above 0. Async ones share connections, which stay.
+    assert kept == [[True, True, False]] * 2 + [[True, True, True]] * 2
     assert not {pid for pids in second for pid in pids} & {pid for pids in restarted for pid in pids}

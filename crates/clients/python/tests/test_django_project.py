@@ -7,12 +7,15 @@ import socket
 import urllib.parse
 import urllib.request
 from contextlib import ExitStack, suppress
+from itertools import product
 
 import psycopg
 import pytest
 from conftest import WAIT, Proxy, wait_until
 from postgres import postgres
+from test_attempts import abandon
 from test_manual import ROOT, Reader
+from test_work_command import error_of
 
 import laneway
 from laneway.testing import dev_broker
@@ -20,12 +23,87 @@ from laneway.testing import dev_broker
 SETTINGS = """# config/settings.py
 DATABASES["default"]["CONN_MAX_AGE"] = None
 TASKS["atomic"] = {"BACKEND": "laneway.django.tasks.Backend", "OPTIONS": {"ATOMIC": True}}
+TASKS["once"] = {"BACKEND": "laneway.django.tasks.Backend", "QUEUES": ["default", "bare", "abandoned"]}
+sentry_sdk.set_tag("site", "shop")
 """
 
 JOBS = """# shop/jobs.py
 @job(max_attempts=3, backoff=0)
 def charge(job):
     raise ConnectionError(f"the bank is down in attempt {job.attempt}")
+
+import laneway
+import sentry_sdk
+from laneway.django import client
+
+def visit(job, user):
+    sentry_sdk.set_user({"id": user})
+    sentry_sdk.add_breadcrumb(category="shop", message=user)
+    raise laneway.DeadLetter(f"no visit for {user}")
+
+async def visit_async(job, user):
+    visit(job, user)
+
+for queue in map(client.message_queue, ["jobs", "default"]):
+    queue.job(visit), queue.job(visit_async)
+in_task = laneway.AsyncClient().message_queue("default").job(name="visit_in_task")(visit_async)
+
+@job
+async def users(job):
+    return await User.objects.acount()
+"""
+
+ELSEWHERE = """# shop/reports.py
+import pathlib
+from django.tasks import task
+from django.tasks.signals import task_finished
+
+@task(backend="once")
+def report(size):
+    return "x" * size
+
+def note(task_result, **_):
+    with pathlib.Path(task_result.id).open("a") as file:
+        print(task_result.status, file=file)
+
+task_finished.connect(note)
+"""
+
+SCRIPT = """# shop/script.py
+def main(): ...
+open("imported", "w").close()
+"""
+
+TESTS = """# shop/test_inline.py
+from django.contrib.auth.models import User
+from django.test import TestCase
+from laneway import AsyncClient
+from laneway.testing import inline
+from . import jobs, tasks
+
+class InlineTest(TestCase):
+    def setUp(self):
+        User.objects.create(username="bob")
+        self.enterContext(inline())
+
+    def test_async_job(self):
+        self.assertEqual(jobs.users.send().result(), 1)
+
+    async def test_from_async_test(self):
+        self.assertEqual(jobs.users.send().result(), 1)
+
+    async def test_blocking_job_from_async_client(self):
+        welcome = AsyncClient().message_queue("jobs").declare("welcome")(lambda user_id: None)
+        handle = await welcome.send((await User.objects.aget()).id)
+        self.assertEqual(await handle.result(), "Welcome, bob")
+
+    def test_atomic_task(self):
+        with self.captureOnCommitCallbacks(execute=True):
+            result = tasks.echo.using(backend="atomic").enqueue(7)
+            result.refresh()
+            self.assertEqual(result.status, "READY")
+        result.refresh()
+        self.assertEqual(result.return_value, 7)
 """
 
 TASKS = """# shop/tasks.py
@@ -51,7 +129,7 @@ from django.db import transaction
 from django.http import JsonResponse
 from django.tasks import default_task_backend
 from django.utils import timezone
-from shop import accounts, jobs, tasks
+from shop import accounts, jobs, reports, tasks
 
 @transaction.atomic
 def sign_up(request):
@@ -63,7 +141,7 @@ def enqueue(request):
     name, options, args, kwargs = json.loads(request.GET["task"])
     if "run_after" in options:
         options["run_after"] = timezone.now() + timedelta(seconds=options["run_after"])
-    return getattr(tasks, name).using(**options).enqueue(*args, **kwargs).id
+    return (vars(tasks) | vars(reports))[name].using(**options).enqueue(*args, **kwargs).id
 
 def result(request):
     found = default_task_backend.get_result(request.GET["id"])
@@ -72,13 +150,19 @@ def result(request):
     has_times = found.is_finished and found.finished_at > found.enqueued_at
     return [found.status, value, found.attempts, errors, found.args, has_times]
 
+@transaction.atomic
+def uncommitted(request):
+    found = tasks.echo.get_result(tasks.echo.using(backend="atomic").enqueue(7).id)
+    return [found.status, found.args]
+
 def charge(request):
     return jobs.charge.send().id
 
 def as_json(view):
     return lambda request: JsonResponse(view(request), safe=False)
 
-urlpatterns += [path(view.__name__, as_json(view)) for view in (sign_up, enqueue, result, charge)]
+views = sign_up, enqueue, result, uncommitted, charge
+urlpatterns += [path(view.__name__, as_json(view)) for view in views]
 """
 
 
@@ -106,13 +190,14 @@ class Project:
         wait_until(lambda: self.client.job(id).status()["endedAt"])
         return self.get("result", id=id)
 
-    def reported(self, text):
-        """The exceptions with this text that Sentry has received."""
+    def events(self, text):
+        """What Sentry has received for exceptions with this text."""
         lines = [line for each in self.sentry.requests for line in gzip.decompress(each.body).splitlines()]
-        errors = [
-            event["exception"]["values"][-1] for event in map(json.loads, lines) if "exception" in event
-        ]
-        return [error for error in errors if text in error["value"]]
+        events = [event for event in map(json.loads, lines) if "exception" in event]
+        return [event for event in events if text in event["exception"]["values"][-1]["value"]]
+
+    def reported(self, text):
+        return [event["exception"]["values"][-1] for event in self.events(text)]
 
 
 @pytest.fixture(scope="module")
@@ -131,13 +216,14 @@ def project(tmp_path_factory):
         stack.callback(lambda: print(reader.log.read_text()))
         reader.follow((ROOT / "docs/django.md").read_text())
 
-        for code in (SETTINGS, JOBS, TASKS, URLS):
+        for code in (SETTINGS, JOBS, TASKS, URLS, ELSEWHERE, SCRIPT, TESTS):
             reader.python(code)
         project = Project(reader, database, sentry, stack.enter_context(laneway.Client(url)))
         worker = reader.running["python manage.py laneway_work  # keeps running\n"]
         worker.terminate()
+        project.client.message_queue("bare").create()
         reader.start(f"exec python manage.py runserver --noreload {project.address}")
-        reader.start("exec python manage.py laneway_work --queue jobs --processes 1")
+        reader.start("exec python manage.py laneway_work --queue jobs --queue bare --processes 1")
         reader.start("exec python manage.py laneway_work --queue default --concurrency 1")
         assert worker.wait(WAIT) == 0
         wait_until(project.listens)
@@ -165,6 +251,60 @@ def test_sentry_gets_the_last_failure_once_with_its_stack(project):
     [error] = wait_until(lambda: project.reported("the bank is down"))
     assert error["value"].endswith("attempt 3")
     assert error["stacktrace"]["frames"][-1]["function"] == "charge"
+
+
+def send(project, queue, name, arguments, **attributes):
+    sent = project.client.message_queue(queue).send(
+        arguments, attributes={"job": name, **attributes}, keep=600, max_attempts=1
+    )
+    return project.client.job(sent.job_id)
+
+
+@pytest.mark.parametrize(
+    ("queue", "name"),
+    [*product(["jobs", "default"], ["visit", "visit_async"]), ("default", "visit_in_task")],
+)
+def test_each_job_has_its_own_sentry_scope(project, queue, name):
+    users = [f"{queue}-{name}-{number}" for number in range(2)]
+    for user in users:
+        error_of(send(project, queue, name, {"user": user}))
+    [event] = wait_until(lambda: project.events(f"no visit for {users[1]}"))
+    crumbs = [each["message"] for each in event["breadcrumbs"]["values"] if each["category"] == "shop"]
+    assert (event["user"], crumbs, event["tags"]["site"]) == ({"id": users[1]}, users[1:], "shop")
+    assert users[0] not in json.dumps(event["breadcrumbs"])
+
+
+def test_a_task_in_the_outbox_is_ready(project):
+    assert project.get("uncommitted") == ["READY", [7]]
+
+
+@pytest.mark.parametrize("queue", ["default", "bare"])
+def test_a_task_of_any_module_has_one_outcome_with_or_without_a_dead_letter_queue(project, queue):
+    small, large = (project.enqueue("report", size, using={"queue_name": queue}) for size in (1, 70_000))
+    assert project.finished(small)[:3] == ["SUCCESSFUL", "x", 1]
+    assert project.finished(large)[:2] == ["FAILED", None]
+    assert "payload_too_large" in project.client.job(large).status()["error"]
+    assert [(project.reader.folder / id).read_text() for id in (small, large)] == ["SUCCESSFUL\n", "FAILED\n"]
+
+
+def test_a_task_whose_worker_died_does_not_run_again_without_a_dead_letter_queue(project):
+    project.client.message_queue("abandoned").create()
+    handle = send(project, "abandoned", "shop.reports.report", {"args": [1], "kwargs": {}}, backend="once")
+    abandon(project.client, "abandoned")
+    project.reader.start("exec python manage.py laneway_work --queue abandoned")
+    assert project.finished(handle.id)[0] == "FAILED"
+    assert not (project.reader.folder / handle.id).exists()
+
+
+@pytest.mark.parametrize("name", ["shop.script.main", "shop.missing.main", "shop..", "os.path.join"])
+def test_a_name_that_is_no_task_imports_nothing(project, name):
+    handle = send(project, "default", name, {"args": [], "kwargs": {}}, backend="once")
+    assert error_of(handle) == f'unknown job "{name}"'
+    assert not (project.reader.folder / "imported").exists()
+
+
+def test_inline_jobs_share_the_transaction_of_a_test_case(project):
+    assert project.reader.start("exec python manage.py test shop.test_inline").wait(WAIT) == 0
 
 
 def test_tasks_have_results_retries_and_errors(project):

@@ -1,9 +1,26 @@
 """What a dead letter keeps of a handler's errors."""
 
 import json
+import re
 
 import pytest
 from conftest import Queue, each_kind, wait_until
+from test_work_command import Shop, each_mode, error_of
+
+JOBS = """
+import os
+import laneway
+
+def blocking(job):
+    job.progress(object())
+
+async def awaiting(job):
+    job.progress(object())
+
+queue = laneway.Client().message_queue(os.environ["QUEUE"])
+other = laneway.AsyncClient().message_queue(os.environ["QUEUE"] + "-async")
+queue.job(blocking), queue.job(awaiting), other.job(awaiting)
+"""
 
 
 class Declined(Exception):
@@ -29,6 +46,17 @@ def test_a_dead_letter_has_each_failure_and_the_last_stack(client, kind, name):
     assert (last.attempt, last.error_class, last.expired) == (2, "test_failures.Declined", False)
     assert first.stack is None and first.at < last.at
     assert "in render" in last.stack and "the cause" in last.stack and len(last.stack.encode()) <= 4096
+
+
+@each_mode
+def test_a_stack_starts_at_the_jobs_function(tmp_path, url, client, name, mode):
+    shop = Shop(tmp_path, url, client, name)
+    (tmp_path / "jobs.py").write_text(JOBS)
+    with shop.working("jobs", mode, "1"):
+        for job, suffix in [("blocking", ""), ("awaiting", ""), ("awaiting", "-async")]:
+            error_of(handle := shop.send(job, suffix))
+            [progress] = client.find_message(handle.id)["progress"]
+            assert re.findall(r", in (\S+)", progress["failures"][-1]["stack"])[:2] == [job, "progress"]
 
 
 @pytest.mark.parametrize(("kind", "status"), [("standard", 400), ("lane", 413)])

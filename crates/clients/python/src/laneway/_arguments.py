@@ -77,6 +77,11 @@ def encode_progress(value: object) -> bytes:
     return text
 
 
+def check_storable(result: object) -> None:
+    """Raises `DeadLetter` if the broker cannot store the result."""
+    _encode_value("result", result, _RESULT_BYTES_MAX)
+
+
 @functools.lru_cache
 def _warn_once(text: str) -> None:
     _log.warning("%s", text)

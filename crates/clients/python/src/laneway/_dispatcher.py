@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from time import monotonic
 
-from . import _retries
+from . import _retries, _sentry
 from ._errors import DeadLetter, Postpone, RetryAfter
 from ._failures import ErrorDetails, details_of
 from ._leases import Batch
@@ -170,12 +170,12 @@ class Dispatcher:
             self._review = asyncio.get_running_loop().call_later(seconds, self._release_stale, self._handled)
 
     def _run(self, batch: Batch) -> None:
+        _sentry.fork_scopes(batch.messages[0])
         future = self.running[batch] = self._start(batch.messages[0])
         finished = partial(self._finished, batch, monotonic())
         future.add_done_callback(finished)
         if timeout := batch.messages[0]._timeout or self._timeout:
-            timer = future.get_loop().call_later(timeout, self._time_out, batch, finished, timeout)
-            future.add_done_callback(lambda _: timer.cancel())
+            _call_unless_done(future, timeout, partial(self._time_out, batch, finished, timeout))
 
     def _time_out(
         self, batch: Batch, finished: Callable[[asyncio.Future[None]], None], timeout: float
@@ -183,6 +183,9 @@ class Dispatcher:
         """Fails the message without waiting for its handler, which may never end."""
         future = self.running[batch]
         if future.done() or batch.messages[0]._is_in_transaction:
+            return
+        if (left := batch.messages[0]._timeout_from + timeout - monotonic()) > 0:
+            _call_unless_done(future, min(left, timeout), partial(self._time_out, batch, finished, timeout))
             return
         future.remove_done_callback(finished)
         # Otherwise asyncio logs that its exception was never retrieved.
@@ -217,7 +220,7 @@ class Dispatcher:
         if error is None and message._awaits_commit:
             error = RuntimeError("the handler returned without committing its transaction")
         if batch.lost.is_set() and not message._is_in_transaction:
-            if message._is_interrupted and message._attempts_max == 1:
+            if message._is_interrupted and message._attempts_max == 1 and not message._confirm_start:
                 # Releasing it would run it a second time.
                 interrupted = Failed("nack", "interrupted by shutdown")
                 self._settle_first(batch, fail(message, interrupted, None))
@@ -281,6 +284,11 @@ class Dispatcher:
                 del self._lanes[batch.lane]
 
 
+def _call_unless_done(future: asyncio.Future[None], seconds: float, callback: Callable[[], None]) -> None:
+    timer = future.get_loop().call_later(seconds, callback)
+    future.add_done_callback(lambda _: timer.cancel())
+
+
 def fail(message: Message, error: BaseException, backoff: float | None) -> Settlement:
     """Decides what becomes of a message whose handler has raised, and logs the error."""
     if message._job and message._job.get("hasBackoff"):
@@ -294,7 +302,8 @@ def fail(message: Message, error: BaseException, backoff: float | None) -> Settl
     # The broker would deliver it again at once.
     if failure.verb == "dead-letter" and not message._can_dead_letter:
         failure.verb, failure.delay = "nack", backoff
-    _log_failure(failure, error)
+    with _sentry.scopes_of(message):
+        _log_failure(failure, error)
     return failure
 
 

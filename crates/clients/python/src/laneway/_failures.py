@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import traceback
 from dataclasses import dataclass
+from types import FrameType, TracebackType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -12,6 +13,9 @@ if TYPE_CHECKING:
 # The broker keeps no more.
 _CLASS_CHARS_MAX = 256
 _STACK_CHARS_MAX = 4_000
+
+# The packages that call a handler.
+_RUNNERS = ("laneway.", "asyncio.", "asgiref.", "concurrent.futures.", "contextlib.", "django.tasks.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +57,30 @@ def details_of(error: BaseException) -> ErrorDetails:
     return ErrorDetails(_encodable(module + kind.__qualname__)[-_CLASS_CHARS_MAX:], _stack(error))
 
 
+def format_error(error: BaseException) -> str:
+    """The traceback, without the frames that only lead to the application's code."""
+    entries, entry = [], error.__traceback__
+    while entry:
+        entries.append(entry)
+        entry = entry.tb_next
+    last = max((at for at, each in enumerate(entries) if not _is_runner(each.tb_frame)), default=-1)
+    # What the application's last frame has called stays, even if that is this library.
+    kept = entries[last] if entries else None
+    for each in reversed(entries[:last]):
+        if not _is_runner(each.tb_frame):
+            kept = TracebackType(kept, each.tb_frame, each.tb_lasti, each.tb_lineno)
+    return "".join(traceback.format_exception(type(error), error, kept))
+
+
+def _is_runner(frame: FrameType) -> bool:
+    return f"{frame.f_globals.get('__name__')}.".startswith(_RUNNERS)
+
+
 def _stack(error: BaseException) -> str | None:
     if error.__traceback__ is None:
         return None
     try:
-        stack = "".join(traceback.format_exception(error)).rstrip()
+        stack = format_error(error).rstrip()
     except Exception:
         # The error's own code runs here, and the failure must be reported all the same.
         return None

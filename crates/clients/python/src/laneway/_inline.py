@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
 import graphlib
 import json
@@ -17,13 +16,14 @@ from time import monotonic
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
+from . import _django
 from ._async import JOB_ATTEMPTS
 from ._dispatcher import fail
 from ._errors import InvalidRequestError, LanewayError, NotFoundError
 from ._inline_jobs import UNFINISHED, Job, SentMessage, Step, Workflow, now
 from ._job_functions import Declared, with_handlers
 from ._message import Message
-from ._threads import run_async_job
+from ._sync_jobs import run_coroutine
 from ._transport import Settings, StandIn, Transport
 
 # A job that sends itself again and again would never end without its delay.
@@ -243,14 +243,14 @@ class InMemoryBroker:
             for job, function, message in attempts:
                 handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_progress, job))
                 with self._attempt(job, message):
-                    run_async_job(message, handle) if function._is_async else handle()
+                    run_coroutine(message, handle) if function._is_async else handle()
 
     async def run_jobs_async(self, is_waiting: bool) -> None:
         with self._running(is_waiting) as attempts:
             for job, function, message in attempts:
                 handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_progress, job))
                 with self._attempt(job, message):
-                    await (handle() if function._is_async else asyncio.to_thread(handle))
+                    await (handle() if function._is_async else _django.in_test_thread(handle))
 
     @contextmanager
     def _running(self, is_waiting: bool) -> Iterator[Iterator[tuple[Job, Declared[...], Message]]]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, c
 
 from . import _durations, _middleware, _retries, _workflows
 from ._arguments import Signature, encode_progress
-from ._dispatcher import check_handler, check_result
+from ._dispatcher import Failed, check_handler, check_result
 from ._errors import DeadLetter, JobCancelled, Postpone, RetryAfter
 from ._message import Message
 from ._retries import Backoff
@@ -41,6 +41,9 @@ Errors = type[BaseException] | tuple[type[BaseException], ...]
 # Every job of this process that has a handler, oldest first.
 with_handlers: weakref.WeakValueDictionary[int, Declared[...]] = weakref.WeakValueDictionary()
 _numbers = itertools.count()
+
+# The job that runs the tasks of `django.tasks` whose modules are not imported yet.
+OTHER_TASKS = "<django.tasks>"
 
 
 class RetryOptions(TypedDict, total=False):
@@ -145,6 +148,19 @@ class BaseJob(Generic[C]):
         return len(new)
 
 
+def function_for(message: Message, jobs: Mapping[str, Declared[...]]) -> Declared[...]:
+    name = message.attributes.get("job", "")
+    is_task = name and "backend" in message.attributes
+    if job := jobs.get(name) or (jobs.get(OTHER_TASKS) if is_task else None):
+        return job
+    raise unknown_job(name)
+
+
+def unknown_job(name: str) -> Failed:
+    # A newer worker may know it.
+    return Failed("nack", f"unknown job {json.dumps(name[:200])}")
+
+
 def step_jobs(calls: Mapping[str, JobCall]) -> list[_workflows.StepJob]:
     return [_workflows.step_job(call, key=key) for key, call in _keyed(calls).items()]
 
@@ -180,6 +196,8 @@ class Declared(Generic[P]):
     """What the blocking and the asyncio job function share."""
 
     _is_async: bool
+    # Without a dead-letter queue, it is cancelled after its last attempt. Other jobs keep retrying there.
+    _always_ends = False
 
     def __init__(
         self,
@@ -269,6 +287,7 @@ class Declared(Generic[P]):
         """What the sender has given the broker comes first. Otherwise the worker applies the declaration."""
         record = message._job or {}
         message._attempts_max = record.get("maxAttempts") or self._attempts_max
+        message._can_dead_letter |= self._always_ends and bool(record)
         message._backoff = self._retries.get("backoff")
         if self._attempts_max and not record.get("maxAttempts") and message._can_dead_letter:
             message._last_attempt = min(self._attempts_max, message._last_attempt or self._attempts_max)
@@ -333,7 +352,10 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
         job = AsyncJob._of(self._client, message, report)
 
         async def run() -> object:
-            return self._keep(message, await self._function(job, **self._signature.decode(message.body)))
+            arguments = self._signature.decode(message.body)
+            if message._confirm_start:
+                await message._confirm_start()
+            return self._keep(message, await self._function(job, **arguments))
 
         with self._sorting_errors(message):
             await _middleware.run_async(self._client._middleware, job, run)

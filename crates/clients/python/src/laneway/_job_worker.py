@@ -8,16 +8,20 @@ import json
 import logging
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from . import _job_schedules, _json
 from ._dispatcher import Failed, StartHandler
 from ._errors import LanewayError
-from ._job_functions import Declared
+from ._job_functions import Declared, function_for
 from ._message import Message
 from ._sources import MessageSource, Rejections, Settlement
+from ._starts import Starts
 from ._threads import HandlerPool
+from ._transport import in_halves
 from ._worker import AsyncWorker, WorkerOptions, start_as_task
 
 if TYPE_CHECKING:
@@ -26,6 +30,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger("laneway.jobs")
 
 _PROGRESS_SECONDS = 1.0
+# Keeps a job from being delivered between its last failure and its cancellation.
+_CANCEL_SECONDS = 10
 _OUTCOMES = {"ack": "succeeded", "nack": "failed", "dead-letter": "dead-lettered", "release": "released"}
 _PLAIN = re.compile(r"[\w.-]+", re.ASCII)
 _FRAME = re.compile(r'^  File "(.+)", line (\d+)', re.MULTILINE)
@@ -46,6 +52,17 @@ class JobSource(MessageSource):
         self._progress_turn = asyncio.Lock()
         self._reporter: asyncio.Task[None] | None = None
         self.on_lost: Callable[[Message], None] = lambda _: None
+        self.on_error: Callable[[LanewayError], None] = lambda _: None
+
+    def identify(self, concurrency: int) -> None:
+        super().identify(concurrency)
+        self._headers = self._headers | {"x-laneway-confirms-start": "1"}
+
+    async def start(self, messages: Sequence[Message]) -> Rejections:
+        # A hung node must leave time to try another.
+        seconds = min(self._transport.settings.timeout, self._lease / 3)
+        receipts = [each._receipt for each in messages]
+        return await in_halves(receipts, lambda part: self._settle("start", part, seconds))
 
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
@@ -61,12 +78,31 @@ class JobSource(MessageSource):
         messages: list[Message] = []
         if any(each.has_result for each in settlements):
             rejections = await self._post("ack", _receipts([_ack(each.message) for each in settlements]))
+        elif settlements and settlements[0].verb == "dead-letter" and await self._lacks_dead_letter_queue():
+            # The nack stores the error, which the cancellation keeps.
+            settlements = [replace(each, verb="nack", delay=_CANCEL_SECONDS) for each in settlements]
+            rejections, _ = await super().exchange(settlements, 0, lease, 0, one_per_group)
+            failed = (each.message for each, error in zip(settlements, rejections, strict=True) if not error)
+            await asyncio.gather(*map(self.cancel, failed))
         else:
             rejections, messages = await super().exchange(settlements, count, lease, wait, one_per_group)
         for settlement, rejection in zip(settlements, rejections, strict=True):
             if settlement.message._started and not (rejection and rejection.retryable):
                 _log_attempt(settlement, rejection, ended)
         return rejections, messages
+
+    async def _lacks_dead_letter_queue(self) -> bool:
+        # It may have got one since, and a cancellation would delete the dead letter.
+        if self.attempts_max == 0:
+            self.attempts_max = await self._client.message_queue(self.queue)._create_for_jobs(retries=False)
+        return self.attempts_max == 0
+
+    async def cancel(self, message: Message) -> None:
+        """Makes one attempt. After a failure, the job's next delivery leads to another."""
+        try:
+            await self._transport.request("POST", f"/v1/jobs/{(message._job or {})['id']}/cancel", b"{}")
+        except LanewayError as error:
+            _log.warning("cannot cancel %r, which has no attempts left: %s", message, error)
 
     async def _prepare(self) -> None:
         self.attempts_max = await self._client.message_queue(self.queue)._create_for_jobs(retries=False)
@@ -104,9 +140,7 @@ class JobSource(MessageSource):
             form = b'{"receipt":%b,"visibilityTimeout":%d,"progress":%b}'
             changes = [form % (_json.encode(each._receipt), self._lease, text) for each, text in sent.items()]
             again = None
-            for message, rejection in zip(
-                sent, await self._post("visibility", _receipts(changes)), strict=True
-            ):
+            for message, rejection in zip(sent, await in_halves(changes, self._post_progress), strict=True):
                 if rejection and rejection.retryable:
                     again = rejection
                     continue
@@ -116,6 +150,15 @@ class JobSource(MessageSource):
                     self.on_lost(message)
             if again:
                 raise again
+
+    async def _post_progress(self, changes: Sequence[bytes]) -> Rejections:
+        try:
+            return await self._post("visibility", _receipts(list(changes)))
+        except LanewayError as error:
+            if error.status != 413 or len(changes) > 1:
+                raise
+            _log.warning("dropped progress of a job of %r, which is too large: %s", self.queue, error)
+            return [error]
 
 
 def _receipts(entries: list[bytes]) -> bytes:
@@ -165,6 +208,7 @@ class JobRunner:
             _ = job._signature.types
         self._client, self._jobs = client, jobs
         self.source = JobSource(client, queue, jobs)
+        self._starts = Starts(self.source)
         self._threads = HandlerPool(self._handle)
         self._start_task: StartHandler = start_as_task(self._handle)
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -172,6 +216,7 @@ class JobRunner:
     def worker(self, options: WorkerOptions) -> AsyncWorker:
         worker = self._client._worker(self.source, self._start, options)
         self.source.on_lost = lambda message: worker._lose(message) if message in worker._leases else None
+        self.source.on_error = worker._report
         return worker
 
     def close(self) -> None:
@@ -179,23 +224,38 @@ class JobRunner:
 
     def _start(self, message: Message) -> asyncio.Future[None]:
         self._loop, message._started = asyncio.get_running_loop(), monotonic()
-        name = message.attributes.get("job", "")
         message._can_dead_letter = self.source.attempts_max != 0
         message._last_attempt = (message._job or {}).get("maxAttempts") or self.source.attempts_max or None
-        if job := self._jobs.get(name):
-            job._set_limits(message)
-            return self._launch(job, message)
-        # A newer worker may know it.
-        unknown: asyncio.Future[None] = self._loop.create_future()
-        unknown.set_exception(Failed("nack", f"unknown job {json.dumps(name[:200])}"))
-        return unknown
+        try:
+            job = function_for(message, self._jobs)
+        except Failed as failure:
+            unknown: asyncio.Future[None] = self._loop.create_future()
+            unknown.set_exception(failure)
+            return unknown
+        job._set_limits(message)
+        record, limit = message._job or {}, message._attempts_max
+        # The broker does not know a limit that only the worker declares, and a crash reports no failure.
+        is_enforced_here = job._always_ends or not record.get("maxAttempts")
+        if limit and message.attempt > limit and message._can_dead_letter and is_enforced_here:
+            return asyncio.create_task(self._end_spent(job, message))
+        if record.get("confirmStart") and job._is_async:
+            message._confirm_start = partial(self._starts.confirm, message)
+        elif record.get("confirmStart"):
+            message._confirm_start = partial(self._starts.confirm_from_thread, message, self._loop)
+        return self._launch(job, message)
+
+    async def _end_spent(self, job: Declared[...], message: Message) -> None:
+        if job._always_ends:
+            # The broker knew the limit, so it has no dead-letter queue. The record keeps its last error.
+            await self.source.cancel(message)
+        raise Failed("dead-letter", f"no attempts left: the job allows {message._attempts_max}")
 
     def _launch(self, job: Declared[...], message: Message) -> asyncio.Future[None]:
         message._timeout = job._timeout
         return self._start_task(message) if job._is_async else self._threads.start(message)
 
     def _handle(self, message: Message) -> Any:
-        return self._jobs[message.attributes["job"]]._handle(message, self._report)
+        return function_for(message, self._jobs)._handle(message, self._report)
 
     def _report(self, message: Message, progress: bytes) -> None:
         if self._loop:

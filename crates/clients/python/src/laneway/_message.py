@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
@@ -49,6 +49,11 @@ class Message:
     _gives_up = False
     # The worker's shutdown has interrupted its handler.
     _is_interrupted = False
+    # Set while the broker awaits the confirmation of its start. For an async job, it returns an awaitable.
+    _confirm_start: Callable[[], Any] | None = None
+    # Its timeout starts again after that confirmation, and this is infinite meanwhile.
+    _timeout_from = 0.0
+    _sentry_scopes: tuple[Any, Any] | None = None
 
     def __init__(
         self,

@@ -1,7 +1,8 @@
 """Runs jobs in child processes, one at a time in each, while the parent keeps their leases.
 
 They exchange lines of JSON over a socket. The parent sends what to import, and then jobs. For each job the
-child sends `started`, any number of `progress`, and its `result` or `failure` with its `memory`.
+child sends `started`, any number of `progress`, and its `result` or `failure` with its `memory`. Before the
+function of a last attempt it also sends `confirm`, and waits for an empty line.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import dataclasses
 import json
 import logging
 import math
+import multiprocessing.connection
 import os
 import signal
 import socket
@@ -23,12 +25,12 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from . import _django, _guard, _tracing
+from . import _django, _guard, _sentry, _tracing
 from ._discovery import find_jobs
 from ._dispatcher import Failed, fail
-from ._errors import Postpone
+from ._errors import JobCancelled, Postpone
 from ._failures import ErrorDetails
-from ._job_functions import AsyncJobFunction, Declared, Report
+from ._job_functions import AsyncJobFunction, Declared, Report, function_for
 from ._job_worker import JobRunner
 from ._logs import set_up_logging
 from ._message import Message
@@ -172,6 +174,10 @@ class ProcessRunner(JobRunner):
         message._started = time.monotonic()
         try:
             outcome = await asyncio.wait_for(self._outcome(child, message), timeout)
+            while "confirm" in outcome:
+                await self._starts.confirm(message)
+                child.writer.write(b"\n")
+                outcome = await asyncio.wait_for(self._outcome(child, message), timeout)
         except BaseException as error:
             child.kill()
             if isinstance(error, asyncio.TimeoutError):
@@ -275,6 +281,14 @@ def serve(descriptor: int) -> None:
     def report(message: Message, progress: bytes) -> None:
         send(progress=progress.decode(), receipt=message._receipt)
 
+    def confirm() -> None:
+        send(confirm=True)
+        if not lines.readline():
+            raise JobCancelled
+
+    async def confirm_async() -> None:
+        confirm()
+
     with channel, channel.makefile("rb") as lines, contextlib.closing(asyncio.new_event_loop()) as loop:
         setup = json.loads(lines.readline())
         sys.path[:] = setup["path"]
@@ -284,9 +298,14 @@ def serve(descriptor: int) -> None:
             request = json.loads(line)
             message = Message(**request["message"])
             vars(message).update(request["shared"], _started=time.monotonic())
-            job = jobs[message.attributes["job"]]
+            job = function_for(message, jobs)
+            if message._job and message._job.get("confirmStart"):
+                message._confirm_start = confirm_async if job._is_async else confirm
             send(started=True)
             send(**_attempt(job, message, report, loop), memory=_resident_bytes())
+            if not multiprocessing.connection.wait([channel], _django.IDLE_SECONDS):
+                _django.close_idle_connections()
+        _django.close_idle_connections()
         for client in {job._client for job in jobs.values() if isinstance(job, AsyncJobFunction)}:
             loop.run_until_complete(client.close())
 
@@ -295,6 +314,7 @@ def _attempt(
     job: Declared[...], message: Message, report: Report, loop: asyncio.AbstractEventLoop
 ) -> dict[str, object]:
     pid = os.getpid()
+    _sentry.fork_scopes(message)
     try:
         with _tracing.processing(message):
             if isinstance(job, AsyncJobFunction):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
@@ -11,7 +11,7 @@ from . import _django, _middleware, _workflows
 from ._job_functions import BaseJob, Declared, Report, step_jobs
 from ._message import Message
 from ._threads import run_async_job
-from ._transport import run_test_jobs
+from ._transport import Transport, run_test_jobs
 from ._workflows import JobCall, JobState, Plan, WorkflowOptions
 
 if TYPE_CHECKING:
@@ -136,6 +136,12 @@ class Job(BaseJob["Client"]):
         return self._client._run(lambda client: self._add(client, step, jobs))
 
 
+def run_coroutine(message: Message, job: Callable[[], Awaitable[T]]) -> T:
+    if Transport.stand_in and Transport.stand_in.is_in_memory:
+        return _django.with_test_connections(lambda each: run_async_job(message, each), job)
+    return run_async_job(message, job)
+
+
 class JobFunction(Declared[P], Generic[P, R]):
     """A function under `@queue.job`. Calling it runs it here, without a broker."""
 
@@ -176,9 +182,12 @@ class JobFunction(Declared[P], Generic[P, R]):
         job = Job._of(self._client, message, report)
 
         def run() -> object:
-            result = self._function(job, **self._signature.decode(message.body))
+            arguments = self._signature.decode(message.body)
+            if message._confirm_start:
+                message._confirm_start()
+            result = self._function(job, **arguments)
             if inspect.isawaitable(result) and any(map(inspect.iscoroutinefunction, self._layers())):
-                return self._keep(message, run_async_job(message, lambda: result))
+                return self._keep(message, run_coroutine(message, lambda: result))
             return self._keep(message, result)
 
         with self._sorting_errors(message):

@@ -185,7 +185,7 @@ class HandlerPool:
         self._jobs.put(None)
 
     def _serve(self) -> None:
-        while job := self._jobs.get():
+        while job := self._next_job():
             message, future = job
             # The thread's next handler must not see this one's context variables.
             error = contextvars.Context().run(self._handle, message)
@@ -194,6 +194,14 @@ class HandlerPool:
                 future.get_loop().call_soon_threadsafe(self._finish, future, error)
         # For the next thread.
         self.close()
+        _django.close_idle_connections()
+
+    def _next_job(self) -> tuple[Message, asyncio.Future[None]] | None:
+        try:
+            return self._jobs.get(timeout=_django.IDLE_SECONDS)
+        except queue.Empty:
+            _django.close_idle_connections()
+        return self._jobs.get()
 
     def _handle(self, message: Message) -> BaseException | None:
         try:

@@ -1,11 +1,12 @@
-"""W3C trace context, if OpenTelemetry is installed."""
+"""W3C trace context, if OpenTelemetry is installed, and the scope that a handler runs in."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TypeVar
 
+from . import _sentry
 from ._message import Message
 
 T = TypeVar("T")
@@ -40,6 +41,16 @@ def add_to(attributes: Mapping[str, T] | None) -> dict[str, T | str]:
 
 
 def processing(message: Message) -> AbstractContextManager[object]:
+    return _span_in_scopes(message) if message._sentry_scopes else _span(message)
+
+
+@contextmanager
+def _span_in_scopes(message: Message) -> Iterator[None]:
+    with _sentry.scopes_of(message), _span(message):
+        yield
+
+
+def _span(message: Message) -> AbstractContextManager[object]:
     """A span for a handler, if its message was sent in a trace."""
     if not _propagator or "traceparent" not in message.attributes:
         return nullcontext()

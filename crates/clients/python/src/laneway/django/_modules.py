@@ -10,4 +10,7 @@ if not apps.ready:
 autodiscover_modules("jobs")
 # Without this backend, a `tasks.py` may be another library's.
 if any(each.get("BACKEND", "").startswith("laneway.") for each in getattr(settings, "TASKS", {}).values()):
+    from .tasks import serve_other_tasks
+
     autodiscover_modules("tasks")
+    serve_other_tasks()

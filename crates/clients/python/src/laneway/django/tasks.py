@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import json
 import math
 import socket
+import sys
 import threading
-import traceback
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
+from uuid import UUID
 
 from django.conf import settings
 from django.tasks import TaskContext, TaskResult, TaskResultStatus, task_backends
@@ -22,10 +24,13 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 from django.utils.module_loading import autodiscover_modules
 
+from .._arguments import check_storable
 from .._errors import DeadLetter, InvalidRequestError, LanewayError, NotFoundError, Postpone
+from .._failures import format_error
+from .._job_functions import OTHER_TASKS, unknown_job
 from .._sync_jobs import Job, JobFunction
 from .._workflows import KEEP_DEFAULT
-from . import _settings
+from . import _outbox, _settings, _task_modules
 
 _OPTIONS = {"MAX_ATTEMPTS": 1, "BACKOFF": None, "KEEP": KEEP_DEFAULT, "ATOMIC": False}
 _STATUS = {"waiting": "READY", "ready": "READY", "running": "RUNNING", "succeeded": "SUCCESSFUL"}
@@ -67,14 +72,8 @@ class Backend(BaseTaskBackend):
         return result
 
     def get_result(self, result_id: str) -> Any:
-        try:
-            record: Mapping[str, Any] = _settings.client().job(result_id).status()
-        except (InvalidRequestError, NotFoundError, ValueError):
-            raise TaskResultDoesNotExist(result_id) from None
-        # The name comes from the broker, so it is looked up, and never imported.
-        if record.get("name") not in _tasks:
-            autodiscover_modules("tasks")
-        if not (task := _tasks.get(record.get("name") or "")):
+        record = _at_broker(result_id) or _in_outbox(result_id)
+        if not record or not (task := _find_task(record.get("name") or "")):
             raise TaskResultDoesNotExist(result_id)
         is_whole = record.get("arguments") and not record.get("argumentsTruncated")
         timeline = record.get("timeline") or []
@@ -97,6 +96,45 @@ class Backend(BaseTaskBackend):
         return result
 
 
+def serve_other_tasks() -> None:
+    """Makes the worker serve every queue of the backends, and import a task's module on its first job."""
+    queues = {task.queue_name for task in _tasks.values()}
+    for alias, each in settings.TASKS.items():
+        if each.get("BACKEND", "").startswith("laneway."):
+            queues.update(task_backends[alias].queues)
+    for queue in sorted(queues):
+        _job(queue, OTHER_TASKS)
+
+
+def _find_task(path: str) -> Any:
+    if path not in _tasks:
+        autodiscover_modules("tasks")
+    if path not in _tasks:
+        _task_modules.import_module_of(path)
+    if (task := _tasks.get(path)) and task.func.__module__ in sys.modules:
+        # Waits for another thread that is still importing the rest of the module.
+        importlib.import_module(task.func.__module__)
+    return task
+
+
+def _at_broker(id: str) -> Mapping[str, Any] | None:
+    try:
+        return _settings.client().job(id).status()
+    except (InvalidRequestError, NotFoundError, ValueError):
+        return None
+
+
+def _in_outbox(id: str) -> Mapping[str, Any] | None:
+    if not any(each.get("OPTIONS", {}).get("ATOMIC") for each in settings.TASKS.values()):
+        return None
+    try:
+        id = str(UUID(str(id)))
+    except ValueError:
+        return None
+    # The relay may have moved the row since the broker was asked.
+    return _outbox.find(id) or _at_broker(id)
+
+
 def _priority(priority: int) -> int:
     """Maps -100 to 100 onto 0 to 9, so that the default, 4, stays between the others."""
     if priority < 0:
@@ -109,11 +147,14 @@ def _job(queue: str, path: str) -> JobFunction[..., Any]:
     with _lock:
         if not isinstance(job := client._jobs.get(queue, {}).get(path), JobFunction):
             job = client.message_queue(queue).job(name=path)(_run)
+            job._always_ends = True
         return job
 
 
 def _run(job: Job, args: list[Any], kwargs: dict[str, Any]) -> Any:
-    task, now = _tasks[job.name], timezone.now()
+    if not (task := _find_task(job.name)):
+        raise unknown_job(job.name)
+    now = timezone.now()
     alias = job.attributes.get("backend", task.backend)
     result = _result(
         task,
@@ -134,24 +175,28 @@ def _run(job: Job, args: list[Any], kwargs: dict[str, Any]) -> Any:
             "_return_value": value,
         }.items():
             object.__setattr__(result, name, each)
-        task_finished.send(sender, task_result=result)
+        # A receiver's error must not change the outcome that the others were told.
+        task_finished.send_robust(sender, task_result=result)
 
     task_started.send(sender, task_result=result)
     try:
         context = [TaskContext(task_result=result)] if task.takes_context else []
         value = normalize_json(task.call(*context, *args, **kwargs))
+        check_storable(value)
     except Postpone:
         raise
     except Exception as error:
         if isinstance(error, DeadLetter) or job.attempt >= (job.max_attempts or math.inf):
             kind = type(error)
-            stack = "".join(traceback.format_exception(error))
+            stack = format_error(error)
             result.errors.append(
                 TaskError(exception_class_path=f"{kind.__module__}.{kind.__qualname__}", traceback=stack)
             )
             finish("FAILED")
         raise
-    finish("SUCCESSFUL", value)
+    # After a timeout or a lost lease, the broker ignores this result.
+    if not job.cancelled:
+        finish("SUCCESSFUL", value)
     return value
 
 
@@ -169,7 +214,7 @@ def _errors(record: Mapping[str, Any]) -> list[Any]:
     failures: list[Any] = []
     # The key may not be allowed to read messages.
     with contextlib.suppress(LanewayError):
-        if found := _settings.client().find_message(record["messageId"]):
+        if "messageId" in record and (found := _settings.client().find_message(record["messageId"])):
             failures = [failure for each in found["progress"] for failure in each["failures"]]
     errors = []
     for failure in failures or [record]:
