@@ -6,6 +6,7 @@ mod console;
 mod dev;
 mod dispatch;
 mod essential;
+mod failover;
 pub(crate) mod guard;
 pub(crate) mod listener;
 mod metered;

@@ -1,5 +1,6 @@
 //! Membership and leadership of the groups, and changes to them.
 
+pub(crate) mod advice;
 mod bootstrap;
 mod catch_up;
 mod change;
@@ -71,6 +72,7 @@ pub(crate) struct Cluster {
     addresses: BTreeMap<u16, String>,
     takeover: Duration,
     disk_latency: DiskLatency,
+    advice: advice::Cache,
     placement: placement::State,
     last_totals: totals::LastTotals,
     recovery: recovery::Token,
@@ -98,6 +100,7 @@ impl Cluster {
             takeover: Duration::from_millis(net.as_ref().map_or(0, |net| net.takeover_ms)),
             addresses: net.map(|net| net.addresses).unwrap_or_default(),
             disk_latency: DiskLatency::default(),
+            advice: advice::Cache::default(),
             placement: placement::State::default(),
             last_totals: totals::LastTotals::default(),
             recovery: recovery::Token::default(),

@@ -7,6 +7,7 @@ pub use laneway_storage::release_free_pages;
 
 pub use crate::api::unsettled::Unsettled;
 pub use crate::backup::restore::restore_on;
+pub use crate::cluster::advice::Avoid;
 pub use crate::cluster::operation::{Operation, OperationId};
 pub use crate::cluster::recovery::{RecoveredGroup, RecoveryReport, RecoverySource};
 pub use crate::dead_letters::DeadLetters;
@@ -35,6 +36,7 @@ pub use crate::routing::memory::FullMemory;
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
 pub use crate::state::traces::TraceReader;
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
+pub use crate::waiting::lost::{ReceiveIds, with_receive_ids};
 pub use crate::waiting::workers::{Consumer, Worker, as_worker};
 
 /// The runtime of a serving node.

@@ -7,6 +7,7 @@
 
 mod board;
 mod feed;
+pub(crate) mod lost;
 mod probe;
 mod remote;
 #[cfg(test)]
@@ -91,6 +92,7 @@ pub(crate) struct Waiters {
     slots: Semaphore,
     feed: Arc<Feed>,
     recent: watch::Sender<remote::Recent>,
+    lost: lost::LostLeases,
     pub(crate) workers: workers::Workers,
 }
 
@@ -106,6 +108,7 @@ impl Waiters {
             slots,
             feed,
             recent: watch::Sender::default(),
+            lost: lost::LostLeases::default(),
         }
     }
 

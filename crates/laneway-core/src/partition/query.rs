@@ -196,6 +196,13 @@ impl PartitionMachine {
         leases.into_iter().map(|(lane, _, _)| lane).collect()
     }
 
+    /// The queue's leased lanes, in the order of their lease ids.
+    #[doc(hidden)]
+    pub fn leased_lanes(&self, queue: QueueId) -> impl Iterator<Item = (LeaseId, LaneId)> {
+        let all = self.index.leases.iter().map(|&(lease, lane, _)| (lease, lane));
+        all.filter(move |(_, lane)| self.live_lane(*lane).is_some_and(|lane| lane.queue == queue))
+    }
+
     /// Lanes that the group could claim at the last stamps.
     pub fn ready_lanes(&self, queue: QueueId, group: &str) -> usize {
         let index = self.index.queues.get(&queue);

@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use http_body::Body as _;
 use laneway_node::access::{AuditAction, Permission};
+use laneway_node::internal::with_receive_ids;
 use laneway_node::{offload_future, with_positions};
 use laneway_wire::limits::{
     POSITION_HEADER, POSITIONS_MAX, REQUEST_ID_HEADER, WANT_POSITION_HEADER, WARNING_HEADER,
@@ -19,7 +20,7 @@ use tracing::{Instrument, debug_span};
 
 use super::audit::{self, Audited};
 use super::router::{self, Endpoint, Route, UNROUTED_LABEL};
-use super::{charged, console, essential, guard};
+use super::{charged, console, essential, failover, guard};
 use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
@@ -48,6 +49,7 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
     if let Some(cors) = cors {
         cors.allow(&mut response);
     }
+    failover::advise(&gateway, &mut response);
     // A pop is a GET, so a cache could otherwise deliver its messages twice.
     response
         .headers_mut()
@@ -117,6 +119,9 @@ async fn run(gateway: &Gateway, route: &'static Route, request: Request) -> Resp
         && !essential::passes_fence(route)
     {
         return reject(fence.error().into(), request).await;
+    }
+    if failover::fails_fast(gateway, route, request.headers()) {
+        return Box::pin(failover::reject_without_quorum(request)).await;
     }
     let caller = guard::admit(gateway, route, request.uri(), request.headers()).await;
     let gateway = &match caller.and_then(|caller| Ok((caller, essential::admit(route, &request)?))) {
@@ -195,7 +200,12 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     };
     let span = debug_span!("request", verb = route.label, request_id);
     let bytes = expected_body_bytes(&request);
-    let mut handler = super::worker::start_handler(route, gateway.clone(), request);
+    let start = |request| super::worker::start_handler(route, gateway.clone(), request);
+    let mut handler = match failover::receive_ids(route, request.headers()) {
+        Ok(None) => start(request),
+        Ok(Some(ids)) => Box::pin(with_receive_ids(ids, start(request))),
+        Err(error) => return reject(error, request).await,
+    };
     let handled = pin!(offload_future(bytes, handler.as_mut()).instrument(span));
     let collected = pin!(warning::collect(handled));
     let response = pin!(async {

@@ -12,6 +12,7 @@ mod client;
 mod configure;
 mod connections;
 mod encryption;
+mod failover;
 mod figures;
 mod group_rates;
 mod groups;

@@ -14,7 +14,7 @@ use crate::routing::hints::Led;
 use crate::routing::liveness::{Health, SILENT_AFTER};
 
 /// The pause between two pings of a peer that responds.
-const PING_INTERVAL: Duration = Duration::from_millis(300);
+pub(super) const PING_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The same for a peer that does not.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

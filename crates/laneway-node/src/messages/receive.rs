@@ -27,7 +27,7 @@ use super::{
 };
 use crate::budget;
 use crate::routing::{RouteError, Target, unexpected};
-use crate::waiting::workers;
+use crate::waiting::{lost, workers};
 
 type AckedAndReceived = (Vec<Result<(), SettleError>>, Vec<Delivered>);
 
@@ -202,6 +202,7 @@ impl<'a> Receiver<'a> {
         let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.settings.wait_seconds).into());
         let source = workers::Source::Queue(queue.queue_id());
         owner.waiters.workers.record(&queue.project, source, None, wait);
+        owner.waiters.release_lost_receives(queue.queue_id());
         owner.usage.record(&queue, wait);
         let replay_key = match mode {
             ReceiveMode::Key(key) => {
@@ -349,7 +350,7 @@ impl<'a> Receiver<'a> {
 
     async fn take_from(&mut self, source: Source) -> Result<(), RouteError<Error>> {
         self.outcome = None;
-        self.lease.receive.nonce = rand::random();
+        self.lease.receive.nonce = lost::new_nonce();
         let grant = self.reserve_memory().await?;
         let batch = Batch {
             owner: self.owner.clone(),

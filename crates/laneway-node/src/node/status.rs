@@ -9,6 +9,7 @@ use laneway_replica::partition::PartitionHandle;
 
 use super::Node;
 use crate::api::{GroupDigest, GroupStatus, Metrics, NodeStatus, Readiness, RequestError, StorageStatus};
+use crate::cluster::advice::Avoid;
 use crate::process;
 
 /// Longest wait for the leaders' word on the queues.
@@ -41,6 +42,12 @@ impl Node {
     #[doc(hidden)]
     pub fn own_readiness(&self) -> Readiness {
         self.with_local_problems(self.inner.cluster.own_problems(self.inner.started.elapsed()))
+    }
+
+    /// Why clients should use another node, if they should. Cheap enough for every request.
+    #[doc(hidden)]
+    pub fn avoid(&self) -> Option<Avoid> {
+        self.inner.cluster.avoid()
     }
 
     fn with_local_problems(&self, mut reasons: Vec<String>) -> Readiness {

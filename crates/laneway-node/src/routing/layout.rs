@@ -14,6 +14,7 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Router;
+use super::liveness::Health;
 use crate::api::{NodeState, RequestError};
 
 const TABLE: Table = tables::LAYOUT;
@@ -185,9 +186,23 @@ impl Router {
         })
     }
 
-    /// Rejects a write early if this node would store it wherever it goes. Leaders check their own disks.
+    /// Rejects a write early if this node would store it wherever it goes, and no peer has room to lead
+    /// instead. Leaders check their own disks.
     pub(crate) fn check_gateway_disk(&self) -> Result<(), RequestError> {
+        let has_room = |peer| {
+            self.liveness
+                .health(peer)
+                .is_some_and(|it| it != Health::Impaired)
+        };
         match self.replicas.check_disk() {
+            Err(_)
+                if self
+                    .peers
+                    .as_ref()
+                    .is_some_and(|peers| peers.nodes().any(has_room)) =>
+            {
+                Ok(())
+            }
             Err(_)
                 if self
                     .layout()

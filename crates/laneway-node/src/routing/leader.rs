@@ -376,7 +376,12 @@ impl Router {
         view: &mut GroupView<'_>,
     ) -> Result<(), RequestError> {
         let writes = call.writes();
-        let Some(peers) = &self.peers else {
+        // A call to a silent node would have an unknown outcome, and could run long after its caller has left.
+        let Some(peers) = self
+            .peers
+            .as_ref()
+            .filter(|_| !self.liveness.has_gone_silent(node))
+        else {
             return Err(view.whose.not_taken_up());
         };
         let limits = &self.replicas.limits;

@@ -13,6 +13,9 @@ use crate::routing::membership::Membership;
 /// A peer that has not responded for this long counts as down.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(1_500);
 
+/// After an outage, TCP's backoff can stall a peer's other connections for this long after its pings work.
+const RECOVERY_TIME: Duration = Duration::from_secs(4);
+
 /// A node's report on itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -44,6 +47,8 @@ impl Health {
 pub(crate) struct Liveness {
     /// When each peer last answered, and how it was then.
     heard: Mutex<HashMap<u16, (Instant, Health)>>,
+    /// When each peer last answered after it had counted as down.
+    returned: Mutex<HashMap<u16, Instant>>,
     membership: Mutex<Membership>,
     ping_triggers: Mutex<HashMap<u16, Arc<Notify>>>,
 }
@@ -56,6 +61,9 @@ impl Liveness {
     }
 
     pub(crate) fn heard(&self, peer: u16, health: Health) {
+        if self.has_gone_silent(peer) {
+            self.returned.lock().insert(peer, Instant::now());
+        }
         let mut heard = self.heard.lock();
         heard.insert(peer, (Instant::now(), health));
     }
@@ -76,7 +84,23 @@ impl Liveness {
 
     /// Whether the peer has responded recently.
     pub(crate) fn answers(&self, peer: u16) -> bool {
-        self.last(peer).is_some_and(|(at, _)| at.elapsed() < SILENT_AFTER)
+        self.answered_within(peer, SILENT_AFTER)
+    }
+
+    pub(crate) fn answered_within(&self, peer: u16, limit: Duration) -> bool {
+        self.last(peer).is_some_and(|(at, _)| at.elapsed() < limit)
+    }
+
+    /// Whether the peer has responded, but not recently. One that has only just connected is not silent.
+    pub(crate) fn has_gone_silent(&self, peer: u16) -> bool {
+        self.last(peer)
+            .is_some_and(|(at, _)| at.elapsed() >= SILENT_AFTER)
+    }
+
+    /// Whether the peer counted as down a moment ago.
+    pub(crate) fn is_recovering(&self, peer: u16) -> bool {
+        let returned = self.returned.lock();
+        returned.get(&peer).is_some_and(|at| at.elapsed() < RECOVERY_TIME)
     }
 
     /// What the peer says of itself, if it answers.

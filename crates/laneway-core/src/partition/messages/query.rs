@@ -160,6 +160,17 @@ impl MessageTables {
             .is_some_and(|deadline| deadline <= now)
     }
 
+    /// The receipts of the queue's messages in flight.
+    #[doc(hidden)]
+    pub fn receipts_in_flight(&self, queue: QueueId) -> impl Iterator<Item = Receipt> {
+        let index = self.index.queues.get(&queue);
+        let pages = index.into_iter().flat_map(|index| &index.deadlines);
+        pages
+            .flat_map(|(_, page)| self.pages[page].iter().map(|it| MessageView::of(page.lane, it)))
+            .filter(|message| matches!(message.state(), DeliveryState::InFlight(_)))
+            .map(|message| message.receipt())
+    }
+
     pub fn recorded_reply(&self, key: u128, now: LeaseTime) -> Option<&MessageReply> {
         let (expires, reply) = self.replies.rows().get(&key)?;
         (now < *expires).then_some(reply)

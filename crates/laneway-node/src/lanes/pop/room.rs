@@ -12,6 +12,7 @@ use super::sources::PopQueue;
 use super::{Claim, named_lane};
 use crate::api::{POP_LANES_MAX, PopLanes, PopRequest};
 use crate::lanes::PopReply;
+use crate::waiting::lost::new_lease_number;
 
 /// The lease of an auto-ack pop, which covers reading and settling. If this process dies in between, the
 /// lanes stay blocked for this long. A pop that takes longer settles nothing and releases its claim.
@@ -44,7 +45,7 @@ impl Capacity {
         let leaves_others = request.lanes == PopLanes::Share && queue.conflates.is_none() && lanes > 1;
         // A shared id names the catalog instead of a partition, so requests about the lease go to every
         // partition.
-        let shared = || LeaseId::new(queue.created, PartitionId::CATALOG, rand::random());
+        let shared = || LeaseId::new(queue.created, PartitionId::CATALOG, new_lease_number());
         Self {
             lease_id: (lanes > 1 && !leaves_others).then(shared),
             lanes,
@@ -98,7 +99,7 @@ impl Capacity {
         };
         let own_lease = || {
             let now = WallTime(replicas.clock.wall_us());
-            LeaseId::new(now, partition, rand::random())
+            LeaseId::new(now, partition, new_lease_number())
         };
         let ask = ClaimAsk {
             lease_id: self.lease_id.unwrap_or_else(own_lease),

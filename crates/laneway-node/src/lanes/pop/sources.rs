@@ -205,7 +205,10 @@ impl Lanes {
                 namespace: namespace.as_deref().map(str::to_owned),
                 task: task.as_deref().map(str::to_owned),
             }),
-            (_, Some(queue)) => Source::Queue(queue.id),
+            (_, Some(queue)) => {
+                self.waiters.release_lost_receives(queue.id);
+                Source::Queue(queue.id)
+            }
             (_, None) => return,
         };
         let (workers, wait) = (&self.waiters.workers, request.wait.unwrap_or_default());

@@ -9,7 +9,7 @@ use crate::messages::controls::dispatch::Outcome;
 use crate::messages::header::Header;
 use crate::messages::jobs::context::Delivered;
 use crate::messages::lease::{Lease, LeaseBy};
-use crate::messages::{Error, Messages, Queue};
+use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{RouteError, Target};
 
 /// Who leases a batch.
@@ -45,11 +45,14 @@ impl Batch {
                     }
                     None => router.at_target(host, now, target, self.lease).await,
                 };
-                (leased.map_err(|error| error.map(Error::from))??, None)
+                (
+                    leased.map_err(|error| error.map(|error| self.failed(error.into())))??,
+                    None,
+                )
             }
             Source::Dispatcher(wait) => {
-                let (leased, outcome) =
-                    Box::pin(self.owner.dispatch(&self.queue, self.lease, wait, worker)).await?;
+                let dispatched = Box::pin(self.owner.dispatch(&self.queue, self.lease, wait, worker)).await;
+                let (leased, outcome) = dispatched.map_err(|error| self.failed(error))?;
                 (leased, Some(outcome))
             }
         };
@@ -59,6 +62,15 @@ impl Batch {
         self.messages = messages;
         self.open()?;
         Ok((Some(self), outcome))
+    }
+
+    /// Releases a lease that may have been made, unless a retry with its key can still get it.
+    fn failed(&self, error: Error) -> Error {
+        if error.code == ErrorCode::OutcomeUnknown && self.lease.replay_key.is_none() {
+            let waiters = &self.owner.waiters;
+            waiters.release_unknown_lease(self.lease.queue, self.lease.receive.nonce);
+        }
+        error
     }
 
     /// Decrypts the messages. From one that this node cannot decrypt on, they are released, which costs them

@@ -1,0 +1,77 @@
+//! The headers that help a client through a node's failure.
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::Response;
+use laneway_node::access::Permission;
+use laneway_node::internal::{Avoid, ReceiveIds};
+use laneway_node::{ErrorClass, ErrorCode, RequestError};
+use laneway_wire::failover::{
+    AVOID_HEADER, FAIL_FAST_HEADER, LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX, RECEIVE_ID_HEADER,
+};
+
+use super::dispatch::reject;
+use super::essential;
+use super::router::Route;
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::names::{only_value, values};
+
+/// Tells the client if another node would serve it better.
+pub(super) fn advise(gateway: &Gateway, response: &mut Response) {
+    let reason = match gateway.node.avoid() {
+        Some(Avoid::NoQuorum) => "no-quorum",
+        Some(Avoid::LeaderUnreachable) => "leader-unreachable",
+        Some(Avoid::DiskFull) => "disk-full",
+        None if gateway.is_closing() => "shutting-down",
+        None => return,
+    };
+    let headers = response.headers_mut();
+    headers.insert(AVOID_HEADER, HeaderValue::from_static(reason));
+}
+
+/// Whether the request lacks the quorum that it needs, and its client would rather retry than wait.
+pub(super) fn fails_fast(gateway: &Gateway, route: &Route, headers: &HeaderMap) -> bool {
+    !essential::passes_fence(route)
+        && values(headers, FAIL_FAST_HEADER).any(|value| value == "1")
+        && gateway.node.avoid() == Some(Avoid::NoQuorum)
+}
+
+pub(super) async fn reject_without_quorum(request: Request) -> Response {
+    let message = "nothing was done: this node has no quorum; retry at another node, or after a moment";
+    let error = RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, message);
+    let mut response = reject(error.into(), request).await;
+    // Behind a load balancer, only a new connection can reach another node.
+    let headers = response.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
+}
+
+/// The ids in a receive or pop, if it has any.
+pub(super) fn receive_ids(route: &Route, headers: &HeaderMap) -> Result<Option<ReceiveIds>, ApiError> {
+    if route.permission != Permission::Receive {
+        return Ok(None);
+    }
+    let own = ids(headers, RECEIVE_ID_HEADER, 1)?.pop();
+    let lost = ids(headers, LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX)?;
+    if own.is_some_and(|own| lost.contains(&own)) {
+        return Err(ApiError::bad_request(format!(
+            "header {RECEIVE_ID_HEADER} must be new for each attempt; nothing was done"
+        )));
+    }
+    Ok((own.is_some() || !lost.is_empty()).then_some(ReceiveIds { own, lost }))
+}
+
+fn ids(headers: &HeaderMap, name: &str, count_max: usize) -> Result<Vec<u128>, ApiError> {
+    let Some(value) = only_value(headers, name)?.filter(|value| !value.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let parse = |text: &str| u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
+    let texts = value.to_str().unwrap_or_default().split(',').map(str::trim);
+    let ids: Option<Vec<_>> = texts.take(count_max + 1).map(parse).collect();
+    ids.filter(|ids| ids.len() <= count_max).ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "header {name} must have at most {count_max} id(s) of 32 hex digits; nothing was done"
+        ))
+    })
+}

@@ -1,0 +1,154 @@
+//! Lost receives, and a node that tells its clients to use another.
+
+use laneway_http::{HttpOptions, HttpSettings};
+use laneway_node::internal::test_util::{Cluster, eventually};
+use laneway_node::{ClusterChange, Node};
+use serde_json::{Value, json};
+
+use crate::broker::{Broker, messages, payloads};
+use crate::client::Answer;
+
+async fn call(broker: &Broker, headers: &str, method: &str, target: &str, body: &str) -> Answer {
+    let mut client = broker.client().await;
+    client.send_with(method, target, headers, body).await;
+    client.answer(method).await
+}
+
+fn own(id: u8) -> String {
+    format!("x-laneway-receive-id: {id:032x}\r\n")
+}
+
+fn lost(id: u8) -> String {
+    format!("x-laneway-lost-receives: {:032x}, {id:032X}\r\n", 999)
+}
+
+async fn receive(broker: &Broker, headers: &str, count: usize) -> Vec<Value> {
+    let body = json!({"maxMessages": count, "visibilityTimeout": 3600, "waitTime": 20}).to_string();
+    let response = call(broker, headers, "POST", "/v1/queues/q/receive", &body).await;
+    response.expect(200).json()["messages"]
+        .as_array()
+        .unwrap()
+        .clone()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_node_returns_a_lost_receive_without_using_an_attempt() {
+    let (first, others) = Broker::start_spread::<2>().await;
+    first.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
+    let two = json!({"messages": [{"body": "a"}, {"body": "b"}]});
+    first.post("/v1/queues/q/messages", &two).await.expect(201);
+    let kept = receive(&first, &own(1), 1).await.remove(0);
+    let dropped = receive(&first, &own(0xab), 1).await.remove(0);
+
+    let again = receive(&others[0], &(own(3) + &lost(0xab)), 10).await;
+    assert_eq!(again.len(), 1);
+    assert_eq!(again[0]["messageId"], dropped["messageId"]);
+    assert_eq!(again[0]["receiveCount"], 1);
+    for (message, is_valid) in [(&dropped, false), (&kept, true), (&again[0], true)] {
+        let ack = json!({"receipts": [message["receipt"]]});
+        let response = first.post("/v1/queues/q/ack", &ack).await.json();
+        assert_eq!(response["results"][0]["error"].is_null(), is_valid, "{response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_pop_frees_only_its_own_lanes() {
+    let broker = Broker::start().await;
+    // A pop for several lanes makes its lease id in another way.
+    for lanes in [1, 8] {
+        let queue = format!("q{lanes}");
+        let target =
+            format!("/api/v1/pop/queue/{queue}?batch=9&partitions={lanes}&leaseSeconds=3600&wait=true");
+        let pop = async |headers: String| {
+            call(&broker, &headers, "GET", &target, "")
+                .await
+                .expect(200)
+                .json()
+        };
+        broker.push_numbers(&queue, "kept", 0..1).await;
+        let kept = pop(own(1)).await;
+        broker.push_numbers(&queue, "dropped", 1..3).await;
+        let dropped = pop(own(2)).await;
+
+        assert_eq!(payloads(&pop(lost(2)).await), payloads(&dropped));
+        let results = broker.ack(&kept, &messages(&kept), "completed").await;
+        assert_eq!(results[0]["success"], true);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_receive_ids_are_rejected_and_lease_nothing() {
+    let broker = Broker::start().await;
+    broker.push_numbers("q", "a", 0..1).await;
+    let nine = vec!["0".repeat(32); 9].join(",");
+    for headers in [
+        "x-laneway-receive-id: 12\r\n".to_owned(),
+        format!("x-laneway-receive-id: {}\r\n", "ü".repeat(16)),
+        format!("x-laneway-lost-receives: {nine}\r\n"),
+        own(1) + &own(2),
+        own(1) + &lost(1),
+    ] {
+        let response = call(&broker, &headers, "GET", "/api/v1/pop/queue/q", "").await;
+        assert!(response.expect(400).body.contains("x-laneway-"));
+    }
+    assert_eq!(messages(&broker.pop("q", "").await).len(), 1);
+}
+
+async fn serve(node: &Node) -> Broker {
+    let (options, settings) = (HttpOptions::default(), HttpSettings::default());
+    Broker::serve(tempfile::tempdir().unwrap(), node.clone(), options, settings).await
+}
+
+async fn await_advice(broker: &Broker, reason: Option<&str>) {
+    eventually(async || {
+        let response = broker.get("/livez").await.expect(200);
+        (response.header("x-laneway-avoid") == reason).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_a_quorum_says_so_and_does_not_wait_for_a_leader() {
+    let mut cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
+    let broker = serve(cluster.node(0)).await;
+    cluster.stop_node(2).await;
+    await_advice(&broker, None).await;
+    cluster.stop_node(1).await;
+    await_advice(&broker, Some("no-quorum")).await;
+
+    let fail_fast = "x-laneway-fail-fast: 1\r\n";
+    let response = call(&broker, fail_fast, "POST", "/v1/queues", r#"{"name":"q"}"#).await;
+    assert_eq!(response.header("connection"), Some("close"));
+    let error = &response.expect(503).json()["error"];
+    assert_eq!(error["code"], "no_leader");
+    assert_eq!(error["retryable"], true);
+    assert!(
+        error["message"]
+            .as_str()
+            .unwrap()
+            .contains("this node has no quorum")
+    );
+    call(&broker, fail_fast, "GET", "/admin/v1/status", "")
+        .await
+        .expect(200);
+
+    cluster.start_node(1).await;
+    await_advice(&broker, None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_with_a_low_disk_forwards_sends_and_says_so() {
+    let mut cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
+    cluster.stop_node(2).await;
+    let mut options = cluster.options(2);
+    options.limits.disk_free_bytes_min = u64::MAX / 4;
+    let (full, _) = Node::start(options).await.unwrap();
+    let lead = ClusterChange::TransferLeader(None, 1);
+    eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
+    eventually(async || full.readiness().ready.then_some(())).await;
+
+    let broker = serve(&full).await;
+    await_advice(&broker, Some("disk-full")).await;
+    broker.push_numbers("q", "a", 0..1).await;
+    assert_eq!(messages(&broker.pop("q", "").await).len(), 1);
+}
