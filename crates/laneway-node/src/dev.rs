@@ -23,6 +23,7 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 pub enum Fault {
     Repeat,
     LostResponse,
+    LostDelivery,
     Slow,
     Overload,
     Reorder,
@@ -35,6 +36,7 @@ impl Fault {
         match self {
             Self::Repeat => "repeat",
             Self::LostResponse => "lost-response",
+            Self::LostDelivery => "lost-delivery",
             Self::Slow => "slow",
             Self::Overload => "overload",
             Self::Reorder => "reorder",
@@ -64,6 +66,11 @@ pub enum Call {
         queue: String,
         kind: RequestKind,
         acks: Vec<u64>,
+    },
+    /// Returns whether to lose the deliveries of a receive. `messages` has a key for each.
+    DecideLoss {
+        queue: String,
+        messages: Vec<u64>,
     },
     Record(Event),
     /// Returns a [`Report`].
@@ -199,6 +206,10 @@ impl Link {
 
     pub fn settings(&self) -> Settings {
         self.settings.read().clone()
+    }
+
+    pub fn has_fault(&self, fault: Fault) -> bool {
+        self.settings.read().faults.contains(fault.name())
     }
 
     pub fn has_faults(&self) -> bool {

@@ -118,7 +118,8 @@ struct DevArgs {
     /// Inject faults into data requests: all, or a list such as repeat=1,slow=0.05.
     ///
     /// The faults are repeat, lost-response, slow, overload, reorder, and with three or more nodes kill and
-    /// freeze. The number is the share of requests that get the fault, by default 0.1.
+    /// freeze. A further one, lost-delivery, uses attempts and must be named. The number is the share of
+    /// requests that get the fault, by default 0.1.
     #[arg(long, value_name = "FAULTS")]
     faults: Option<String>,
     /// Decides which requests get a fault [default: a random one, which is printed].

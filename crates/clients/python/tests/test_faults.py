@@ -137,6 +137,16 @@ def test_a_lost_response_returns_the_messages_that_it_carried(url, client, name)
     assert (second["receiveCount"], {first["body"], second["body"]}) == (1, {"1", "2"})
 
 
+def test_a_delivery_is_lost_once_and_uses_an_attempt(url, client, name):
+    Queue(client, "standard", name).fill([1])
+    url.set_faults("lost-delivery=1")
+    assert receive(url, name) == []
+    [message] = receive(url, name, waitTime=20)
+    assert message["receiveCount"] == 2
+    [event] = happened(url, name)
+    assert (event["fault"], event["message"]) == ("lost-delivery", message["messageId"])
+
+
 def test_slow_delays_the_response(url, client, name):
     Queue(client, "standard", name)
     url.set_faults("slow=1", seed=1)

@@ -1699,6 +1699,7 @@ export interface components {
       messages: components['schemas']['ReceivedMessage'][];
     };
     ReceivedJob: {
+      confirmStart?: boolean;
       hasBackoff?: boolean;
       id: string;
       maxAttempts?: number | null;
@@ -4167,6 +4168,14 @@ export interface components {
       };
       /** Return messages without counting the receive */
       'POST /v1/queues/{id}/release': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['ReceiptsRequest'];
+        response: components['schemas']['SettleResponse'];
+      };
+      /** Confirm that the last attempts of jobs start to run */
+      'POST /v1/queues/{id}/start': {
         path: {
           id: string;
         };

@@ -107,6 +107,8 @@ impl MessageCommand {
             | Operation::Control(
                 ControlOp::Receive(..)
                 | ControlOp::ReceiveBy(..)
+                | ControlOp::ReceiveFor(..)
+                | ControlOp::Start(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Cancel(_)
                 | ControlOp::Expire

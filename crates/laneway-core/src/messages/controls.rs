@@ -4,10 +4,10 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::jobs::Keep;
+use super::jobs::{Keep, Recipient};
 use super::{
-    Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receive, SendBatch,
-    SendLane, Settle, Transfer,
+    Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,
+    SendBatch, SendLane, Settle, Transfer,
 };
 use crate::command::Block;
 use crate::ids::{CatalogVersion, MessageId, QueueId, Slot};
@@ -132,6 +132,10 @@ pub enum ControlOp {
     SettleExpired(Settle),
     /// A receive by the worker with this name, which the records of jobs keep. Needs feature level 5.
     ReceiveBy(Receive, Option<Grant>, Box<str>),
+    /// A receive by a worker that may confirm starts. Needs feature level 6.
+    ReceiveFor(Receive, Option<Grant>, Recipient),
+    /// Confirms that these deliveries start to run. The reply is that of a settle. Needs feature level 6.
+    Start(Vec<Receipt>),
 }
 
 impl Operation {
@@ -150,7 +154,8 @@ impl Operation {
     pub fn is_free_receive(&self) -> bool {
         matches!(
             self,
-            Self::Receive(_) | Self::Control(ControlOp::ReceiveBy(_, None, _))
+            Self::Receive(_)
+                | Self::Control(ControlOp::ReceiveBy(_, None, _) | ControlOp::ReceiveFor(_, None, _))
         )
     }
 

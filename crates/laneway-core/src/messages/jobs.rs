@@ -3,6 +3,7 @@
 mod details;
 mod listing;
 mod packs;
+mod start;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -14,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 pub use self::details::*;
 pub use self::listing::*;
 pub use self::packs::*;
+pub use self::start::*;
 use super::controls::REASON_EXPIRED;
 use super::workflows::{Member, Phase};
 use super::{Delivery, Position, standard_slot};
@@ -199,9 +201,12 @@ pub struct JobRecord {
     /// From feature level 5. The record's stored form is older, so rows and replies carry them beside it.
     #[serde(skip)]
     pub details: Option<Box<JobDetails>>,
+    /// From feature level 6. Only rows carry it, beside the record.
+    #[serde(skip)]
+    pub start: JobStart,
 }
 
-/// Without the details, so that a row has the same digest in every release.
+/// Without the details and the start, so that a row has the same digest in every release.
 impl Hash for JobRecord {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (

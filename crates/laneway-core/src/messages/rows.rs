@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controls::{ControlState, Controls, KeyRate, SlotKey};
-use super::jobs::{JobDetails, JobId, JobPack, JobRecord};
+use super::jobs::{JobDetails, JobId, JobPack, JobRecord, JobStart};
 use super::workflows::{Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
@@ -125,6 +125,9 @@ pub enum MessageRow {
     DetailedJob(Box<JobRecord>, Box<JobDetails>),
     #[doc(hidden)]
     JobPack(Box<JobPack>),
+    /// Under the key `JobRecord`, for a record whose start is not the default.
+    #[doc(hidden)]
+    StartingJob(Box<JobRecord>, Option<Box<JobDetails>>, JobStart),
 }
 
 /// A queue in one partition.
@@ -226,6 +229,12 @@ impl Delivery {
             last_error: None,
             age: None,
         }
+    }
+
+    /// Undoes the latest receive.
+    pub(crate) fn release(&mut self) {
+        self.receive_count = self.receive_count.saturating_sub(1);
+        self.state = DeliveryState::Visible;
     }
 }
 

@@ -44,7 +44,7 @@ use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
-use crate::messages::jobs::{JobEnd, JobId, JobPack, JobRecord};
+use crate::messages::jobs::{JobEnd, JobId, JobPack, JobRecord, Recipient};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
@@ -199,7 +199,7 @@ impl Engine<'_> {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
             Operation::Receive(receive) => {
                 return self
-                    .receive(queue, receive, None, None)
+                    .receive(queue, receive, None, &Recipient::default())
                     .map(MessageReply::Received);
             }
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),

@@ -100,6 +100,9 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         Operation::Control(ControlOp::Requeue(copies)) => {
             copies.iter().all(|copy| owns(copy.from.lane.slot()))
         }
+        Operation::Control(ControlOp::Start(receipts)) => {
+            receipts.iter().all(|receipt| owns(receipt.position.lane.slot()))
+        }
         Operation::Control(ControlOp::Cancel(position)) => owns(position.lane.slot()),
         Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => transfers
             .iter()
@@ -116,6 +119,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::Control(
             ControlOp::Receive(..)
             | ControlOp::ReceiveBy(..)
+            | ControlOp::ReceiveFor(..)
             | ControlOp::Fence(_)
             | ControlOp::Expire
             | ControlOp::Supersede

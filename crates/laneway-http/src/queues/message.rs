@@ -6,13 +6,14 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{JobContext, NOT_DUE};
+use laneway_node::internal::jobs::{JobContext, NOT_DUE, confirming_starts};
 use laneway_node::internal::{Accepted, ControlView, Due, ReceiveMode, Unchanged};
 use laneway_node::messages::{
     Message, MessageId, MessageState, PeekedMessage, Queue, QueueRef, ReceiveRequest, ReceivedMessage,
     WallTime,
 };
 use laneway_node::{ErrorClass, RequestError, budget};
+use laneway_wire::failover::CONFIRMS_START_HEADER;
 use laneway_wire::limits::WANT_HINTS_HEADER;
 use laneway_wire::queues as wire;
 
@@ -66,6 +67,8 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
 
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
+    let confirms = request.headers().get(CONFIRMS_START_HEADER);
+    let confirms = confirms.is_some_and(|value| value == "1");
     let call = Call::read(gateway, request, &[]).await?;
     let body: wire::ReceiveOptions = call.body()?;
     let queue = call.queue().await?;
@@ -85,9 +88,8 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     };
     let received = if body.ack.is_empty() {
         let stop = Box::pin(shutdown);
-        call.messages()
-            .receive_delivered(&queue, request, mode, stop)
-            .await?
+        let receive = call.messages().receive_delivered(&queue, request, mode, stop);
+        confirming_starts(confirms, receive).await?
     } else {
         call.caller().check(Permission::Settle)?;
         if body.wait_time.is_some_and(|seconds| seconds > 0) {
@@ -98,7 +100,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         let echoes = settle::echoes(body.ack.iter());
         let acks = body.ack.into_iter().map(|receipt| (receipt, None)).collect();
         let both = call.messages().ack_and_receive(&queue, acks, request, mode);
-        let (outcomes, received) = Box::pin(both).await?;
+        let (outcomes, received) = confirming_starts(confirms, both).await?;
         response.acks = settle::results(&call, echoes, outcomes);
         received
     };
@@ -255,6 +257,7 @@ fn received_job(context: JobContext) -> wire::ReceivedJob {
     let mut job = wire::ReceivedJob::default();
     (job.id, job.step) = (context.reference().to_string(), context.step);
     (job.max_attempts, job.has_backoff) = (context.retry.attempts_max, context.retry.backoff.is_some());
+    job.confirm_start = context.confirm_start;
     job.workflow = context.workflow.map(|id| id.to_string());
     job.progress = context.progress.as_deref().and_then(json::raw);
     job

@@ -1,4 +1,4 @@
-//! Ack, nack, release and visibility changes.
+//! Start, ack, nack, release and visibility changes.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -16,6 +16,15 @@ use crate::json;
 
 /// Receipts are echoed in the response. A real one is much shorter than this.
 const ECHO_BYTES_MAX: usize = 1024;
+
+pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let wire::ReceiptsRequest { receipts } = call.body()?;
+    let queue = call.queue().await?;
+    let outcomes = Box::pin(call.messages().confirm_starts(&queue, &receipts)).await?;
+    let results = results(&call, echoes(receipts.iter()), outcomes);
+    Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
+}
 
 pub(crate) async fn ack(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;

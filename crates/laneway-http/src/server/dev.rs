@@ -12,8 +12,8 @@ use axum::http::{StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::FutureExt;
-use laneway_node::dev::{Call, Link, Report, RequestKind};
-use laneway_node::internal::DataRequest;
+use laneway_node::dev::{Call, Fault, Link, Report, RequestKind};
+use laneway_node::internal::{DataRequest, Injection};
 use laneway_node::messages::QueueRef;
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::Operation;
@@ -95,7 +95,7 @@ async fn inject(gateway: Gateway, request: Request) -> Response {
     // A receive with a key gets the same messages again when it is retried.
     let is_replayable = request.headers().contains_key(IDEMPOTENCY_KEY_HEADER);
     let leases_from = |data: &DataRequest| {
-        let is_receive = data.kind == RequestKind::Receive && !is_replayable;
+        let is_receive = data.kind == RequestKind::Receive && aws.is_none();
         data.message_queue.clone().filter(|_| is_receive)
     };
     let leased_queue = data.as_ref().and_then(leases_from);
@@ -115,10 +115,18 @@ async fn inject(gateway: Gateway, request: Request) -> Response {
         () = gateway.closing() => {}
     }
     if !(response.status().is_success() && injection.loses_response().await) {
-        return response;
+        let may_lose = response.status().is_success()
+            && gateway
+                .node
+                .dev()
+                .is_some_and(|link| link.has_fault(Fault::LostDelivery));
+        return match leased_queue.filter(|_| may_lose) {
+            Some(queue) => Box::pin(lose_deliveries(&gateway, &injection, &queue, response)).await,
+            None => response,
+        };
     }
     // A pop gives its lanes back by itself when its response is dropped.
-    if let Some(queue) = leased_queue {
+    if let Some(queue) = leased_queue.filter(|_| !is_replayable) {
         release_deliveries(&gateway, &queue, response).await;
     }
     // hyper closes the connection on this error, before it has sent the head.
@@ -135,6 +143,28 @@ fn overload(status: u16, aws: Option<(Protocol, Service)>, path: &str) -> Respon
         Some((protocol, service)) if status == 429 => protocol.failure(service, &error.into()),
         Some((protocol, service)) => protocol.failure(service, &Code::ServiceUnavailable.with(OVERLOAD)),
         None => dispatch::error_response(error, path),
+    }
+}
+
+/// The response stays a success, so that the consumer cannot report the loss, as if its host had vanished.
+async fn lose_deliveries(
+    gateway: &Gateway,
+    injection: &Injection,
+    queue: &QueueRef,
+    response: Response,
+) -> Response {
+    let (parts, body) = response.into_parts();
+    let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let mut deliveries: Deliveries = serde_json::from_slice(&body).unwrap_or_default();
+    let messages = std::mem::take(&mut deliveries.messages);
+    let leased = messages
+        .iter()
+        .map(|it| (&*it.message.message_id, &*it.message.receipt));
+    let leased = leased.collect();
+    if gateway.node.loses_deliveries(injection, queue, leased).await {
+        json::response(StatusCode::OK, &deliveries)
+    } else {
+        Response::from_parts(parts, body.into())
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_core::command::Command;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Rejection};
 use laneway_core::partition::MessageTables;
 use laneway_core::reply::Reply;
@@ -162,7 +163,11 @@ impl Apply {
                 .iter()
                 .flat_map(|lane| &lane.items)
                 .all(|item| item.retry_key.is_some()),
-            None => self.replay_key.is_some() || self.only_acks(),
+            None => {
+                self.replay_key.is_some()
+                    || self.only_acks()
+                    || matches!(self.operation, Operation::Control(ControlOp::Start(_)))
+            }
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, Grant};
+use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, Received, Settle};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
@@ -79,6 +80,21 @@ impl AtLeader for LeaseBy {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
         let Self(lease, grant, worker) = self;
         let operation = Operation::Control(ControlOp::ReceiveBy(lease.receive, grant, worker));
+        lease.lease(replicas, group, operation).await
+    }
+}
+
+/// A lease, granted or not, for a worker that confirms starts. Needs feature level 6.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseFor(pub(super) Lease, pub(super) Option<Grant>, pub(super) Recipient);
+
+impl AtLeader for LeaseFor {
+    const WRITES: bool = true;
+    type Answer = Counted;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
+        let Self(lease, grant, worker) = self;
+        let operation = Operation::Control(ControlOp::ReceiveFor(lease.receive, grant, worker));
         lease.lease(replicas, group, operation).await
     }
 }

@@ -361,7 +361,7 @@ impl<'a> Receiver<'a> {
             },
             messages: Vec::new(),
         };
-        let worker = self.owner.has_details().then(workers::current_name).flatten();
+        let worker = self.owner.recipient(&self.lease);
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
         let filled = tokio::spawn(Box::pin(batch.fill(source, worker))).await;
         let batch;

@@ -24,7 +24,7 @@ use super::{
 const ERROR_BYTES_MAX: usize = 1_024;
 
 /// A receipt and its index in the request.
-type Indexed = (usize, Receipt);
+pub(super) type Indexed = (usize, Receipt);
 type SettleResult = Result<(), SettleError>;
 
 impl Messages {
@@ -114,10 +114,24 @@ impl Messages {
             [] => idempotency(key, ("settle", queue.id), request)?,
             _ => idempotency(key, ("settle", queue.id), &(request, values))?,
         };
-        let (valid, mut all) = parse(request, values);
+        let (valid, all) = parse(request, values);
         let values = self.seal_values(&queue, values)?;
         let replay_key = self.bind_key(&queue, idempotency).await?;
-        let mut pending = valid.clone();
+        let settle = |part: &[Indexed]| {
+            let (settle, blob) = operation(request, &values, part);
+            Apply::new(&queue, replay_key, settle).with_blob(blob)
+        };
+        self.apply_to_receipts(&valid, all, settle).await
+    }
+
+    /// Applies one command in each partition that has some of the receipts, and puts their results in `all`.
+    pub(super) async fn apply_to_receipts(
+        &self,
+        valid: &[Indexed],
+        mut all: Vec<SettleResult>,
+        command: impl Fn(&[Indexed]) -> Apply,
+    ) -> Result<Vec<SettleResult>, Error> {
+        let mut pending = valid.to_vec();
         let (mut failures, mut all_failed) = (Vec::new(), true);
         while !pending.is_empty() {
             let table = self.router.slots();
@@ -128,17 +142,16 @@ impl Messages {
                     .or_default()
                     .push(item);
             }
-            let calls = parts.iter().map(|(route, part)| {
-                let (settle, blob) = operation(request, &values, part);
-                self.apply_by(*route, Apply::new(&queue, replay_key, settle).with_blob(blob))
-            });
+            let calls = parts
+                .iter()
+                .map(|(route, part)| self.apply_by(*route, command(part)));
             let replies = join_all(calls.collect::<Vec<_>>()).await;
             for ((route, part), reply) in parts.into_iter().zip(replies) {
                 match reply {
                     None => pending.extend(part),
                     Some(Ok(MessageReply::Settled { results, .. })) => {
                         all_failed = false;
-                        for (index, result) in covered(&table, route.partition(), &valid, results.len())
+                        for (index, result) in covered(&table, route.partition(), valid, results.len())
                             .into_iter()
                             .zip(results)
                         {

@@ -23,6 +23,9 @@ use crate::messages::{QueueRef, Receipt, ReceiveRequest, ReceivedMessage, Settle
 /// The longest time for which `reorder` holds a message back.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
+/// What remains of a lost delivery's lease, so that a test need not wait for the whole timeout.
+const LOST_LEASE_SECONDS: u32 = 1;
+
 /// Names and ids are cut to this length in the list of faults.
 const NAME_BYTES_MAX: usize = 200;
 
@@ -267,6 +270,36 @@ impl Node {
         let unwanted = second.as_ref().unwrap_or(&first).receipt.to_string();
         self.release_messages(queue, vec![unwanted]).await;
         second.map(|_| first)
+    }
+
+    /// Whether the response to a receive is to leave out all these deliveries, each a message's id with its
+    /// receipt. Their leases then expire.
+    pub async fn loses_deliveries(
+        &self,
+        injection: &Injection,
+        queue: &QueueRef,
+        deliveries: Vec<(&str, &str)>,
+    ) -> bool {
+        let decide = Call::DecideLoss {
+            queue: injection.queue.clone(),
+            messages: deliveries.iter().map(|(id, _)| xxh3_64(id.as_bytes())).collect(),
+        };
+        if deliveries.is_empty() || !injection.link.call(decide).await.unwrap_or(false) {
+            return false;
+        }
+        let mut receipts = Vec::new();
+        for (id, receipt) in deliveries {
+            let detail = "it was leased, and never reached its consumer";
+            injection.record(Fault::LostDelivery, Some(id), detail).await;
+            let seconds = LOST_LEASE_SECONDS;
+            receipts.push((receipt.to_owned(), SettleAction::Visibility { seconds }));
+        }
+        let request = SettleRequest {
+            receipts,
+            lenient: false,
+        };
+        drop(self.message_queues().settle(queue, request, None).await);
+        true
     }
 
     /// If this fails, their visibility timeout returns them.

@@ -98,6 +98,8 @@ verbs! {
         48: access::audit::ListEvents => replicas,
         49: access::owner::FindOwners => replicas,
         53: messages::controls::dispatch::DispatchBy => messages,
+        55: messages::lease::LeaseFor => replicas,
+        56: messages::controls::dispatch::DispatchFor => messages,
         60: messages::leader::Apply => replicas,
         61: messages::lease::Lease => replicas,
         62: messages::lease::Probe => replicas,
@@ -254,6 +256,7 @@ impl GroupVerb for routing::memory::ReplicaOverfull {}
 // These use only the memory of the leader's node.
 impl GroupVerb for messages::controls::dispatch::Dispatch {}
 impl GroupVerb for messages::controls::dispatch::DispatchBy {}
+impl GroupVerb for messages::controls::dispatch::DispatchFor {}
 impl GroupVerb for messages::peek::AdmitPeek {}
 impl GroupVerb for messages::redrive::coordinator::WaitingFor {}
 impl GroupVerb for messages::subscriptions::retry::EndPause {}
@@ -264,6 +267,7 @@ impl GroupVerb for lanes::plain::PlainCommand {}
 impl GroupVerb for lanes::pop::Claim {}
 impl GroupVerb for messages::lease::Lease {}
 impl GroupVerb for messages::lease::LeaseBy {}
+impl GroupVerb for messages::lease::LeaseFor {}
 impl GroupVerb for waiting::Probe {}
 impl GroupVerb for waiting::Subscribe {}
 

@@ -206,6 +206,10 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             operation: Operation::Intervene(actions),
             ..
         } => actions.iter().map(|(_, action)| action_bytes(action)).sum(),
+        MessageCommand::Queue {
+            operation: Operation::Control(ControlOp::Start(receipts)),
+            ..
+        } => ITEM_BYTES * receipts.len(),
         MessageCommand::Queue { operation, .. } => operation
             .as_settle()
             .map_or(0, |settle| settle.receipts.iter().map(settle_bytes).sum()),

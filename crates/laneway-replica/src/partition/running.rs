@@ -247,7 +247,9 @@ impl Running {
             Command::Claim(_)
                 | Command::Messages(MessageCommand::Queue {
                     operation: Operation::Receive(_)
-                        | Operation::Control(ControlOp::Receive(..) | ControlOp::ReceiveBy(..)),
+                        | Operation::Control(
+                            ControlOp::Receive(..) | ControlOp::ReceiveBy(..) | ControlOp::ReceiveFor(..)
+                        ),
                     ..
                 })
         );

@@ -127,6 +127,7 @@ impl State {
                 }
                 return Ok(json!(decision));
             }
+            Call::DecideLoss { queue, messages } => return Ok(json!(self.dice.loses(&queue, &messages))),
             Call::Record(event) => self.record(event),
             Call::Report => return Ok(json!(self.report())),
             Call::SetFaults { faults, seed } => {

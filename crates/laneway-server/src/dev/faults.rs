@@ -7,9 +7,10 @@ use std::fmt;
 use laneway_node::dev::{Decision, Fault, RequestKind};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const ALL: [Fault; 7] = [
+const ALL: [Fault; 8] = [
     Fault::Repeat,
     Fault::LostResponse,
+    Fault::LostDelivery,
     Fault::Slow,
     Fault::Overload,
     Fault::Reorder,
@@ -24,9 +25,9 @@ const SHARE_DEFAULT: f64 = 0.1;
 const LONG_DELAY_MS: u32 = 12_000;
 const SHORT_DELAY_MS_MAX: u32 = 1_000;
 
-/// Beyond these numbers, the counts start over and a message may be repeated a second time.
+/// Beyond these numbers, the counts start over and a message may be repeated or lost a second time.
 const POSITIONS_MAX: usize = 10_000;
-const ACKED_MAX: usize = 1_000_000;
+const MESSAGES_MAX: usize = 1_000_000;
 
 /// The share of each fault that is on.
 #[derive(Debug, Default)]
@@ -50,9 +51,11 @@ impl Faults {
             match (word.as_str(), ALL.into_iter().find(|fault| fault.name() == word)) {
                 ("none" | "off", _) => faults = Self::default(),
                 ("all", _) => {
+                    // A lost delivery uses an attempt, which a test that passes under the others may count.
+                    let usual = ALL.into_iter().filter(|fault| *fault != Fault::LostDelivery);
                     faults
                         .shares
-                        .extend(ALL.into_iter().filter(is_possible).map(|fault| (fault, share)));
+                        .extend(usual.filter(is_possible).map(|fault| (fault, share)));
                     let note = "kill and freeze are left out, because they need --nodes 3 or more";
                     faults.note = (nodes < 3).then(|| note.to_owned());
                 }
@@ -88,14 +91,23 @@ impl fmt::Display for Faults {
     }
 }
 
+/// What is counted on a queue.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Counter {
+    Requests(RequestKind),
+    AckedMessages,
+    DeliveredBatches,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Dice {
     pub(super) faults: Faults,
     pub(super) seed: u32,
-    /// For each queue, how many requests of each kind it has had. `None` counts its acknowledged messages.
-    positions: BTreeMap<(String, Option<RequestKind>), u64>,
+    positions: BTreeMap<(String, Counter), u64>,
     /// The keys of the messages that have had their first ack.
     acked: HashSet<u64>,
+    /// The keys of the messages that have lost a delivery.
+    lost: HashSet<u64>,
 }
 
 impl Dice {
@@ -114,7 +126,7 @@ impl Dice {
         kind: RequestKind,
         acks: &[u64],
     ) -> (Decision, Option<(Fault, u32)>) {
-        let position = self.next_position(queue, Some(kind));
+        let position = self.next_position(queue, Counter::Requests(kind));
         let roll = |fault| self.roll(fault, kind, position);
         let outage = OUTAGES.into_iter().find_map(|fault| Some((fault, roll(fault)?)));
         let mut decision = Decision {
@@ -133,12 +145,12 @@ impl Dice {
             0 if !is_receive => LONG_DELAY_MS,
             _ => 1 + number / 20 % SHORT_DELAY_MS_MAX,
         });
-        if self.acked.len() >= ACKED_MAX {
+        if self.acked.len() >= MESSAGES_MAX {
             self.acked.clear();
         }
         for (index, key) in acks.iter().enumerate() {
             if self.acked.insert(*key) {
-                let position = self.next_position(queue, None);
+                let position = self.next_position(queue, Counter::AckedMessages);
                 decision.repeats.extend(
                     self.roll(Fault::Repeat, RequestKind::Ack, position)
                         .map(|_| index),
@@ -148,11 +160,26 @@ impl Dice {
         (decision, outage)
     }
 
-    fn next_position(&mut self, queue: &str, kind: Option<RequestKind>) -> u64 {
+    /// Whether a batch of deliveries is lost. Losing only a part would reorder a FIFO group. No message is
+    /// lost twice, so one spare attempt is enough.
+    pub(super) fn loses(&mut self, queue: &str, messages: &[u64]) -> bool {
+        let position = self.next_position(queue, Counter::DeliveredBatches);
+        let roll = self.roll(Fault::LostDelivery, RequestKind::Receive, position);
+        if roll.is_none() || messages.iter().any(|key| self.lost.contains(key)) {
+            return false;
+        }
+        if self.lost.len() >= MESSAGES_MAX {
+            self.lost.clear();
+        }
+        self.lost.extend(messages);
+        true
+    }
+
+    fn next_position(&mut self, queue: &str, counter: Counter) -> u64 {
         if self.positions.len() >= POSITIONS_MAX {
             self.positions.clear();
         }
-        let position = self.positions.entry((queue.to_owned(), kind)).or_default();
+        let position = self.positions.entry((queue.to_owned(), counter)).or_default();
         *position += 1;
         *position
     }

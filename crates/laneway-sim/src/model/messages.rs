@@ -12,6 +12,7 @@ mod lockstep;
 mod moves;
 mod parking;
 mod records;
+mod starts;
 mod transactions;
 mod workflows;
 

@@ -136,6 +136,10 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             Operation::Control(ControlOp::Requeue(copies)) => {
                 copies.iter().map(|copy| copy.from.lane.slot()).collect()
             }
+            Operation::Control(ControlOp::Start(receipts)) => receipts
+                .iter()
+                .map(|receipt| receipt.position.lane.slot())
+                .collect(),
             Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
             _ => Vec::new(),

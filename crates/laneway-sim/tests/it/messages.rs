@@ -123,6 +123,7 @@ fn workflows_match_the_model() {
                 "QueueDeleted",
                 "Cancelled",
                 "Skipped",
+                "given back",
                 "packed",
                 "replayed",
                 "result",

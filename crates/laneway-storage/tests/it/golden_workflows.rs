@@ -172,6 +172,7 @@ fn records() -> Vec<JobRecord> {
             phase,
         }),
         details: None,
+        start: JobStart::default(),
     };
     cases.map(record).into()
 }
@@ -362,5 +363,36 @@ fn rows_of_detailed_jobs_are_golden() {
     assert_eq!(
         decode(&golden("job-details-rows-1.bin", &encode(&stored))).ok(),
         Some(stored)
+    );
+}
+
+#[test]
+fn confirmed_starts_are_golden() {
+    let receive = Receive {
+        nonce: 66,
+        messages_max: 67,
+        visibility_seconds: None,
+        in_flight_max: 68,
+    };
+    let worker = Recipient {
+        name: Some("web:1".into()),
+        confirms_start: true,
+    };
+    let operations = [
+        ControlOp::ReceiveFor(receive, None, worker),
+        ControlOp::Start(vec![RECEIPT]),
+    ];
+    let entry = entry(operations.map(|it| MessageCommand::on(QUEUE, Operation::Control(it))));
+    let stored = golden("job-start-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+
+    let start = JobStart {
+        is_pending: true,
+        returns: 3,
+    };
+    let row = MessageRow::StartingJob(Box::new(records().remove(0)), None, start);
+    assert_eq!(
+        decode(&golden("job-start-row-1.bin", &encode(&row))).ok(),
+        Some(row)
     );
 }

@@ -86,6 +86,10 @@ pub struct ReceivedJob {
     /// Whether the job has its own `backoff`, which applies to a nack without `delay`. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_backoff: bool,
+    /// Whether the worker must call `/start` before it runs the job. It is set for a last attempt, if the
+    /// receive had the header `x-laneway-confirms-start: 1`. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirm_start: bool,
 }
 
 /// Body of an ack.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::ErrorDetail;
 use crate::input;
 
-/// Body of an ack or a release.
+/// Body of an ack, a release or a start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ReceiptsRequest {

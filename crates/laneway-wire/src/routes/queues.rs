@@ -45,6 +45,8 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
     post "/v1/queues/{id}/receive" => queues::message::receive, Receive, "receive",
         doc("Receive messages, and optionally acknowledge earlier ones").body::<ReceiveOptions>().json::<Deliveries>();
 
+    post "/v1/queues/{id}/start" => queues::settle::start, Settle, "settle",
+        doc("Confirm that the last attempts of jobs start to run").body::<ReceiptsRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/ack" => queues::settle::ack, Settle, "settle",
         doc("Acknowledge and delete messages, with the results of jobs").body::<JobAckRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/nack" => queues::settle::nack, Settle, "settle",

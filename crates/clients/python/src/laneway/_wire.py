@@ -1176,6 +1176,7 @@ class ReceiveRequest(TypedDict):
 
 
 class ReceivedJob(TypedDict):
+    confirmStart: NotRequired[bool]
     hasBackoff: NotRequired[bool]
     id: str
     maxAttempts: NotRequired[int | None]

@@ -1565,6 +1565,11 @@ def post_v1_queues_id_release(id: str, *, body: ReceiptsRequest) -> Request[Sett
     return Request("POST", "/v1/queues/{id}/release", [id], {}, body)
 
 
+def post_v1_queues_id_start(id: str, *, body: ReceiptsRequest) -> Request[SettleResponse]:
+    """Confirm that the last attempts of jobs start to run"""
+    return Request("POST", "/v1/queues/{id}/start", [id], {}, body)
+
+
 def get_v1_queues_id_subscriptions(
     id: str, *, limit: int | None = None, cursor: str | None = None
 ) -> Request[SubscriptionPage]:

@@ -4,6 +4,7 @@ use super::MessageTables;
 use super::index::{Index, PageSummary, QueueIndex};
 use super::send::lane_id;
 use crate::ids::{LaneId, Offset, SLOTS};
+use crate::messages::jobs::JobStart;
 use crate::messages::{DeliveryState, MessageKey, MessageLane, MessageRow, Position};
 use crate::partition::LoadError;
 use crate::partition::tables::beyond;
@@ -50,7 +51,11 @@ impl MessageTables {
             MessageKey::Source(key) => MessageRow::Source(self.sources[&key]),
             MessageKey::JobRecord(id) => {
                 let mut record = self.records[&id].clone();
+                let start = std::mem::take(&mut record.start);
                 match record.details.take() {
+                    details if start != JobStart::default() => {
+                        MessageRow::StartingJob(record, details, start)
+                    }
                     Some(details) => MessageRow::DetailedJob(record, details),
                     None => MessageRow::JobRecord(record),
                 }
@@ -106,6 +111,11 @@ impl MessageTables {
             (MessageKey::JobRecord(id), MessageRow::JobRecord(row)) => _ = self.records.insert(id, row),
             (MessageKey::JobRecord(id), MessageRow::DetailedJob(mut row, details)) => {
                 row.details = Some(details);
+                self.records.insert(id, row);
+            }
+            (MessageKey::JobRecord(id), MessageRow::StartingJob(mut row, details, start)) => {
+                row.details = details;
+                row.start = start;
                 self.records.insert(id, row);
             }
             (MessageKey::JobPack(number), MessageRow::JobPack(row)) if row.is_sound() => {

@@ -17,6 +17,7 @@ use std::ops::{Range, RangeInclusive};
 use super::{Engine, MessageTables};
 use crate::ids::{Offset, QueueId, Slot};
 use crate::messages::controls::{ControlOp, ControlState, Controls, Grant, NOT_DUE, SCHEDULED, SlotKey};
+use crate::messages::jobs::Recipient;
 use crate::messages::{MessageKey, MessageReply, Position, Queue, Rejection};
 
 impl Engine<'_> {
@@ -40,14 +41,19 @@ impl Engine<'_> {
             ControlOp::SettleExpired(settle) => return Ok(self.settle(queue, &settle)),
             ControlOp::Receive(receive, grant) => {
                 return self
-                    .receive(queue, receive, Some(grant), None)
+                    .receive(queue, receive, Some(grant), &Recipient::default())
                     .map(MessageReply::Received);
             }
-            ControlOp::ReceiveBy(receive, grant, worker) => {
+            ControlOp::ReceiveBy(receive, grant, name) => {
+                let worker = Recipient::named(name);
+                return self.run_control(queue, ControlOp::ReceiveFor(receive, grant, worker));
+            }
+            ControlOp::ReceiveFor(receive, grant, worker) => {
                 return self
-                    .receive(queue, receive, grant, Some(&worker))
+                    .receive(queue, receive, grant, &worker)
                     .map(MessageReply::Received);
             }
+            ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),
             ControlOp::Requeue(copies) => {
                 let results = copies.into_iter().map(|copy| self.requeue(queue, copy));
                 return Ok(MessageReply::Changed(results.collect()));

@@ -2,7 +2,7 @@
 //!
 //! **Invariants.** A record shares its slot with its message. A job that has not ended has a message.
 //! [`Engine::edit_record`] is the only way to change what an index sees. An id is in the records or in a
-//! pack, never in both.
+//! pack, never in both. A job that has ended has the default start.
 
 pub(super) mod attempts;
 mod delete;
@@ -11,6 +11,7 @@ mod lifecycle;
 mod list;
 mod packs;
 mod query;
+mod start;
 
 use super::Engine;
 use crate::messages::MessageKey;

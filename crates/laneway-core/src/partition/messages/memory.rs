@@ -186,6 +186,8 @@ impl MessageCommand {
             | Operation::Control(
                 ControlOp::Receive(..)
                 | ControlOp::ReceiveBy(..)
+                | ControlOp::ReceiveFor(..)
+                | ControlOp::Start(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Requeue(_)
                 | ControlOp::Cancel(_)

@@ -6,6 +6,7 @@ use super::index::pages_of;
 use super::{Engine, MessageTables, plus_seconds};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::Grant;
+use crate::messages::jobs::Recipient;
 use crate::messages::{
     BATCH_MESSAGES_MAX, DeliveryState, Leased, NONCE_INDEX_MASK, Position, Queue, Receipt, Receive, Received,
     Rejection, TRACKED_MESSAGES_MAX,
@@ -21,7 +22,7 @@ impl Engine<'_> {
         id: QueueId,
         receive: Receive,
         grant: Option<Grant>,
-        worker: Option<&str>,
+        worker: &Recipient,
     ) -> Result<Received, Rejection> {
         let queue = Arc::clone(&self.tables.queues[&id].queue);
         self.tables.check_grant(&queue, grant)?;
@@ -54,7 +55,7 @@ impl Engine<'_> {
             }
             let before = messages.len();
             self.lease(&queue, &positions, (receive.nonce, seconds), &mut messages);
-            self.start_attempts(id, &messages[before..], worker);
+            self.start_attempts(&queue, &messages[before..], worker);
             self.charge_key(lane, messages.len() - before);
             if self.tables.lanes[&lane].turn.is_some() {
                 self.set_ready(lane, true);

@@ -113,6 +113,7 @@ impl Engine<'_> {
                 .deadlines
                 .first()
                 .expect("the queue has a deadline");
+            self.return_unstarted(id, page);
             let queue = Arc::clone(&self.tables.queues[&id].queue);
             let positions = (0..PAGE_OFFSETS).map(|at| Position {
                 offset: page.offset.plus(at),
@@ -188,10 +189,7 @@ fn apply_action(
             }
             fail(record, *delay_seconds, rules, now);
         }
-        SettleAction::Release => {
-            record.receive_count = record.receive_count.saturating_sub(1);
-            record.state = DeliveryState::Visible;
-        }
+        SettleAction::Release => record.release(),
         SettleAction::Visibility { seconds: 0 } => fail(record, Some(0), rules, now),
         SettleAction::Visibility { seconds } => {
             let deadline = plus_seconds(now, *seconds);

@@ -82,7 +82,7 @@ fn classify(method: &str, path: &str) -> Option<(RequestKind, Option<String>)> {
                 "v1",
                 "queues",
                 queue,
-                "nack" | "dead-letter" | "release" | "visibility",
+                "start" | "nack" | "dead-letter" | "release" | "visibility",
             ],
         )
         | ("PATCH" | "DELETE", ["v1", "queues", queue, "messages", _]) => (Write, Some(queue)),

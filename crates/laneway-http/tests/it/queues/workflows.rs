@@ -1,6 +1,7 @@
 //! Jobs with records, and workflows.
 
 mod named;
+mod start;
 
 use laneway_node::EncryptionKey;
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, FencingToken, Grant};
+use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::{Operation, Rejection};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
@@ -30,7 +31,7 @@ use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::jobs::context::Delivered;
 use crate::messages::leader::Leader;
-use crate::messages::lease::{GrantedLease, Lease, LeaseBy};
+use crate::messages::lease::{GrantedLease, Lease, LeaseBy, LeaseFor};
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{AtLeader, Route, RouteTable};
 
@@ -157,17 +158,22 @@ impl Messages {
         queue: &Queue,
         lease: Lease,
         wait: Duration,
-        worker: Option<Box<str>>,
+        worker: Recipient,
     ) -> Result<Dispatched, Error> {
         if !queue.limit().is_set() {
-            return self.dispatch_here(lease, wait, worker.as_deref()).await;
+            return self.dispatch_here(lease, wait, &worker).await;
         }
         let (router, request) = (&self.router, Dispatch(lease, wait));
         let (partition, deadline) = (
             self.dispatching_partition(queue, &router.slots()),
             router.leader_deadline(),
         );
-        match worker {
+        match worker.name {
+            _ if worker.confirms_start => {
+                router
+                    .at_group_with(self, deadline, partition, DispatchFor(request, worker))
+                    .await?
+            }
             Some(worker) => {
                 router
                     .at_group_with(self, deadline, partition, DispatchBy(request, worker))
@@ -216,7 +222,7 @@ impl Messages {
         &self,
         mut lease: Lease,
         wait: Duration,
-        worker: Option<&str>,
+        worker: &Recipient,
     ) -> Result<Dispatched, Error> {
         self.router.catalog_reaches(lease.version.0).await?;
         let (dispatcher, deadline) = (self.dispatcher(lease.queue), Instant::now() + wait.min(WAIT_MAX));
@@ -234,7 +240,11 @@ impl Messages {
             };
             (lease.receive.messages_max, lease.version) = (permit.count, permit.grant.version);
             let (router, now, route, grant) = (&self.router, Instant::now(), permit.route, permit.grant);
-            let answer = match worker {
+            let answer = match worker.name.as_deref() {
+                _ if worker.confirms_start => {
+                    let lease = LeaseFor(lease, Some(grant), worker.clone());
+                    Box::pin(router.at_route_by(now, route, lease)).await
+                }
                 Some(name) => {
                     Box::pin(router.at_route_by(now, route, LeaseBy(lease, Some(grant), name.into()))).await
                 }
@@ -434,7 +444,7 @@ impl AtLeader<Messages> for Dispatch {
     type Answer = Result<Dispatched, Error>;
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(Box::pin(owner.dispatch_here(self.0, self.1, None)).await)
+        Ok(Box::pin(owner.dispatch_here(self.0, self.1, &Recipient::default())).await)
     }
 }
 
@@ -448,7 +458,21 @@ impl AtLeader<Messages> for DispatchBy {
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self(Dispatch(lease, wait), worker) = self;
-        Ok(Box::pin(owner.dispatch_here(lease, wait, Some(&worker))).await)
+        Ok(Box::pin(owner.dispatch_here(lease, wait, &Recipient::named(worker))).await)
+    }
+}
+
+/// A [`Dispatch`] for a worker that confirms starts. Needs feature level 6.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DispatchFor(Dispatch, Recipient);
+
+impl AtLeader<Messages> for DispatchFor {
+    const WRITES: bool = false;
+    type Answer = Result<Dispatched, Error>;
+
+    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
+        let Self(Dispatch(lease, wait), worker) = self;
+        Ok(Box::pin(owner.dispatch_here(lease, wait, &worker)).await)
     }
 }
 

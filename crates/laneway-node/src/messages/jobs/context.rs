@@ -34,6 +34,9 @@ pub struct JobContext {
     pub chosen_id: Option<u128>,
     #[serde(skip)]
     pub retry: JobRetry,
+    /// The worker must confirm the start before it runs the job. The gateway sets it.
+    #[serde(skip)]
+    pub confirm_start: bool,
 }
 
 impl JobContext {
@@ -126,6 +129,7 @@ impl Leader<'_> {
                 workflow: job.record.member.map(|member| member.workflow),
                 chosen_id: job.record.spec().and_then(|spec| spec.chosen_id),
                 retry: job.record.spec().map(|spec| spec.retry).unwrap_or_default(),
+                confirm_start: false,
                 step: job.step,
                 progress,
             });

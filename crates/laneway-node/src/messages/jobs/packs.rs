@@ -135,6 +135,7 @@ mod tests {
             progress: None,
             result: None,
             value_bytes: [0, 8],
+            start: laneway_core::internal::jobs::JobStart::default(),
             member: None,
             details: None,
         };

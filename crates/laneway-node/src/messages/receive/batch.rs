@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use laneway_core::internal::jobs::Recipient;
 use tokio::time::Instant;
 
 use crate::messages::controls::dispatch::Outcome;
 use crate::messages::header::Header;
 use crate::messages::jobs::context::Delivered;
-use crate::messages::lease::{Lease, LeaseBy};
+use crate::messages::lease::{Lease, LeaseBy, LeaseFor};
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{RouteError, Target};
 
@@ -32,13 +33,18 @@ impl Batch {
     pub(super) async fn fill(
         mut self,
         source: Source,
-        worker: Option<Box<str>>,
+        worker: Recipient,
     ) -> Result<(Option<Self>, Option<Outcome>), RouteError<Error>> {
         let Messages { router, replicas, .. } = &self.owner;
+        let confirms_start = worker.confirms_start;
         let (leased, outcome) = match source {
             Source::Partition(target) => {
                 let (host, now) = (&**replicas, Instant::now());
-                let leased = match worker {
+                let leased = match worker.name {
+                    _ if confirms_start => {
+                        let leased = router.at_target(host, now, target, LeaseFor(self.lease, None, worker));
+                        leased.await.map(|(_, leased)| leased)
+                    }
                     Some(worker) => {
                         let leased = router.at_target(host, now, target, LeaseBy(self.lease, None, worker));
                         leased.await.map(|(_, leased)| leased)
@@ -60,6 +66,9 @@ impl Batch {
             return Ok((None, outcome));
         };
         self.messages = messages;
+        if confirms_start {
+            self.mark_last_attempts();
+        }
         self.open()?;
         Ok((Some(self), outcome))
     }
@@ -71,6 +80,16 @@ impl Batch {
             waiters.release_unknown_lease(self.lease.queue, self.lease.receive.nonce);
         }
         error
+    }
+
+    /// This does not ask the job's record, which forgets a pending start as soon as the lease ends.
+    fn mark_last_attempts(&mut self) {
+        for Delivered { received, job } in &mut self.messages {
+            if let Some(job) = job {
+                let count = received.message.receive_count;
+                job.confirm_start = job.retry.is_last_attempt(&self.queue.settings, count);
+            }
+        }
     }
 
     /// Decrypts the messages. From one that this node cannot decrypt on, they are released, which costs them

@@ -31,7 +31,7 @@ fn requests_for(queue: &str, webhook: &str) -> Vec<String> {
             _ if line.starts_with("PATCH") => r#"{"paused":true}"#,
             _ if !line.starts_with("POST") => "",
             "messages" => MESSAGE,
-            "ack" | "release" => r#"{"receipts":["r"]}"#,
+            "start" | "ack" | "release" => r#"{"receipts":["r"]}"#,
             "nack" | "dead-letter" => r#"{"receipts":[{"receipt":"r"}]}"#,
             "visibility" => r#"{"receipts":[{"receipt":"r","visibilityTimeout":1}]}"#,
             "subscriptions" => &json!({"url": webhook}).to_string(),

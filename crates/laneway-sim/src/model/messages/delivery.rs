@@ -1,7 +1,7 @@
 //! Receives, and the ways in which a delivery ends.
 
 use laneway_core::internal::controls::Grant;
-use laneway_core::internal::jobs::{JobEnd, JobRetry, LEASE_EXPIRED};
+use laneway_core::internal::jobs::{JobEnd, JobRetry, JobStart};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
 use laneway_core::messages::{
     Backoff, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive, Received, Rejection,
@@ -49,7 +49,13 @@ impl MessageModel {
             if let InFlight(deadline) = state
                 && deadline <= now.lease
             {
-                self.note_error(position, LEASE_EXPIRED);
+                let Some(error) = self.expire_start(position) else {
+                    let message = &mut self.messages[at];
+                    message.receives = message.receives.saturating_sub(1);
+                    message.state = Visible;
+                    continue;
+                };
+                self.note_error(position, error);
                 let (own, message) = (self.own_retry(position), &mut self.messages[at]);
                 message.fail(&self.queues[&message.queue], own, deadline, None);
                 message.history.push(Ended::expired(now.wall));
@@ -237,6 +243,19 @@ impl MessageModel {
                     && result.is_ok()
                 {
                     errors.push((receipt.position, error));
+                }
+                if result.is_ok()
+                    && let Some(start) = self.start_mut(receipt.position)
+                {
+                    match action {
+                        SettleAction::Release => start.is_pending = false,
+                        SettleAction::Nack { .. } | SettleAction::Visibility { seconds: 0 }
+                            if was_in_flight =>
+                        {
+                            *start = JobStart::default();
+                        }
+                        _ => {}
+                    }
                 }
                 results.push(result);
             }

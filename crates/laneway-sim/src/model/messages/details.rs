@@ -19,7 +19,7 @@ impl MessageModel {
     }
 
     /// A dead letter is no attempt of its job.
-    fn open_job(&self, position: Position) -> Option<JobId> {
+    pub(super) fn open_job(&self, position: Position) -> Option<JobId> {
         self.job_at(position)
             .filter(|id| self.records[id].row.end.is_none())
     }

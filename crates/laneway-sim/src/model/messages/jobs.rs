@@ -98,6 +98,14 @@ impl MessageModel {
             ControlOp::ReceiveBy(receive, grant, _) => {
                 return self.receive(queue, receive, grant).map(MessageReply::Received);
             }
+            ControlOp::ReceiveFor(receive, grant, worker) => {
+                let received = self.receive(queue, receive, grant)?;
+                if worker.confirms_start {
+                    self.await_starts(queue, &received.messages);
+                }
+                return Ok(MessageReply::Received(received));
+            }
+            ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),
             ControlOp::Requeue(copies) => {
                 let results = copies.into_iter().map(|copy| self.requeue(queue, copy));
                 return Ok(MessageReply::Changed(results.collect()));

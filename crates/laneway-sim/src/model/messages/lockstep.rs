@@ -219,7 +219,8 @@ impl Lockstep {
         if let MessageCommand::Queue {
             queue,
             operation:
-                Operation::Receive(_) | Operation::Control(ControlOp::Receive(..) | ControlOp::ReceiveBy(..)),
+                Operation::Receive(_)
+                | Operation::Control(ControlOp::Receive(..) | ControlOp::ReceiveBy(..) | ControlOp::ReceiveFor(..)),
             ..
         } = command
             && let Reply::Messages(MessageReply::Received(received)) = &outcome.reply

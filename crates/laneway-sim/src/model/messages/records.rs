@@ -4,7 +4,9 @@ use laneway_core::command::Block;
 use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::internal::MessageAction;
 use laneway_core::internal::controls::REASON_EXPIRED;
-use laneway_core::internal::jobs::{DeleteRecords, JobEnd, JobId, JobRecord, JobSpec, JobState, RecordKind};
+use laneway_core::internal::jobs::{
+    DeleteRecords, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, RecordKind,
+};
 use laneway_core::internal::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
 use laneway_core::messages::{MessageReply, Position, Queue, Rejection, Settle, SettleAction, uuid_v7};
@@ -43,6 +45,7 @@ impl Record {
                 value_bytes: [0; 2],
                 member: None,
                 details: None,
+                start: JobStart::default(),
             },
             progress: None,
             result: None,
@@ -116,6 +119,7 @@ impl MessageModel {
         self.ended.extend(is_first.then_some(id.0));
         let record = self.record_mut(id);
         (record.row.position, record.unswept) = (None, None);
+        record.row.start = JobStart::default();
         record.row.end.get_or_insert((now, end));
         let has_succeeded = is_first && end == JobEnd::Succeeded;
         record
@@ -139,6 +143,7 @@ impl MessageModel {
         };
         let message = self.index_of(from).map(|at| self.messages[at].clone());
         let record = self.record_mut(id);
+        record.row.start = JobStart::default();
         message.inspect(|message| record.count_attempts(message));
         (record.row.position, record.row.end, record.unswept) = (Some(to), None, None);
         if record.phase() == Some(Phase::Parked) {

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join3};
-use laneway_node::internal::jobs::{JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus};
+use laneway_node::internal::jobs::{
+    AttemptEnd, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
+    confirming_starts,
+};
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
 };
@@ -123,6 +126,10 @@ async fn run_queue(connect: impl Fn() -> Client, parks: bool) -> Checked {
         });
     }
     Ok(())
+}
+
+fn received_at(received: &ReceivedMessage) -> WallTime {
+    WallTime(received.visible_at.0 - u64::from(VISIBILITY_SECONDS) * 1_000_000)
 }
 
 /// The result is that of the attempt whose ack succeeded, or of one whose ack may have.
@@ -380,24 +387,68 @@ impl Run {
                 visibility_seconds: Some(VISIBILITY_SECONDS),
                 ..ReceiveRequest::default()
             };
+            let confirms = client.chance(80);
             let receive = client
                 .broker
                 .on_queue(&self.queue, None, async move |api, queue, _| {
-                    api.receive_delivered(queue, request, ReceiveMode::Key(None), Box::pin(pending()))
-                        .await
+                    let stop = Box::pin(pending());
+                    let receive = api.receive_delivered(queue, request, ReceiveMode::Key(None), stop);
+                    confirming_starts(confirms, receive).await
                 });
             for Delivered { received, job } in receive.await.unwrap_or_default() {
                 let context = job.ok_or_else(|| format!("{received:?} is no job"))?;
+                if context.confirm_start && !self.start(&mut client, &received, context.id).await? {
+                    continue;
+                }
                 let value = Bytes::from(client.request_id());
                 let is_acked = self.handle(&mut client, &received, &context, &value).await;
                 self.attempts.borrow_mut().push(Attempt {
                     job: context.id,
-                    at: WallTime(received.visible_at.0 - u64::from(VISIBILITY_SECONDS) * 1_000_000),
+                    at: received_at(&received),
                     value,
                     is_acked,
                 });
             }
         }
+        Ok(())
+    }
+
+    /// Returns whether the job may run. [`judge_job`] checks that each run has used an attempt.
+    async fn start(&self, client: &mut Client, received: &ReceivedMessage, id: JobId) -> Checked<bool> {
+        if client.chance(20) {
+            return self.lose(client, received, id).await.map(|()| false);
+        }
+        // Some starts race with the end of the lease.
+        if client.chance(10) {
+            client.pause(1_800..=2_100).await;
+        }
+        let receipts = [received.receipt.to_string()];
+        let start = client
+            .broker
+            .on_queue(&self.queue, None, async move |api, queue, _| {
+                api.confirm_starts(queue, &receipts).await
+            });
+        Ok(start.await.is_ok_and(|results| results[0].is_ok()))
+    }
+
+    /// Lets a lease expire unconfirmed, and checks that the job does not count it as a failed attempt.
+    async fn lose(&self, client: &mut Client, received: &ReceivedMessage, id: JobId) -> Checked {
+        client.pause(2_100..=2_500).await;
+        let read = client.ask(async move |api| api.job(DEFAULT_PROJECT, id, 0, Box::pin(pending())).await);
+        let Ok(status) = read.await else { return Ok(()) };
+        let record = &status.job.record;
+        let last = record.details.as_ref().and_then(|it| it.attempts.last());
+        // An attempt that has had all its returns fails with another error.
+        if record.error.as_deref() == Some(LEASE_EXPIRED)
+            && last.is_some_and(|it| {
+                it.started == received_at(received) && matches!(it.end, Some((_, AttemptEnd::LeaseExpired)))
+            })
+        {
+            return Err(format!(
+                "{received:?} never started, and used an attempt: {status:?}"
+            ));
+        }
+        client.broker.shared.count("job lost before its start");
         Ok(())
     }
 

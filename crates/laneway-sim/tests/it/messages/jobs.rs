@@ -3,6 +3,7 @@
 use laneway_core::command::Block;
 use laneway_core::ids::{QueueId, Slot};
 use laneway_core::internal::controls::*;
+use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::*;
 use laneway_core::time::WallTime;
 use rand::Rng;
@@ -75,6 +76,13 @@ impl Generator {
                     debt_us: self.pick(&[0, 500_000, 3_000_000]),
                 };
                 match self.has_workflows {
+                    true if self.rng.random() => {
+                        let worker = Recipient {
+                            name: None,
+                            confirms_start: true,
+                        };
+                        ControlOp::ReceiveFor(receive, Some(grant), worker)
+                    }
                     true => ControlOp::ReceiveBy(receive, Some(grant), "worker".into()),
                     false => ControlOp::Receive(receive, grant),
                 }

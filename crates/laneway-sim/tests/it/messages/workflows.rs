@@ -172,6 +172,9 @@ impl Generator {
         if self.rng.random_ratio(1, 15) {
             return ControlOp::SettleExpired(settle);
         }
+        if self.rng.random_ratio(1, 8) {
+            return ControlOp::Start(settle.receipts.iter().map(|(receipt, _)| *receipt).collect());
+        }
         let values = settle.receipts.iter().map(|_| {
             let at = self.rng.random_range(0..1 << 30);
             self.rng.random_ratio(3, 4).then_some(Block { at, bytes: 1 })
@@ -248,6 +251,7 @@ impl Generator {
                 return is_packed;
             };
             seen.extend(record.end.map(|(_, end)| format!("job {end:?}")));
+            seen.extend((record.start.returns > 0).then(|| "job given back".to_owned()));
             seen.extend(record.result.map(|_| "job result".to_owned()));
             seen.extend(record.progress.map(|_| "job progress".to_owned()));
             if let Some(member) = record.member

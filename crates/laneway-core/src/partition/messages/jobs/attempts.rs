@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::ids::{LaneId, QueueId};
 use crate::messages::jobs::{
-    ATTEMPT_ERROR_BYTES_MAX, ATTEMPTS_KEPT, Attempt, AttemptEnd, JobDetails, JobEnd, JobRetry, LEASE_EXPIRED,
-    clipped,
+    ATTEMPT_ERROR_BYTES_MAX, ATTEMPTS_KEPT, Attempt, AttemptEnd, JobDetails, JobEnd, JobRetry, JobStart,
+    LEASE_EXPIRED, NEVER_STARTED, Recipient, clipped,
 };
-use crate::messages::{Leased, Position};
+use crate::messages::{Leased, Position, Queue};
 use crate::partition::history::Ending;
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;
@@ -84,18 +84,23 @@ impl JobDetails {
 
 impl Engine<'_> {
     /// The messages are of one lane.
-    pub(crate) fn start_attempts(&mut self, queue: QueueId, leased: &[Leased], worker: Option<&str>) {
-        let mut positions = leased.iter().map(|leased| leased.receipt.position).peekable();
-        if positions
-            .peek()
-            .is_some_and(|first| self.tables.has_jobs_in(first.lane))
-        {
-            let now = self.now.wall;
-            for position in positions {
-                if let Some(id) = self.tables.job_id_at(queue, position) {
-                    self.edit_details(id, |details| details.start_attempt(worker, now));
-                }
-            }
+    pub(crate) fn start_attempts(&mut self, queue: &Queue, leased: &[Leased], worker: &Recipient) {
+        let has_jobs = |first: &Leased| self.tables.has_jobs_in(first.receipt.position.lane);
+        if !leased.first().is_some_and(has_jobs) {
+            return;
+        }
+        let now = self.now.wall;
+        for leased in leased {
+            let Some(id) = self.tables.job_id_at(queue.queue_id(), leased.receipt.position) else {
+                continue;
+            };
+            let mut retry = JobRetry::default();
+            self.edit_details(id, |details| {
+                details.start_attempt(worker.name.as_deref(), now);
+                retry = details.spec.retry;
+            });
+            let is_last = retry.is_last_attempt(&queue.settings, leased.receive_count);
+            self.edit_start(id, |start| start.is_pending = worker.confirms_start && is_last);
         }
     }
 
@@ -103,6 +108,7 @@ impl Engine<'_> {
     pub(crate) fn undo_attempt(&mut self, queue: QueueId, position: Position) {
         if let Some(id) = self.tables.job_id_at(queue, position) {
             self.edit_details(id, |details| drop(details.attempts.pop()));
+            self.edit_start(id, |start| start.is_pending = false);
         }
     }
 
@@ -112,11 +118,16 @@ impl Engine<'_> {
         at: Position,
         how: Ending<'_>,
     ) {
-        let id = self.tables.job_id_at(queue, at);
-        let Some(id) = id.filter(|id| self.tables.records[id].details.is_some()) else {
+        let Some(id) = self.tables.job_id_at(queue, at) else {
             return;
         };
+        let mut old = JobStart::default();
+        self.edit_start(id, |start| old = std::mem::take(start));
+        if self.tables.records[&id].details.is_none() {
+            return;
+        }
         let (error, end) = match how {
+            Ending::Expired if old.is_pending => (Some(NEVER_STARTED), AttemptEnd::LeaseExpired),
             Ending::Expired => (Some(LEASE_EXPIRED), AttemptEnd::LeaseExpired),
             Ending::Reported(_, error) => {
                 let short = error.map(|error| clipped(error, ATTEMPT_ERROR_BYTES_MAX).into());

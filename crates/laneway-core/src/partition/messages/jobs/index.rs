@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{QueueId, Slot};
-use crate::messages::jobs::{JobEnd, JobId, JobKey, JobPack, JobRecord, PACKED_JOB_BYTES};
+use crate::messages::jobs::{JobEnd, JobId, JobKey, JobPack, JobRecord, JobStart, PACKED_JOB_BYTES};
 use crate::messages::workflows::{Member, Phase};
 use crate::messages::{MessageKey, Position};
 use crate::partition::LoadError;
@@ -190,5 +190,6 @@ impl MessageTables {
         };
         record.position.map_or_else(|| record.end.is_some(), has_message)
             && record.member.is_none_or(has_step)
+            && (record.end.is_none() || record.start == JobStart::default())
     }
 }

@@ -3,7 +3,7 @@
 use crate::command::Block;
 use crate::ids::{MessageId, QueueId, Slot};
 use crate::messages::controls::{ControlOp, Controls};
-use crate::messages::jobs::{JobDetails, JobEnd, JobId, JobOptions, JobRecord, Keep, RECORDS_MAX};
+use crate::messages::jobs::{JobDetails, JobEnd, JobId, JobOptions, JobRecord, JobStart, Keep, RECORDS_MAX};
 use crate::messages::workflows::Phase;
 use crate::messages::{
     Delivery, MessageReply, Operation, Position, Rejection, Settle, SettleAction, uuid_v7,
@@ -22,6 +22,7 @@ impl JobEnd {
             | Operation::Control(
                 ControlOp::Receive(..)
                 | ControlOp::ReceiveBy(..)
+                | ControlOp::ReceiveFor(..)
                 | ControlOp::Expire
                 | ControlOp::Retention(_)
                 | ControlOp::SettleExpired(_),
@@ -69,6 +70,7 @@ impl Engine<'_> {
             value_bytes: [0; 2],
             member: None,
             details: None,
+            start: JobStart::default(),
         }
     }
 
@@ -141,6 +143,7 @@ impl Engine<'_> {
         }
         self.edit_record(id, |record| {
             record.position = None;
+            record.start = JobStart::default();
             if record.end.is_none() {
                 record.end = Some((now, end));
                 record.add_attempts(last.as_ref());
@@ -176,6 +179,7 @@ impl Engine<'_> {
         let last = self.tables.record(position).cloned();
         self.edit_record(id, |record| {
             record.position = None;
+            record.start = JobStart::default();
             record.add_attempts(last.as_ref().filter(|_| record.end.is_none()));
         });
         Some(id)

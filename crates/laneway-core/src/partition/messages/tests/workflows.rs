@@ -1,4 +1,5 @@
 mod details;
+mod start;
 
 use super::*;
 use crate::ids::MessageId;

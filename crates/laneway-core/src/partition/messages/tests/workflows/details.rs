@@ -4,7 +4,7 @@ use super::*;
 
 const SLOT: Slot = Slot(7);
 
-fn retrying(attempts_max: u32, delay_seconds: Option<u32>) -> JobSpec {
+pub(super) fn retrying(attempts_max: u32, delay_seconds: Option<u32>) -> JobSpec {
     let backoff = delay_seconds.map(|delay_seconds| RetryPolicy {
         delay_seconds,
         ..RetryPolicy::default()
@@ -21,7 +21,7 @@ fn retrying(attempts_max: u32, delay_seconds: Option<u32>) -> JobSpec {
 
 impl Driver {
     /// Returns the job's id, and whether it is a duplicate.
-    fn send_chosen(&mut self, chosen: u128, spec: JobSpec) -> (JobId, bool) {
+    pub(super) fn send_chosen(&mut self, chosen: u128, spec: JobSpec) -> (JobId, bool) {
         let lane = SendLane {
             slot: SLOT,
             group: String::new(),
@@ -69,7 +69,7 @@ impl Driver {
         }
     }
 
-    fn end_of(&self, id: JobId) -> Option<JobEnd> {
+    pub(super) fn end_of(&self, id: JobId) -> Option<JobEnd> {
         self.view(id).record.end.map(|(_, end)| end)
     }
 

@@ -1,0 +1,93 @@
+//! Confirming the start of a last attempt.
+
+use laneway_node::FeatureLevel;
+
+use super::*;
+
+async fn next_confirming(broker: &Broker, queue: &str, seconds: u32) -> Value {
+    let body = json!({"waitTime": 30, "visibilityTimeout": seconds});
+    let line = format!("POST /{queue}/receive");
+    let response = call_with(broker, "x-laneway-confirms-start: 1\r\n", &line, body).await;
+    response.expect(200).json()["messages"][0].take()
+}
+
+/// The nodes that do not lead each lose one delivery.
+async fn lose_and_start(nodes: [&Broker; 3], queue: &str, mut settings: Value) {
+    let [first, ..] = nodes;
+    settings["name"] = queue.into();
+    settings["redrive"] = json!({"deadLetterQueue": "dead", "maxReceiveCount": 1});
+    create(first, settings).await;
+    let sent = send(first, queue, json!([{"body": "a", "keep": "1h"}])).await;
+    let mut receipts = vec![json!("malformed")];
+    for (node, seconds) in nodes.into_iter().rev().zip([1, 1, 3_600]) {
+        let mut message = next_confirming(node, queue, seconds).await;
+        assert_eq!(message["receiveCount"], 1);
+        assert_eq!(message["job"]["confirmStart"], true);
+        receipts.push(message["receipt"].take());
+    }
+    for node in nodes {
+        let results = settle(node, &format!("{queue}/start"), json!(receipts)).await;
+        assert_eq!(column(&results, "/ok"), json!([false, false, false, true]));
+    }
+    let shorten = json!([{"receipt": receipts.last(), "visibilityTimeout": 1}]);
+    settle(first, &format!("{queue}/visibility"), shorten).await;
+    let job = read(first, &(path("jobs", &sent[0]["jobId"]) + "?waitTime=30")).await;
+    assert_eq!(job["reason"], "deadLettered");
+    assert_eq!(column(&job["timeline"], "/outcome"), json!(["leaseExpired"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_last_attempt_returns_until_it_is_started() {
+    let (first, others) = Broker::start_three().await;
+    let nodes = [&first, &others[0], &others[1]];
+    create(&first, json!({"name": "dead"})).await;
+    for node in nodes {
+        // This fails until the node knows the cluster's feature level.
+        while call(node, "POST /dead/start", json!({"receipts": ["r"]}))
+            .await
+            .status
+            != 200
+        {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    }
+    tokio::join!(
+        Box::pin(lose_and_start(nodes, "free", json!({}))),
+        Box::pin(lose_and_start(
+            nodes,
+            "limited",
+            json!({"limits": {"maxInFlight": 1}})
+        )),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_is_asked_only_of_a_last_attempt_at_level_6() {
+    for (level, asked, status) in [
+        (FeatureLevel::RELEASE_0_5, Value::Null, 400),
+        (FeatureLevel::RELEASE_0_6, json!(true), 200),
+    ] {
+        let mut settings = NodeSettings::default();
+        settings.feature_level_max = level;
+        let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), settings).await;
+        create_pair(broker, "q").await;
+        send(
+            broker,
+            "q",
+            json!([{"body": "a", "keep": "1h", "maxAttempts": 2}]),
+        )
+        .await;
+        let first = next_confirming(broker, "q", 3_600).await;
+        assert_eq!(first["job"].get("confirmStart"), None);
+        settle(broker, "q/nack", json!([first["receipt"]])).await;
+        let by_old_worker = next(broker, "q").await;
+        assert_eq!(by_old_worker["job"].get("confirmStart"), None);
+        settle(broker, "q/release", json!([by_old_worker["receipt"]])).await;
+        let last = next_confirming(broker, "q", 3_600).await;
+        assert_eq!(last["job"]["confirmStart"], asked);
+        for (count, status) in [(0, 400), (101, 400), (1, status)] {
+            let body = json!({"receipts": vec![&last["receipt"]; count]});
+            call(broker, "POST /q/start", body).await.expect(status);
+        }
+    }
+}
