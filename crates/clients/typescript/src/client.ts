@@ -200,6 +200,8 @@ export class Client {
       allowsText: true,
       // It may be a long poll, which would hold up the other calls.
       isUnlimited: true,
+      // A pop is a GET, but aborting it would lose its messages.
+      isPinned: route.startsWith('GET /api/v1/pop'),
     };
     return this.#context.transport.call(route, request as Request<R>, route.startsWith('GET '));
   }

@@ -24,8 +24,8 @@ export class Codec {
     this.#warn = warn;
   }
 
-  encode(value: unknown): string {
-    return toJson(value, { bigints: this.bigints, changed: this.#changed });
+  encode(value: unknown, rejectsBytes = false): string {
+    return toJson(value, { bigints: this.bigints, rejectsBytes, changed: this.#changed });
   }
 
   /** Throws `SyntaxError` if the text is not JSON. */
@@ -49,6 +49,16 @@ export class Codec {
     return rounded;
   }
 
+  /** Whether `decode` changes an integer of this JSON text. What JavaScript has written for a number reads as that number. */
+  rounds(text: string): boolean {
+    if (this.bigints || !LONG_INTEGER.test(text)) return false;
+    const withoutStrings = text.replace(/\\./g, '').replace(/"[^"]*"/g, '');
+    return (withoutStrings.match(/(?<![\d.])\d{16,}(?![\d.eE])/g) ?? []).some((digits) => {
+      const number = Number(digits);
+      return number === Infinity || (String(number) !== digits && BigInt(number) !== BigInt(digits));
+    });
+  }
+
   readonly #changed = ({ key, type, becomes }: Change): void => {
     if (this.#warnedTypes.has(type) || this.#warnedTypes.size >= WARNED_TYPES_MAX) return;
     this.#warnedTypes.add(type);
@@ -67,3 +77,9 @@ export class Codec {
  * @internal
  */
 export const defaultCodec = new Codec(false, (text) => console.warn(`laneway: ${printable(text)}`));
+
+/**
+ * It rounds no integer, and warns of nothing.
+ * @internal
+ */
+export const exactCodec = new Codec(true, () => undefined);

@@ -6,12 +6,16 @@ export interface Response {
   readonly status: number;
   readonly text: string;
   readonly isText: boolean;
+  /** The node knows that another would serve better. */
+  readonly asksToAvoid: boolean;
 }
 
 const decoder = new TextDecoder();
 
 export class Exchange {
   readonly response: Promise<Response>;
+  isAbandoned = false;
+  #reject!: (reason: Error) => void;
   #aborted: Error | undefined;
   #abort: ((reason: Error) => void) | undefined;
 
@@ -20,6 +24,8 @@ export class Exchange {
       const chunks: Buffer[] = [];
       let status = 0;
       let isText = false;
+      let asksToAvoid = false;
+      this.#reject = reject;
       dispatcher.dispatch(options, {
         onConnect: (abort) => {
           if (this.#aborted) abort(this.#aborted);
@@ -27,14 +33,15 @@ export class Exchange {
         },
         onHeaders(statusCode, headers) {
           status = statusCode;
-          isText = contentType(headers).startsWith('text/plain');
+          isText = header(headers, 'content-type')?.startsWith('text/plain') ?? false;
+          asksToAvoid = header(headers, 'x-laneway-avoid') !== undefined;
           return true;
         },
         onData(chunk) {
           chunks.push(chunk);
           return true;
         },
-        onComplete: () => resolve({ status, isText, text: decoder.decode(Buffer.concat(chunks)) }),
+        onComplete: () => resolve({ status, isText, asksToAvoid, text: decoder.decode(Buffer.concat(chunks)) }),
         onError: reject,
       });
     });
@@ -44,6 +51,18 @@ export class Exchange {
     return this.#aborted !== undefined;
   }
 
+  /** Whether any of the request may have reached the node. */
+  get isSent(): boolean {
+    return this.#abort !== undefined;
+  }
+
+  /** Like `abort`, but it ends at once. */
+  readonly abandon = (): void => {
+    this.isAbandoned = true;
+    this.#reject(new Error('the node failed its health check'));
+    this.abort();
+  };
+
   /** A request that waits for its connection ends when that opens or fails. */
   readonly abort = (): void => {
     this.#aborted ??= new Error('the request was aborted');
@@ -52,10 +71,9 @@ export class Exchange {
 }
 
 /** `headers` alternates between names and values. */
-function contentType(headers: readonly Buffer[]): string {
-  const name = 'content-type';
+function header(headers: readonly Buffer[], name: string): string | undefined {
   const at = headers.findIndex(
     (field, index) => index % 2 === 0 && field.length === name.length && field.toString().toLowerCase() === name,
   );
-  return at < 0 ? '' : String(headers[at + 1]);
+  return at < 0 ? undefined : String(headers[at + 1]);
 }

@@ -4,7 +4,7 @@ import type { Codec } from './codec.js';
 import { command } from './command/registry.js';
 import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { MessageQueueInfo } from './info.js';
-import type { JobName, JobResult } from './job/as-json.js';
+import type { JobResult } from './job/as-json.js';
 import type { Job } from './job/context.js';
 import { JobDefinition, type JobOptions } from './job/definition.js';
 import { JobQueue } from './job/queue.js';
@@ -83,8 +83,8 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
 
   /**
    * Declares a job, and makes no request. If the queue is missing at the first send or when a worker starts, it is created
-   * with backoff, 10 attempts and the dead-letter queue `<name>-dead`. Without a `schema`, the handler's arguments must be
-   * of a type that JSON has.
+   * with backoff, 10 attempts and the dead-letter queue `<name>-dead`. Without a `schema`, the handler gets its arguments
+   * as JSON carries them, so a `Date` is a string.
    */
   job<Input, Output, R>(
     name: string,
@@ -92,7 +92,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     options: JobOptions & { schema: StandardSchema<Input, Output> },
   ): JobDefinition<Input, JobResult<R>>;
   job<Args = void, R = unknown>(
-    name: JobName<Args>,
+    name: string,
     handler: (args: Args, job: Job) => R,
     options?: JobOptions & { schema?: undefined },
   ): JobDefinition<Args, JobResult<R>>;

@@ -1,5 +1,7 @@
 /** What a handler receives. */
 
+import type { AsyncResource } from 'node:async_hooks';
+
 import type { ReceivedJob } from './wire.js';
 
 /** One delivery of a message. `T` is the type that you expect of its payload, and is not checked. */
@@ -45,6 +47,20 @@ export class Delivery<R> implements Message {
   retryDelayMs: number | undefined;
   /** After a failure, hears that it was the last, or may have been. */
   onDeadLetter: ((isCertain: boolean) => void) | undefined;
+  /** If the broker has asked for it, this must succeed before the job's handler runs. */
+  confirmStart: (() => Promise<void>) | undefined;
+  /** Whether `confirmStart` was called and has not succeeded. */
+  isConfirming = false;
+  /**
+   * The timer of the handler's timeout.
+   * @internal
+   */
+  timeout: NodeJS.Timeout | undefined;
+  /**
+   * The asynchronous context of the handler, inside all middleware. An error tracker keeps its scope there.
+   * @internal
+   */
+  scope: AsyncResource | undefined;
   /** The state of a transaction that acknowledges this message. */
   transaction: 'committing' | 'committed' | undefined;
   /** The commit of that transaction, which is missing until the handler starts it. */

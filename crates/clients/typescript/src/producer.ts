@@ -196,7 +196,8 @@ export class Producer {
       }
       await this.#transport.retry({ deadline, node, repeatable: false }, async (picked, outcomeUnknown) => {
         try {
-          finishAttempt(messages, await this.#sink.store(messages, requestId, picked), outcomeUnknown);
+          const results = await this.#sink.store(messages, requestId, picked);
+          finishAttempt(messages, results, outcomeUnknown, this.#transport.nodeCount > 1);
         } catch (error) {
           this.#router?.noteFailure();
           throw error;
@@ -225,7 +226,12 @@ export class Producer {
 }
 
 /** Finishes the messages that have a final result. If others are left, it throws, and the same request is sent again. */
-function finishAttempt(messages: Pending[], results: (Sent | LanewayError)[], outcomeUnknown: boolean): void {
+function finishAttempt(
+  messages: Pending[],
+  results: (Sent | LanewayError)[],
+  outcomeUnknown: boolean,
+  hasOtherNodes: boolean,
+): void {
   if (results.length !== messages.length) {
     throw new UnavailableError('the response has the wrong number of results', {
       code: 'bad_response',
@@ -233,11 +239,14 @@ function finishAttempt(messages: Pending[], results: (Sent | LanewayError)[], ou
     });
   }
   let transient: UnavailableError | undefined;
+  let full: LanewayError | undefined;
   for (const [index, result] of results.entries()) {
     const message = messages[index];
     if (!message?.finish) continue;
     if (result instanceof UnavailableError) {
       if (!transient?.maybeApplied) transient = result;
+    } else if (hasOtherNodes && result instanceof LanewayError && result.code === 'storage_full') {
+      full = result;
     } else if (outcomeUnknown && result instanceof LanewayError && !(result instanceof InvalidRequestError)) {
       message.finish(new OutcomeUnknownError(result, message.repeatable));
     } else {
@@ -245,6 +254,7 @@ function finishAttempt(messages: Pending[], results: (Sent | LanewayError)[], ou
     }
   }
   if (transient) throw transient;
+  if (full) throw full;
 }
 
 /** One bad name, one large payload, one lane over a quota or one field above the feature level makes the broker reject a whole request. */

@@ -1,5 +1,6 @@
 /** What both kinds of queue have in common. */
 
+import { AsyncResource } from 'node:async_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
@@ -7,7 +8,7 @@ import { command } from './command/registry.js';
 import { LanewayError, checkInteger, checkName, checkOptions, invalid } from './errors.js';
 import type { Log } from './logger.js';
 import { findMessage } from './lookup.js';
-import type { Handler, Message } from './message.js';
+import type { Delivery, Handler, Message } from './message.js';
 import { type Middleware, around } from './middleware.js';
 import type { QueueKind } from './routing.js';
 import type { SendBuffer } from './send-buffer.js';
@@ -131,7 +132,10 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
       if (middleware.length === 0) return handler(message as Message<T>);
       const { queue, data, attributes } = message;
       const operation = { kind: 'message', queue, name: attributes.job, data, attributes, message } as const;
-      return around(middleware, operation, () => handler(message as Message<T>));
+      return around(middleware, operation, () => {
+        (message as Delivery<unknown>).scope = new AsyncResource('LanewayHandler');
+        return handler(message as Message<T>);
+      });
     };
     return createWorker(this.#context, source, handle, options);
   }

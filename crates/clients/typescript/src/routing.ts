@@ -48,7 +48,7 @@ export class Router {
     this.#failed = false;
     for (let node = 0; node < this.#transport.nodeCount; node++) {
       // Sends work without routing, and report a node's failure themselves.
-      this.#ask(node).catch(() => undefined);
+      if (this.#transport.isUp(node)) this.#ask(node).catch(() => undefined);
     }
   }
 

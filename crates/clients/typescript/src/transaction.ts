@@ -16,7 +16,7 @@ import { type Outbound, type Sender, aroundSend } from './middleware.js';
 import { testMode } from './testing/switches.js';
 import { type ScheduleOptions, scheduleOperation } from './timers.js';
 import { activeTraceparent } from './tracing.js';
-import type { Transport } from './transport.js';
+import type { Request, Transport } from './transport.js';
 import type { KvOperation, SendMessage, TimerOperation, TransactionOperation, TransactionResponse } from './wire.js';
 import type { LaneReceipt } from './worker/lane-source.js';
 
@@ -178,8 +178,12 @@ export class Transaction {
       // The broker could apply KV writes, timers and sends without a dedup id twice.
       const atMostOnce = this.#writes.length + this.#timers.length > 0 || this.#hasUniqueKeys;
       const retry = { repeatable: false, atMostOnce };
+      // With the caller's own ids, a repeat cannot tell whose duplicate it is.
+      const isPinned = atMostOnce || this.#hasOwnIds;
       const commit = (): Promise<void> =>
-        this.#transport.retry(retry, (node, unknown) => this.#attempt(texts.join(), node, headers, unknown));
+        this.#transport.retry(retry, (node, unknown) =>
+          this.#attempt(texts.join(), { node, headers, isPinned }, unknown),
+        );
       const queues = this.#jobs.map(({ queue }) => queue);
       await (queues.length > 0 ? withQueues(queues, commit) : commit());
       committed = true;
@@ -191,14 +195,13 @@ export class Transaction {
 
   async #attempt(
     operations: string,
-    node: number,
-    headers: Record<string, string>,
+    request: Request<'POST /api/v1/transaction'>,
     outcomeUnknown: boolean,
   ): Promise<void> {
     for (let overtaken = 0; ; overtaken++) {
       const kv = [...this.#guards.map((permit) => JSON.stringify(permit.guard)), ...this.#writes];
       const body = `{"operations":[${operations}],"kv":[${kv.join()}],"timers":${JSON.stringify(this.#timers)}}`;
-      const response = await this.#transport.attempt('POST /api/v1/transaction', { body, headers, node });
+      const response = await this.#transport.attempt('POST /api/v1/transaction', { ...request, body });
       const { success, reason, error } = response;
       // Only an earlier attempt can have stored the ids that were generated here.
       if (success || (reason === 'duplicate' && outcomeUnknown && !this.#hasOwnIds)) return;

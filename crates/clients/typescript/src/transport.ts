@@ -4,9 +4,8 @@ import { X509Certificate } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Pool } from 'undici';
-
 import type { Codec } from './codec.js';
+import { Endpoint, healthOf } from './endpoint.js';
 import {
   LanewayError,
   NotFoundError,
@@ -17,16 +16,15 @@ import {
   textOf,
 } from './errors.js';
 import { Exchange, type Response } from './exchange.js';
+import { Failover } from './failover.js';
 import { Semaphore } from './semaphore.js';
 import { testMode } from './testing/switches.js';
 import type { Routes } from './wire.js';
 
-const AVOID_FAILED_MS = 5_000;
-/** Longer, because each try of a hung node costs a whole timeout. */
-const AVOID_HUNG_MS = 30_000;
 const BACKOFF_FIRST_MS = 25;
 const BACKOFF_MAX_MS = 2_000;
-const RESPONSE_BYTES_MAX = 256 << 20;
+/** How long a call tries the other nodes while the leaders of a full one move. */
+const STORAGE_FULL_MS = 2_000;
 /** Each needs a connection. Sends, transactions and workers do not use `call`, so they never wait for these. */
 const CALLS_MAX = 128;
 /** These failures precede the request, so it was not applied. */
@@ -68,11 +66,18 @@ export interface Request<R extends keyof Routes> {
   allowsUnready?: boolean;
   /** Whether `call` starts it at once, however many calls are in flight. */
   isUnlimited?: boolean;
+  /** Once sent, it waits for its timeout even if its node is left, because it is not safe to repeat. */
+  isPinned?: boolean;
+  /**
+   * Reads the response instead of the client's own.
+   * @internal
+   */
+  codec?: Codec | undefined;
 }
 
 export interface Retry {
   deadline?: number;
-  /** The node to prefer while it is healthy. */
+  /** The node for the first attempt, if it is up. */
   node?: number;
   /** Whether the caller can repeat the call after an unknown outcome. */
   repeatable: boolean;
@@ -82,28 +87,24 @@ export interface Retry {
   isRead?: boolean;
 }
 
-interface Node {
-  readonly origin: string;
-  readonly basePath: string;
-  readonly pool: Pool;
-  avoidUntil: number;
-  /** Why its latest request could not connect. */
-  connectFailure?: string | undefined;
-}
-
 export class Transport {
   readonly deliveryTimeoutMs: number;
   /** @internal */
   readonly codec: Codec;
+  readonly warn: (text: string) => void;
   readonly #timeoutMs: number;
   readonly #attemptMs: number;
-  readonly #nodes: Node[];
-  /** With the second, the broker creates no lane queue that has the name of a message queue. */
-  readonly #headers: Record<string, string> = { 'content-type': 'application/json', 'laneway-check-kind': '1' };
+  readonly #nodes: Endpoint[];
+  readonly #failover: Failover;
+  readonly #headers: Record<string, string> = {
+    'content-type': 'application/json',
+    // The broker creates no lane queue that has the name of a message queue.
+    'laneway-check-kind': '1',
+    // A node without a quorum responds at once.
+    'x-laneway-fail-fast': '1',
+  };
   readonly #calls = new Semaphore(CALLS_MAX);
-  readonly #warn: (text: string) => void;
   #hasWarned = false;
-  #current: number;
   #closed = false;
 
   /** @internal */
@@ -115,22 +116,12 @@ export class Transport {
     }
     const ca = caFile ? readCertificates(caFile) : undefined;
     this.#attemptMs = urls.length > 1 ? Math.min(timeoutMs, Math.ceil(deliveryTimeoutMs / 3)) : timeoutMs;
-    this.#nodes = urls.map((text) => {
-      const { origin, pathname } = parseUrl(text, ca !== undefined);
-      // undici's own timeouts are off, because one timer covers the whole request. A Pool follows no redirects.
-      const pool = new Pool(origin, {
-        connect: { ca, timeout: this.#attemptMs },
-        headersTimeout: 0,
-        bodyTimeout: 0,
-        maxResponseSize: RESPONSE_BYTES_MAX,
-      });
-      return { origin, basePath: pathname.replace(/\/+$/, ''), pool, avoidUntil: 0 };
-    });
-    this.#current = Math.floor(Math.random() * urls.length);
+    this.#nodes = urls.map((text) => new Endpoint(parseUrl(text, ca !== undefined), ca, this.#attemptMs));
+    this.#failover = new Failover(this.#nodes);
     this.#timeoutMs = timeoutMs;
     this.deliveryTimeoutMs = deliveryTimeoutMs;
     this.codec = codec;
-    this.#warn = warn;
+    this.warn = warn;
   }
 
   get nodeCount(): number {
@@ -150,7 +141,7 @@ export class Transport {
 
   /** Whether both reach the same nodes with the same token. */
   equals(other: Transport): boolean {
-    const urls = (nodes: Node[]): string =>
+    const urls = (nodes: Endpoint[]): string =>
       nodes
         .map(({ origin, basePath }) => origin + basePath)
         .sort()
@@ -158,16 +149,18 @@ export class Transport {
     return urls(this.#nodes) === urls(other.#nodes) && this.#headers.authorization === other.#headers.authorization;
   }
 
-  /** Returns `preferred` or the next healthy node. If all have failed lately, it is the one that is due first. */
-  pick(preferred: number = this.#current): number {
-    const now = performance.now();
-    let best = preferred;
-    for (let step = 0; step < this.#nodes.length; step++) {
-      const index = (preferred + step) % this.#nodes.length;
-      if (this.#node(index).avoidUntil <= now) return index;
-      if (this.#node(index).avoidUntil < this.#node(best).avoidUntil) best = index;
-    }
-    return best % this.#nodes.length;
+  /** Returns `preferred` if it is up, or else the node in use. */
+  pick(preferred?: number): number {
+    return this.#failover.pick(preferred);
+  }
+
+  isUp(node: number): boolean {
+    return this.#failover.isUp(node);
+  }
+
+  /** Whether `node` is down and another is up, so that a retry needs no backoff. */
+  hasLeft(node: number): boolean {
+    return !this.isUp(node) && this.isUp(this.pick());
   }
 
   /** Makes one attempt. It throws only `LanewayError`. */
@@ -188,24 +181,19 @@ export class Transport {
   ): Promise<{ body: Routes[R]['response']; text: string }> {
     this.ensureOpen();
     const local = testMode.standIn?.respond(route, request, this.codec);
-    if (local !== undefined) return { body: this.codec.decode(local) as Routes[R]['response'], text: local };
-    const node = this.#node(request.node ?? this.pick());
+    const { codec = this.codec } = request;
+    if (local !== undefined) return { body: codec.decode(local) as Routes[R]['response'], text: local };
+    const node = request.node ?? this.pick();
     const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
       const { status, text, isText } = await this.#fetch(node, route, request, limitMs);
       const isUnready = request.allowsUnready && status === 503;
       const body =
-        request.allowsText && isText && status === 200
-          ? text
-          : parseResponse(isUnready ? 200 : status, text, this.codec);
+        request.allowsText && isText && status === 200 ? text : parseResponse(isUnready ? 200 : status, text, codec);
       return { body: body as Routes[R]['response'], text };
     } catch (error) {
-      if (error instanceof UnavailableError && !request.signal?.aborted) {
-        const isHung =
-          error.code === 'timeout' || (error.cause as SystemError | undefined)?.code === 'UND_ERR_CONNECT_TIMEOUT';
-        const avoidMs = isHung ? AVOID_HUNG_MS : AVOID_FAILED_MS;
-        node.avoidUntil = performance.now() + avoidMs;
-      }
+      // An overload or an internal error may be this node's alone.
+      if (error instanceof UnavailableError && error.status !== undefined) this.#failover.skip(node);
       const queue = route.includes('/queues/')
         ? [request.parameter].flat()[route.includes('{group}') ? 1 : 0]
         : (request.query as { queue?: string } | undefined)?.queue;
@@ -220,23 +208,32 @@ export class Transport {
     const deadline = retry.deadline ?? performance.now() + this.deliveryTimeoutMs;
     let outcomeUnknown = false;
     let untrusted = 0;
-    for (let failures = 0; ; failures++) {
+    let backoffs = 0;
+    let fullUntil: number | undefined;
+    for (let node = this.pick(retry.node); ; node = this.pick()) {
       try {
-        return await attempt(this.pick(retry.node), outcomeUnknown);
+        return await attempt(node, outcomeUnknown);
       } catch (error) {
         if (!(error instanceof LanewayError) || error instanceof OutcomeUnknownError) throw error;
         outcomeUnknown ||= !retry.isRead && error instanceof UnavailableError && error.maybeApplied;
         if (error.code === 'certificate') untrusted++;
         if (!this.#hasWarned && this.outage) {
           this.#hasWarned = true;
-          this.#warn(this.outage);
+          this.warn(this.outage);
         }
-        const delayMs = backoffMs(failures);
-        const transient = error instanceof UnavailableError && untrusted < this.#nodes.length;
-        if (!transient || (outcomeUnknown && retry.atMostOnce) || performance.now() + delayMs >= deadline) {
+        const now = performance.now();
+        const isFull = error.code === 'storage_full' && this.#nodes.length > 1;
+        // The error of one item comes in a successful response.
+        if (isFull && error.status === undefined) this.#failover.note(node, 'unhealthy');
+        const leftMs = isFull ? (fullUntil ??= now + STORAGE_FULL_MS) - now : Infinity;
+        const delayMs = this.hasLeft(node) ? 0 : Math.min(backoffMs(backoffs++), leftMs);
+        const transient = isFull ? leftMs > 0 : error instanceof UnavailableError && untrusted < this.#nodes.length;
+        // A read that the client itself has cut short is owed a whole attempt.
+        const isLate = now + delayMs >= deadline && !(retry.isRead && error.code === 'node_down' && delayMs === 0);
+        if (!transient || (outcomeUnknown && retry.atMostOnce) || isLate) {
           throw outcomeUnknown ? new OutcomeUnknownError(error, retry.repeatable) : error;
         }
-        await sleep(delayMs);
+        if (delayMs > 0) await sleep(delayMs);
       }
     }
   }
@@ -261,9 +258,10 @@ export class Transport {
   call<R extends keyof Routes>(route: R, request: Request<R>, repeatable = true): Promise<Routes[R]['response']> {
     const deadline = performance.now() + this.deliveryTimeoutMs;
     const retry = { deadline, repeatable, atMostOnce: !repeatable, isRead: route.startsWith('GET ') };
+    const sent = repeatable ? request : { ...request, isPinned: true };
     // The node is picked after the wait for a connection, during which one may fail.
     return this.retry(retry, () =>
-      request.isUnlimited ? this.attempt(route, request) : this.attemptWith(this.#calls, deadline, route, request),
+      request.isUnlimited ? this.attempt(route, sent) : this.attemptWith(this.#calls, deadline, route, sent),
     );
   }
 
@@ -274,14 +272,17 @@ export class Transport {
   /** Ends all connections, including those with a request in flight. */
   async close(): Promise<void> {
     this.#closed = true;
-    await Promise.all(this.#nodes.map((node) => node.pool.destroy()));
+    this.#failover.stop();
+    await Promise.all(this.#nodes.map((node) => node.close()));
   }
 
-  #node(index: number): Node {
-    return this.#nodes[index % this.#nodes.length] as Node;
-  }
-
-  async #fetch<R extends keyof Routes>(node: Node, route: R, request: Request<R>, limitMs: number): Promise<Response> {
+  async #fetch<R extends keyof Routes>(
+    index: number,
+    route: R,
+    request: Request<R>,
+    limitMs: number,
+  ): Promise<Response> {
+    const node = this.#nodes[index] as Endpoint;
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
     const { origin, basePath, pool } = testMode.redirect ?? node;
     // A spread would make a new shape for each request.
@@ -293,22 +294,35 @@ export class Transport {
       headers,
       body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
     });
+    // A test that is redirected must not probe the real nodes.
+    const failover = testMode.redirect ? undefined : this.#failover;
+    const inFlight = {
+      exchange,
+      startedAt: performance.now(),
+      isLongPoll: Boolean(request.waitMs),
+      canMove: !request.isPinned,
+    };
+    failover?.watch(index, inFlight);
     const timer = setTimeout(exchange.abort, limitMs);
     request.signal?.addEventListener('abort', exchange.abort);
     try {
       const response = await exchange.response;
+      failover?.note(index, healthOf(response));
       node.connectFailure = undefined;
       this.#hasWarned = false;
       return response;
     } catch (cause) {
       const system = (cause as NodeJS.ErrnoException).code ?? '';
-      const [code, what] = classify(cause as SystemError, exchange.isAborted);
+      const [code, what] = classify(cause as SystemError, exchange);
+      if (!exchange.isAbandoned && !request.signal?.aborted)
+        failover?.note(index, code === 'timeout' ? 'silent' : 'unreachable');
       const detail = code === 'timeout' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
-      const maybeApplied = method !== 'GET' && (code === 'timeout' || code === 'connection');
+      const maybeApplied = method !== 'GET' && exchange.isSent;
       const text = `${what} ${origin}: ${detail}`;
       node.connectFailure = code === 'connect' ? text : undefined;
       throw new UnavailableError(this.outage ?? text, { code, maybeApplied, cause });
     } finally {
+      failover?.unwatch(index, inFlight);
       clearTimeout(timer);
       request.signal?.removeEventListener('abort', exchange.abort);
     }
@@ -331,10 +345,11 @@ function isConnectFailure({ code = '', syscall, errors }: SystemError): boolean 
   return CONNECT_FAILURE.test(code) || syscall === 'connect' || (errors?.every(isConnectFailure) ?? false);
 }
 
-function classify(cause: SystemError, timedOut: boolean): [code: string, what: string] {
+function classify(cause: SystemError, { isAborted, isAbandoned }: Exchange): [code: string, what: string] {
+  if (isAbandoned) return ['node_down', 'stopped waiting for'];
   // This comes first, because a request whose time is up still waits for its connection to fail.
   if (isConnectFailure(cause)) return ['connect', 'cannot connect to'];
-  if (timedOut) return ['timeout', 'no response from'];
+  if (isAborted) return ['timeout', 'no response from'];
   if (TLS_FAILURE.test(cause.code ?? '')) return ['certificate', 'no trusted TLS connection to'];
   return ['connection', 'lost the connection to'];
 }
@@ -400,7 +415,8 @@ export function parseUrl(text: string, hasCa: boolean): URL {
 
 function readCertificates(path: string): Buffer {
   try {
-    const pem = readFileSync(path);
+    // PEM is ASCII. This drops byte order marks, also those within joined files, and reads UTF-16.
+    const pem = Buffer.from(readFileSync(path).filter((byte) => byte > 0 && byte < 0x80));
     // Node.js would ignore an invalid file, and then distrust every node.
     new X509Certificate(pem);
     return pem;

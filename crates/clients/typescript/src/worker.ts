@@ -16,6 +16,7 @@ import {
 } from './errors.js';
 import type { Log } from './logger.js';
 import type { Delivery, Handler } from './message.js';
+import { isTooLarge } from './split.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
 import { detailsOf, originalOf } from './worker/details.js';
@@ -239,7 +240,9 @@ export class QueueWorker<R> implements Worker {
       this.#settler.apply(acks, []);
       this.#lastReceive = 'short';
       this.#receiveAt = performance.now() + backoffMs(this.#receiveFailures++);
-      if (!poll?.signal.aborted && !this.#noteError(error)) this.#fail(error);
+      // The settler sends the acks again, and splits them.
+      const isHandled = poll?.signal.aborted || (acks.length > 0 && isTooLarge(error));
+      if (!isHandled && !this.#noteError(error)) this.#fail(error);
     }
     if (poll) this.#poll = undefined;
     this.#requested.splice(this.#requested.indexOf(limit), 1);
@@ -341,6 +344,7 @@ export class QueueWorker<R> implements Worker {
     try {
       // In a scope of its own, what a handler stores with `AsyncLocalStorage.enterWith` reaches no other.
       const scope = this.#scope.runInAsyncScope(() => new AsyncResource('LanewayHandler'));
+      delivery.scope = scope;
       const result = scope.runInAsyncScope(callTraced, undefined, this.#handler, delivery);
       const { timeoutMs } = this.#settings;
       await (timeoutMs === undefined ? result : withTimeout(result, delivery, timeoutMs));
@@ -354,7 +358,8 @@ export class QueueWorker<R> implements Worker {
         if (batch.cancelled && !(thrown instanceof Interrupted)) return RELEASE;
         if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
         if (this.#settings.log.takesErrors)
-          delivery.onDeadLetter = (isCertain) => this.#logLastFailure(delivery, thrown, isCertain);
+          delivery.onDeadLetter = (isCertain) =>
+            delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, thrown, isCertain));
         if (thrown instanceof RetryAfter) return { action: 'fail', error, delayMs: thrown.delayMs };
         if (thrown instanceof DeadLetter) return { action: 'deadLetter', error, details: detailsOf(thrown) };
       }
@@ -464,14 +469,13 @@ export class QueueWorker<R> implements Worker {
 
 /** It does not wait for a handler that ignores its signal, which may never end. */
 export function withTimeout<R>(result: unknown, delivery: Delivery<R>, ms: number): Promise<unknown> {
-  let timer: NodeJS.Timeout;
   const timeout = new Promise((_, reject) => {
-    timer = setTimeout(() => {
-      if (delivery.transaction) return;
+    delivery.timeout = setTimeout(() => {
+      if (delivery.transaction || delivery.isConfirming) return;
       const error = new LanewayError(`the handler timed out after ${ms} ms`, { code: 'handler_timeout' });
       reject(error);
       delivery.cancel(error);
     }, ms).unref();
   });
-  return Promise.race([timeout, result]).finally(() => clearTimeout(timer));
+  return Promise.race([timeout, result]).finally(() => clearTimeout(delivery.timeout));
 }

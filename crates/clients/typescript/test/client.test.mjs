@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -80,6 +80,11 @@ test('a private CA is trusted only if it is given', async (t) => {
     .send(1);
   assert.equal(proxy.requests.length, 1);
   assert.throws(() => new Client({ urls: url, caFile }), /needs an https/);
+  const marked = `\ufeff${readFileSync(caFile)}`;
+  for (const encoding of ['utf8', 'utf16le']) {
+    writeFileSync(caFile, marked, encoding);
+    await connect(t, { urls: proxy.url, caFile }).laneQueue('tls').send(1);
+  }
 });
 
 test('create can be repeated, and changes only the given settings', async (t) => {

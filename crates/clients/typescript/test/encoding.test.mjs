@@ -5,7 +5,7 @@ import { isDeepStrictEqual } from 'node:util';
 
 import fc from 'fast-check';
 import { DeadLetter, InvalidRequestError, RawJson, RetryAfter } from 'laneway';
-import { recordTransactions } from 'laneway/testing';
+import { inline, recordTransactions } from 'laneway/testing';
 
 import { connect, contents, createQueue, range } from './support.mjs';
 
@@ -157,4 +157,29 @@ test('each type that changes is warned of once, unless a schema reads it', async
   const cycle = {};
   cycle.left = cycle.right = cycle;
   await assert.rejects(queue.send(cycle), /circular/);
+});
+
+test('a job does not run with bytes or an integer that would change', async (t) => {
+  const client = connect(t);
+  const queue = client.messageQueue('unchanged');
+  const echo = queue.job('echo', (args) => args);
+  for (const bytes of [Buffer.from('a'), new Uint8Array(1)]) {
+    await assert.rejects(echo.send({ bytes }), { constructor: InvalidRequestError, message: /base64/ });
+    assert.throws(() => echo.call([bytes]), InvalidRequestError);
+  }
+  const kept = [2 ** 60, -1e18, 0.12345678901234568, '":3889108265204450030'];
+  assert.deepEqual(await echo.run(kept), kept);
+  const id = new RawJson('{"id": 3889108265204450030}');
+  await assert.rejects(echo.run(id), DeadLetter);
+  const mode = inline();
+  await assert.rejects(echo.send(id).finally(mode.stop), DeadLetter);
+
+  const plan = client.workflow();
+  const after = [plan.step('first', [queue.job('id', () => id).call()])];
+  plan.step('second', [queue.job('join', (_, job) => job.results('first')).call()], { after });
+  const flow = await plan.start();
+  void queue.jobWorker().run();
+  await assert.rejects((await echo.send(id)).result(), { error: /invalid arguments.*bigints: true/ });
+  await flow.wait();
+  assert.match((await flow.jobs('second').next()).value.error, /invalid results.*bigints: true/);
 });

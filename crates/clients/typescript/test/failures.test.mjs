@@ -1,7 +1,8 @@
 import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { test } from 'node:test';
 
-import { connect, createQueue, drain, startProxy, until } from './support.mjs';
+import { connect, createQueue, drain, range, startProxy, until } from './support.mjs';
 
 class Declined extends Error {}
 
@@ -36,5 +37,52 @@ for (const [kind, status] of Object.entries({ standard: 400, lane: 413 })) {
     const { error, failures } = await deadLetterOf(connect(t, { urls: proxy.url }), kind, 1);
     assert.match(error, /template/);
     assert.deepEqual([failures.length, failures[0].errorClass], [1, undefined]);
+  });
+}
+
+test('a failure is logged in the scope of its own handler, and its stack starts there', async (t) => {
+  const scope = new AsyncLocalStorage();
+  const users = {};
+  const error = (_, thrown) => (users[thrown.message] = scope.getStore()?.user);
+  const client = connect(t, { logger: { warn() {}, error } }).use((_, next) => scope.run({}, next));
+  function charge(user) {
+    scope.getStore().user = user;
+    throw new Error(user);
+  }
+  const jobs = client.messageQueue('scoped');
+  const job = jobs.job('charge', charge, { maxAttempts: 1 });
+  await Promise.all([job.send('ann'), job.send('bob')]);
+  void jobs.jobWorker({ concurrency: 2 }).run();
+  const { queue, send } = await createQueue(client, 'standard', 1);
+  await send('eve');
+  await drain(queue, ({ data }) => charge(data));
+  await until(async () => Object.keys(users).length === 3 && (await jobs.deadLetters()).length === 2);
+  assert.deepEqual(users, { ann: 'ann', bob: 'bob', eve: 'eve' });
+  assert.match((await jobs.deadLetters())[0].failures[0].stack, /^Error: \w+\n +at charge /);
+});
+
+test("a proxy's 413 splits the results, and fails only one that is too large alone", async (t) => {
+  const proxy = await startProxy(t, ({ body }) => (body.length > 60_000 ? { status: 413 } : undefined));
+  const queue = connect(t, { urls: proxy.url }).messageQueue('large-results');
+  const job = queue.job('fill', (length, { attempt }) => `${attempt}`.repeat(length));
+  const [tooLarge, ...handles] = await Promise.all(range(20).map((n) => job.send(n === 0 ? 61_000 : 50_000)));
+  void queue.jobWorker({ concurrency: 20 }).run();
+  for (const handle of handles) assert((await handle.result()) === '1'.repeat(50_000));
+  await assert.rejects(tooLarge.result(), { error: /payload_too_large/ });
+});
+
+for (const kind of ['lane', 'standard']) {
+  test(`${kind}: a 413 for the acks on a receive does not end the worker`, async (t) => {
+    const hasSeveralAcks = ({ body }) => {
+      const { ack, receipts, acknowledgments } = JSON.parse(body || '{}');
+      return (ack ?? receipts ?? acknowledgments)?.length > 1;
+    };
+    const proxy = await startProxy(t, (request) => (hasSeveralAcks(request) ? { status: 413 } : undefined));
+    const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), kind);
+    await Promise.all(range(10).map((n) => send(n, `l${n}`)));
+    const seen = [];
+    await drain(queue, ({ data }) => seen.push(data), { concurrency: 10, leaseSeconds: 600 });
+    assert.deepEqual(seen.sort(), range(10));
+    assert(proxy.requests.some(hasSeveralAcks));
   });
 }

@@ -1,4 +1,4 @@
-// Compiled by `npm run lint`: a job's types must be true of what arrives through JSON.
+// Compiled by `npm run lint`: a program may type a job's values as they are sent, or as they arrive through JSON.
 import { outboxInsert } from 'laneway';
 import type { AsJson, Client, Job, JobDefinition, JobHandle, MessageQueue, StandardSchema } from 'laneway';
 
@@ -10,6 +10,15 @@ interface User {
 }
 type Json = null | string | number | Json[] | { [key: string]: Json };
 type Times = Date | Times[];
+interface Visits {
+  times: Times;
+  pair: [string, Date];
+  last?: readonly { at: Date | null }[];
+}
+class Session {
+  private readonly secret = '';
+  at = new Date();
+}
 class Point {
   x = 0;
 }
@@ -20,24 +29,15 @@ class Money {
   }
 }
 
-export function refused(queue: MessageQueue): void {
-  // @ts-expect-error The handler would get a string.
+export function changed(queue: MessageQueue): void {
   queue.job('date', ({ at }: { at: Date }) => at.getTime());
-  // @ts-expect-error The same holds if the second parameter's type is inferred.
   queue.job('inferred', ({ at }: { at: Date }, job) => job.progress(at.getTime()));
-  // @ts-expect-error The same holds at any depth.
   queue.job('nested', (args: { visits?: { at: Date | null }[] }) => args, { maxAttempts: 1 });
-  // @ts-expect-error The same holds for a recursive type.
   queue.job<Times>('times', () => undefined);
-  // @ts-expect-error The same holds in a tuple.
   queue.job('tuple', (args: [string, Date]) => args);
-  // @ts-expect-error The handler would get an object without the method.
   queue.job('class', ({ price }: { price: Money }) => price.format());
-  // @ts-expect-error JSON has no Map.
   queue.job('map', (args: { map: Map<string, number> }) => args);
-  // @ts-expect-error JSON has no Set.
   queue.job('set', (args: { set: Set<string> }) => args);
-  // @ts-expect-error JSON has no bytes.
   queue.job('bytes', (args: { bytes: Buffer }) => args);
 }
 
@@ -58,10 +58,19 @@ export async function results(client: Client, queue: MessageQueue): Promise<void
   const stamp = queue.job('stamp', async () => ({ at: new Date(), price: new Money() }));
   const handle: JobHandle<{ at: string; price: { cents: number } }> = await stamp.send();
   client.workflow().step(handle.id, [stamp.call()]);
-  // @ts-expect-error The result has a string.
-  (await (await stamp.send()).result()).at.getTime();
-  // @ts-expect-error The result has no methods.
-  (await stamp.run()).price.format();
+  stamp satisfies JobDefinition<void, { at: Date; price: Money }>;
+  stamp satisfies JobDefinition<void, AsJson<{ at: Date; price: Money }>>;
+  const result = await stamp.run();
+  result.at = new Date(result.at);
+  // @ts-expect-error The other fields keep their types.
+  result.price.cents satisfies string;
+  const nested = await queue.job('nested', (args: Visits) => args).run({ times: [], pair: ['a', new Date()] });
+  nested satisfies Visits;
+  nested satisfies AsJson<Visits>;
+  // @ts-expect-error The same holds in a tuple.
+  nested.pair[0] satisfies number;
+  (await queue.job('private', () => new Session()).run()) satisfies Session;
+  (await queue.info()).approximate?.visible satisfies number | undefined;
 }
 
 export async function foreign(

@@ -121,7 +121,13 @@ export async function startProxy(t, fault = () => undefined, tls = undefined) {
   await once(server.listen(0, '127.0.0.1'), 'listening');
   const close = () => server.close().closeAllConnections();
   t.after(close);
-  return { url: `${tls ? 'https' : 'http'}://127.0.0.1:${server.address().port}`, requests, connections, close };
+  return {
+    url: `${tls ? 'https' : 'http'}://127.0.0.1:${server.address().port}`,
+    requests,
+    connections,
+    server,
+    close,
+  };
 }
 
 export const NO_LEADER = { status: 503, body: { error: 'no leader', code: 'no_leader' } };

@@ -10,7 +10,7 @@ import { Delivery } from '../message.js';
 import { callTraced } from '../tracing.js';
 import { detailsOf } from '../worker/details.js';
 import { flushSends, loadModules } from './modules.js';
-import { type Assignment, type Report, encodeThrown } from './protocol.js';
+import { type Assignment, type Instruction, type Report, encodeThrown } from './protocol.js';
 
 /** Keeps a tight loop from filling the channel. */
 const PROGRESS_INTERVAL_MS = 50;
@@ -32,8 +32,18 @@ function report(message: Report): void {
   process.send?.(message, undefined, undefined, () => undefined);
 }
 
+let onConfirmed: (() => void) | undefined;
+
+/** The parent kills this process if the broker does not confirm the start. */
+function confirmStart(): Promise<void> {
+  report({ laneway: 'confirm' });
+  return new Promise((resolve) => (onConfirmed = resolve));
+}
+
 async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
   const delivery = new Delivery({ ...assignment, body: '' }, assignment.receipt);
+  let confirmed: Promise<void> | undefined;
+  if (assignment.job?.confirmStart) delivery.confirmStart = () => (confirmed ??= confirmStart());
   let unsent: string | undefined;
   let [sentAt, isRunning] = [-Infinity, true];
   const flush = (): void => {
@@ -51,7 +61,7 @@ async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
     await callTraced(async () => {
       const job = findJob(queue, delivery);
       const running = new RunningJob(queue.context.transport, job, delivery, save);
-      outcome = { laneway: 'returned', result: await job.execute(delivery.data, running) };
+      outcome = { laneway: 'returned', result: await job.execute(delivery, running) };
     }, delivery);
   } catch (error) {
     outcome = { laneway: 'threw', thrown: encodeThrown(error) };
@@ -78,11 +88,12 @@ async function main([parent, ...modules]: string[]): Promise<void> {
     void flushSends().finally(() => process.exit());
   });
   const { queues } = await loadModules(modules);
-  process.on('message', (assignment: Assignment) => {
-    const queue = queues.get(assignment.queue);
-    if (!queue) throw new Error(`the modules no longer have jobs for the queue ${JSON.stringify(assignment.queue)}`);
+  process.on('message', (instruction: Instruction) => {
+    if (instruction === 'confirmed') return onConfirmed?.();
+    const queue = queues.get(instruction.queue);
+    if (!queue) throw new Error(`the modules no longer have jobs for the queue ${JSON.stringify(instruction.queue)}`);
     report({ laneway: 'started' });
-    void run(queue, assignment);
+    void run(queue, instruction);
   });
   report({ laneway: 'ready' });
 }

@@ -10,7 +10,7 @@ import { withTimeout } from '../worker.js';
 import { type ErrorDetails, withDetails } from '../worker/details.js';
 import { log } from './log.js';
 import { START_FOLDER } from './modules.js';
-import { type Assignment, type Report, decodeThrown } from './protocol.js';
+import { type Assignment, type Instruction, type Report, decodeThrown } from './protocol.js';
 
 const HAS_GROUPS = process.platform !== 'win32';
 /** The pause after a child has failed to start. */
@@ -160,9 +160,17 @@ class Child {
     clearTimeout(timer);
   }
 
+  #confirmStart(): void {
+    this.#delivery?.confirmStart?.().then(
+      () => this.#process.send('confirmed' satisfies Instruction),
+      () => this.kill(),
+    );
+  }
+
   #hear(report: Report): void {
     if (report.laneway === 'ready') this.#waiter?.resolve(undefined);
     else if (report.laneway === 'started') this.hasStarted = true;
+    else if (report.laneway === 'confirm') this.#confirmStart();
     else if (report.laneway === 'progress' && this.#delivery) this.#delivery.progress = report.progress;
     else if (report.laneway === 'memory') this.memoryBytes = report.bytes;
     else if (report.laneway === 'uncaught') this.#uncaught = report;

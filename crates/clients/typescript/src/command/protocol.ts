@@ -9,6 +9,9 @@ export type Assignment = Pick<
   'id' | 'queue' | 'lane' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt'
 >;
 
+/** `confirmed` is the response to a child's `confirm`: it may call the job's handler. */
+export type Instruction = Assignment | 'confirmed';
+
 export interface Thrown {
   readonly kind: 'DeadLetter' | 'RetryAfter' | 'Postpone' | 'Error';
   readonly text: string;
@@ -18,7 +21,7 @@ export interface Thrown {
 
 /** The tag's name keeps these apart from what an application sends for a process manager. */
 export type Report =
-  | { readonly laneway: 'ready' | 'started' }
+  | { readonly laneway: 'ready' | 'started' | 'confirm' }
   | { readonly laneway: 'progress'; readonly progress: string }
   | { readonly laneway: 'memory'; readonly bytes: number }
   | { readonly laneway: 'returned'; readonly result: string | undefined }

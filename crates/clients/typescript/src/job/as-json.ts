@@ -1,5 +1,7 @@
 /** Types that follow a job's arguments and result through JSON. */
 
+/* eslint-disable @typescript-eslint/no-explicit-any */
+
 type Kept = string | number | boolean | bigint | null | undefined | void;
 type JsonValue = Kept | readonly JsonValue[] | { readonly [key: string]: JsonValue };
 
@@ -23,15 +25,23 @@ export type AsJson<T> = unknown extends T
  * that declares jobs of a generic type. TypeScript ignores an `any` branch when it bounds a conditional type, so this
  * lookup treats a type parameter as `Yes`.
  */
-// eslint-disable-next-line @typescript-eslint/no-explicit-any
 type IfKept<T, Yes, No> = ({ kept: Yes } & Record<string, No>)[[AsJson<T>] extends [T] ? 'kept' : any];
 
-/** Any string, unless the handler expects arguments that JSON cannot give it. */
-export type JobName<Args> = IfKept<
-  Args,
-  string,
-  'the arguments arrive as JSON: declare a Date as a string and a class as its fields, or add a schema'
->;
+/** `T` with `any` for each part that JSON changes. */
+type Unchecked<T> = unknown extends T
+  ? T
+  : T extends JsonValue
+    ? T
+    : T extends { toJSON(): unknown } | symbol | ((...args: never) => unknown)
+      ? any
+      : T extends readonly (infer Item)[]
+        ? Item[] extends T
+          ? Unchecked<Item>[]
+          : { [K in keyof T]: Unchecked<T[K]> }
+        : { [K in keyof T]: Unchecked<T[K]> };
 
-/** What the sender gets if the handler returns an `R`. */
-export type JobResult<R> = IfKept<Awaited<R>, Awaited<R>, AsJson<Awaited<R>>>;
+/** No mapped type fits a class that has private members. */
+type Changed<T> = [Unchecked<T>] extends [T] ? Unchecked<T> : any;
+
+/** What the sender gets if the handler returns an `R`. Programs use it both as an `R` and as an `AsJson<R>`. */
+export type JobResult<R> = IfKept<Awaited<R>, Awaited<R>, Changed<Awaited<R>>>;

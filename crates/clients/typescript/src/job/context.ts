@@ -1,9 +1,10 @@
 /** What a job's handler receives beside its arguments. */
 
-import type { Codec } from '../codec.js';
+import { type Codec, exactCodec } from '../codec.js';
 import { DeadLetter, invalid, textOf } from '../errors.js';
 import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
+import { sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import { type JobCall, checkCall } from './call.js';
 import { WorkflowHandle } from './handles.js';
@@ -85,7 +86,13 @@ export class RunningJob implements Job {
   }
 
   async results<R>(step: string): Promise<R[]> {
-    return new WorkflowHandle(this.#transport, this.#workflowId()).results(step);
+    const { codec } = this.#transport;
+    const results = await new WorkflowHandle(this.#transport, this.#workflowId(), false, exactCodec).results(step);
+    return results.map((result) => {
+      const text = exactCodec.encode(result);
+      checkIntegers(codec, 'results', text);
+      return codec.decode(text) as R;
+    });
   }
 
   async add(step: string, calls: KeyedCalls): Promise<number> {
@@ -93,11 +100,14 @@ export class RunningJob implements Job {
     let [added, bytes] = [0, 0];
     let page: { call: JobCall; json: string }[] = [];
     const flush = async (): Promise<void> => {
-      const body = `{"receipt":${JSON.stringify(this.#delivery.receipt)},"jobs":[${page.map(({ json }) => json).join()}]}`;
-      const { jobs } = await withQueues(
-        page.map(({ call }) => call.queue),
-        () => this.#transport.call('POST /v1/workflows/{id}/steps/{step}/jobs', { parameter, body }),
-      );
+      const jobs = await sendSplitting(page, (part) => {
+        const body = `{"receipt":${JSON.stringify(this.#delivery.receipt)},"jobs":[${part.map(({ json }) => json).join()}]}`;
+        return withQueues(
+          part.map(({ call }) => call.queue),
+          async () =>
+            (await this.#transport.call('POST /v1/workflows/{id}/steps/{step}/jobs', { parameter, body })).jobs,
+        );
+      });
       added += jobs.filter(({ duplicate }) => !duplicate).length;
       [page, bytes] = [[], 0];
     };
@@ -148,4 +158,13 @@ export function encodeValue(codec: Codec, what: keyof typeof BYTES_MAX, value: u
   const bytes = Buffer.byteLength(text);
   if (bytes <= BYTES_MAX[what]) return text;
   throw new DeadLetter(`payload_too_large: the ${what} has ${bytes} bytes, and the limit is ${BYTES_MAX[what]}`);
+}
+
+/**
+ * With a rounded id, a job would succeed on the wrong record.
+ * @internal
+ */
+export function checkIntegers(codec: Codec, what: 'arguments' | 'results', text: string): void {
+  if (codec.rounds(text))
+    throw new DeadLetter(`invalid ${what}: an integer beyond 2^53 needs a client with { bigints: true }`);
 }

@@ -1,12 +1,14 @@
 /** A named job with its handler. */
 
+import { AsyncResource } from 'node:async_hooks';
+
 import { DeadLetter, Postpone, RetryAfter, checkInteger, checkOptions, invalid, textOf } from '../errors.js';
 import { around } from '../middleware.js';
 import { checkHandler } from '../queue.js';
 import { type RetryOptions, encodeRetries } from '../retries.js';
 import { insteadOf } from '../worker/details.js';
-import { type Job, encodeValue } from './context.js';
-import type { JobQueue } from './queue.js';
+import { type Job, checkIntegers, encodeValue } from './context.js';
+import type { Attempt, JobQueue } from './queue.js';
 import { DECLARE_OPTIONS, JobSender, type Send, type StandardSchema, describe } from './sender.js';
 import { testJob } from './testing.js';
 
@@ -56,33 +58,38 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
       retries: encodeRetries(options),
       timeoutMs,
       schedule: (cron ?? everyMs) === undefined ? undefined : { cron, everyMs, timeZone },
-      execute: (body, job) => this.#execute(body, job),
+      execute: (attempt, job) => this.#execute(attempt, job),
     });
   }
 
   /** Runs the handler here, without a broker. Its arguments and result pass through JSON and the checks of a worker. */
   async run(args: Args, job: Job = testJob()): Promise<R> {
     const { codec } = this.#queue.context.transport;
-    const body = codec.decode(this.encodeArgs(args));
-    return codec.decode((await this.#execute(body, job)) ?? 'null') as R;
+    const body = this.encodeArgs(args);
+    checkIntegers(codec, 'arguments', body);
+    return codec.decode((await this.#execute({ data: codec.decode(body) }, job)) ?? 'null') as R;
   }
 
-  async #execute(data: unknown, job: Job): Promise<string | undefined> {
+  async #execute(attempt: Attempt, job: Job): Promise<string | undefined> {
+    const { data } = attempt;
     const { name: queue, context } = this.#queue;
     const operation = { kind: 'job', queue, name: this.name, data, attributes: job.attributes, job } as const;
     try {
-      const result = await around(context.middleware, operation, () => this.#handle(data, job));
+      const result = await around(context.middleware, operation, () => this.#handle(attempt, job));
       return encodeValue(context.transport.codec, 'result', result?.value);
     } catch (error) {
       throw this.#givesUpOn(error) ? insteadOf(error, new DeadLetter(textOf(error), { cause: error })) : error;
     }
   }
 
-  async #handle(body: unknown, job: Job): Promise<unknown> {
+  async #handle(attempt: Attempt, job: Job): Promise<unknown> {
+    attempt.scope = new AsyncResource('LanewayHandler');
+    const body = attempt.data;
     if (body === undefined) throw new DeadLetter('invalid arguments: the body is not JSON');
     const { schema } = this.#options;
     const checked = schema ? await schema['~standard'].validate(body) : { value: body };
     if (checked.issues) throw new DeadLetter(describe(checked.issues));
+    if (attempt.confirmStart) await attempt.confirmStart();
     const handler = this.#handler;
     return handler(checked.value, job);
   }

@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
+import type { Codec } from '../codec.js';
 import { JobError, LanewayError, NEEDS_UPGRADE, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
 import { testMode } from '../testing/switches.js';
 import type { Transport } from '../transport.js';
@@ -104,10 +105,12 @@ export class WorkflowHandle {
   /** Whether `start` found the workflow there already. */
   readonly duplicate: boolean;
   readonly #transport: Transport;
+  readonly #codec: Codec | undefined;
 
   /** @internal */
-  constructor(transport: Transport, id: string, duplicate = false) {
+  constructor(transport: Transport, id: string, duplicate = false, codec?: Codec) {
     this.id = checkName("a workflow's id", id);
+    this.#codec = codec;
     this.duplicate = duplicate;
     this.#transport = transport;
   }
@@ -140,7 +143,11 @@ export class WorkflowHandle {
     let cursor: string | undefined;
     do {
       const query = { state: options.state, limit: PAGE_SIZE, cursor };
-      const page = await this.#transport.call('GET /v1/workflows/{id}/steps/{step}/jobs', { parameter, query });
+      const page = await this.#transport.call('GET /v1/workflows/{id}/steps/{step}/jobs', {
+        parameter,
+        query,
+        codec: this.#codec,
+      });
       yield* page.jobs as JobStatus<R>[];
       cursor = page.nextCursor ?? undefined;
     } while (cursor);

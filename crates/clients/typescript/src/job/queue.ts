@@ -3,6 +3,7 @@
 import { command } from '../command/registry.js';
 import { AuthError, LanewayError, invalid } from '../errors.js';
 import { hasNamedJobs } from '../features.js';
+import type { Delivery } from '../message.js';
 import type { Context } from '../queue.js';
 import { remember } from '../remember.js';
 import type { Retries } from '../retries.js';
@@ -19,6 +20,9 @@ const RETRY = { delay: 1, backoff: 'exponential', maxDelay: 3600 } as const;
 /** A dead letter keeps its age, so its queue gets the longest retention. */
 const DEAD_RETENTION_SECONDS = 14 * 24 * 3600;
 
+/** @internal */
+export type Attempt = Partial<Pick<Delivery<string>, 'data' | 'confirmStart' | 'scope'>>;
+
 /**
  * What a worker needs of a declared job.
  * @internal
@@ -28,7 +32,7 @@ export interface Declared {
   readonly timeoutMs: number | undefined;
   readonly schedule: Pick<ScheduleSettings, 'cron' | 'everyMs' | 'timeZone'> | undefined;
   /** Returns the result as JSON text, if there is one. */
-  execute(body: unknown, job: Job): Promise<string | undefined>;
+  execute(attempt: Attempt, job: Job): Promise<string | undefined>;
 }
 
 /** @internal */

@@ -1,12 +1,9 @@
 /** Lets a test run a job without a broker. */
 
-import { Codec } from '../codec.js';
+import { exactCodec } from '../codec.js';
 import { checkOptions, invalid } from '../errors.js';
 import type { JobCall } from './call.js';
 import { type Job, encodeValue, keyedCalls } from './context.js';
-
-/** A test job has no client, so it takes what any client would. */
-const codec = new Codec(true, () => undefined);
 
 export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'results' | 'add'>> {
   /** What `job.results` returns for each step. */
@@ -45,7 +42,8 @@ export function testJob(fields: TestJobFields = {}): TestJob {
     ...given,
     added: {},
     progress(value) {
-      if (encodeValue(codec, 'progress', value) !== undefined) Object.assign(job, { lastProgress: value });
+      // A test job has no client, so it takes what any client would.
+      if (encodeValue(exactCodec, 'progress', value) !== undefined) Object.assign(job, { lastProgress: value });
     },
     results: <R>(step: string) =>
       Object.hasOwn(results, step)

@@ -17,9 +17,14 @@ import { type Observer, type Worker, withTimeout } from '../worker.js';
 import { insteadOf } from '../worker/details.js';
 import { MessageSource } from '../worker/message-source.js';
 import type { Receive, Received } from '../worker/source.js';
-import { RunningJob, maxAttemptsOf } from './context.js';
+import { RunningJob, checkIntegers, maxAttemptsOf } from './context.js';
 import { type Declared, type JobQueue, isForbidden, isMissingQueue } from './queue.js';
 import { putSchedules, reportStaleSchedules } from './schedules.js';
+import { Starts } from './starts.js';
+
+const CONFIRMS_START = { 'x-laneway-confirms-start': '1' };
+/** Keeps a job whose start is always refused, as by a proxy, from coming again in a tight loop. */
+const UNCONFIRMED_DELAY_MS = 1_000;
 
 /** Runs one attempt within the timeout, and returns the JSON text of its result. */
 export type Executor = (
@@ -48,6 +53,8 @@ export function createJobWorker(
     const delivery = message as Delivery<string>;
     const job = findJob(queue, delivery);
     try {
+      checkAttempts(queue, job, delivery);
+      checkIntegers(queue.context.transport.codec, 'arguments', delivery.body);
       const result = await execute(job, delivery, job.timeoutMs ?? timeoutMs);
       // A handler that returns because its signal has aborted has not done its work.
       delivery.throwIfCancelled();
@@ -61,9 +68,18 @@ export function createJobWorker(
   return createWorker(queue.context, source, handle, others, observe);
 }
 
+/** The broker does not know the limit of a job that was sent without it, and an attempt that kills its worker reports nothing. */
+function checkAttempts(queue: JobQueue, { retries }: Declared, { attempt, job }: Delivery<string>): void {
+  const { maxAttempts = Infinity } = retries;
+  if (queue.canDeadLetter && !job?.maxAttempts && attempt > maxAttempts)
+    throw new DeadLetter(`no attempts left: the job allows ${maxAttempts}`);
+}
+
 /** Applies the job's declaration to a failed attempt, and returns the error that settles it. */
 function failureOf(queue: JobQueue, job: Declared, delivery: Delivery<string>, error: unknown): unknown {
   if (error instanceof Postpone) return error;
+  // The handler has not run, so the job keeps its attempt.
+  if (delivery.isConfirming && delivery.signal.aborted) return new Postpone(UNCONFIRMED_DELAY_MS);
   const limit = maxAttemptsOf(job, delivery);
   if (limit === 1 && (delivery.signal.reason as LanewayError | undefined)?.code === 'shutdown')
     return new Interrupted();
@@ -86,7 +102,7 @@ export function findJob(queue: JobQueue, { attributes }: Message): Declared {
 export function inThisProcess({ context }: JobQueue): Executor {
   return (job, delivery, timeoutMs) => {
     const running = new RunningJob(context.transport, job, delivery, (progress) => (delivery.progress = progress));
-    const result = job.execute(delivery.data, running);
+    const result = job.execute(delivery, running);
     return timeoutMs === undefined ? result : (withTimeout(result, delivery, timeoutMs) as typeof result);
   };
 }
@@ -95,17 +111,25 @@ export function inThisProcess({ context }: JobQueue): Executor {
 class JobSource extends MessageSource {
   readonly #queue: JobQueue;
   readonly #prunesSchedules: boolean;
+  readonly #starts: Starts;
   #isPrepared = false;
 
   constructor(queue: JobQueue, leaseSeconds: number, concurrency: number, prunesSchedules: boolean) {
     super(queue.context.transport, queue.name, leaseSeconds, concurrency);
     this.#queue = queue;
+    this.#starts = new Starts(queue.context.transport, queue.name);
     this.#prunesSchedules = prunesSchedules;
   }
 
   override async receive(receive: Receive<string>): Promise<Received<string>> {
     if (!this.#isPrepared) await this.#prepare();
-    return super.receive(receive);
+    const received = await super.receive(receive, CONFIRMS_START);
+    for (const delivery of received.deliveries) {
+      // A middleware can call the handler more than once.
+      let confirmed: Promise<void> | undefined;
+      if (delivery.job?.confirmStart) delivery.confirmStart = () => (confirmed ??= this.#starts.confirm(delivery));
+    }
+    return received;
   }
 
   async #prepare(): Promise<void> {

@@ -1,6 +1,6 @@
 /** Responds to a client's requests in place of a broker, so that a test's messages pass through the real encoding. */
 
-import { Codec } from '../codec.js';
+import { type Codec, exactCodec } from '../codec.js';
 import { LanewayError, errorOf, textOf } from '../errors.js';
 import type { JobQueue } from '../job/queue.js';
 import { toJson } from '../json.js';
@@ -8,9 +8,6 @@ import type * as wire from '../wire.js';
 import { testMode } from './switches.js';
 import { Runner } from './runner.js';
 import { type Entry, type Flow, Store, hasEnded, stepOf } from './store.js';
-
-/** It rounds no integer, and leaves that to each client's own codec. */
-const exact = new Codec(true, () => undefined);
 
 type Push = Pick<wire.TransactionOperation, 'queue' | 'partition' | 'payload' | 'headers' | 'transactionId'>;
 
@@ -56,7 +53,7 @@ export class StandIn {
   /** Returns the JSON text of the response, or nothing if the broker of `redirect` should respond. */
   respond(route: keyof wire.Routes, request: Request, codec: Codec): string | undefined {
     const [name = '', step = ''] = [request.parameter ?? []].flat();
-    const body = typeof request.body === 'string' ? exact.decode(request.body) : request.body;
+    const body = typeof request.body === 'string' ? exactCodec.decode(request.body) : request.body;
     const [entry, flow] = [this.store.jobs.get(name), this.store.flows.get(name)];
     const response =
       (entry && jobResponse(route, entry)) ??
@@ -71,7 +68,12 @@ export class StandIn {
 
   #sendResponse(route: keyof wire.Routes, queue: string, body: unknown, codec: Codec): object | undefined {
     const push = ({ queue, partition, payload, headers, transactionId }: Push): ReturnType<Store['add']> => {
-      const message = { body: exact.encode(payload), groupId: partition, attributes: headers, dedupId: transactionId };
+      const message = {
+        body: exactCodec.encode(payload),
+        groupId: partition,
+        attributes: headers,
+        dedupId: transactionId,
+      };
       return this.store.add(queue ?? '', message, codec);
     };
     switch (route) {
@@ -151,8 +153,8 @@ function statusOfJob({ sent, sentAt, workflow, step, result, progress }: Entry):
   const { id, queue, name, state, attempts, error } = sent;
   return {
     ...{ id, messageId: id, queue, name, state, attempts, sentAt, workflow, step },
-    result: exact.decode(result ?? 'null'),
-    progress: exact.decode(progress ?? 'null'),
+    result: exactCodec.decode(result ?? 'null'),
+    progress: exactCodec.decode(progress ?? 'null'),
     error: error === undefined ? null : textOf(error),
     reason: state === 'failed' ? 'deadLettered' : null,
   };

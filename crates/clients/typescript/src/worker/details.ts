@@ -56,15 +56,19 @@ export function detailsOf(thrown: unknown): ErrorDetails {
   }
 }
 
-/** Repeats a refused request without its details: a broker before 0.4 does not know them, and they may be too large. */
+/**
+ * Repeats a refused request without its details: a broker before 0.4 does not know them, and they may be too large.
+ * If the caller `canSplit` the request, a 413 is left to it.
+ */
 export async function sendWithDetails<T extends ErrorDetails, R>(
   items: T[],
+  canSplit: boolean,
   send: (items: T[]) => Promise<R>,
 ): Promise<R> {
   try {
     return await send(items);
   } catch (error) {
-    const isRefused = error instanceof LanewayError && (error.status === 400 || error.status === 413);
+    const isRefused = error instanceof LanewayError && (error.status === 400 || (error.status === 413 && !canSplit));
     if (!isRefused || items.every(({ errorClass }) => errorClass === undefined)) throw error;
     return send(items.map((item) => ({ ...item, errorClass: undefined, stack: undefined })));
   }

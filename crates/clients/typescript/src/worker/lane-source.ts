@@ -4,10 +4,12 @@ import { randomUUID } from 'node:crypto';
 
 import { payloadTexts } from '../json.js';
 import { Delivery } from '../message.js';
+import { sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import type { AckRequest, AckResult, Message, Routes, WorkerHints } from '../wire.js';
 import { type ErrorDetails, sendWithDetails } from './details.js';
 import { identify } from './identity.js';
+import { LostReceives } from './lost-receives.js';
 import {
   type Batch,
   type Receive,
@@ -51,6 +53,7 @@ export class LaneSource implements Source<LaneReceipt> {
   readonly #transport: Transport;
   readonly #query: Routes['GET /api/v1/pop/queue/{queue}']['query'];
   readonly #identity: Record<string, string>;
+  readonly #lost = new LostReceives();
   readonly #retriesAtOnce: () => boolean;
   readonly #showsHeaders: () => boolean;
 
@@ -79,8 +82,14 @@ export class LaneSource implements Source<LaneReceipt> {
     return 1;
   }
 
-  async receive({ limit, acks, waitMs, signal }: Receive<LaneReceipt>): Promise<Received<LaneReceipt>> {
-    const headers = { ...WANT_HINTS, ...this.#identity };
+  receive(receive: Receive<LaneReceipt>): Promise<Received<LaneReceipt>> {
+    return this.#lost.track((ids) => this.#pop(receive, { ...WANT_HINTS, ...this.#identity, ...ids }));
+  }
+
+  async #pop(
+    { limit, acks, waitMs, signal }: Receive<LaneReceipt>,
+    headers: Record<string, string>,
+  ): Promise<Received<LaneReceipt>> {
     const request = { parameter: this.queue, query: { ...this.#query, batch: limit }, headers };
     if (acks.length > 0) {
       const { acknowledgments, judge } = encode(acks);
@@ -100,12 +109,14 @@ export class LaneSource implements Source<LaneReceipt> {
     return this.#received(body ?? { messages: [] }, text, []);
   }
 
-  async settle(settlements: readonly Settlement<LaneReceipt>[]): Promise<Verdict[]> {
-    const { acknowledgments, judge } = encode(settlements);
-    const results = await sendWithDetails(acknowledgments, (items) =>
-      this.#transport.request('POST /api/v1/ack/batch', { body: { acknowledgments: items } }),
-    );
-    return judge(results);
+  settle(settlements: readonly Settlement<LaneReceipt>[]): Promise<Verdict[]> {
+    return sendSplitting(settlements, async (part) => {
+      const { acknowledgments, judge } = encode(part);
+      const results = await sendWithDetails(acknowledgments, part.length > 1, (items) =>
+        this.#transport.request('POST /api/v1/ack/batch', { body: { acknowledgments: items } }),
+      );
+      return judge(results);
+    });
   }
 
   async renew(batches: readonly Batch<LaneReceipt>[], node: number): Promise<Verdict[]> {

@@ -85,6 +85,7 @@ export class Leases<R> {
         }
       }
     } catch (error) {
+      if (this.#transport.hasLeft(node)) for (const batch of batches) if (batch.renewals === 1) batch.renewAt = now;
       this.#events.failed(error);
     }
   }

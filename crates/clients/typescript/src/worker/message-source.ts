@@ -1,11 +1,14 @@
 /** Receives from a standard or FIFO message queue. */
 
+import type { LanewayError } from '../errors.js';
 import { Delivery } from '../message.js';
 import { remember } from '../remember.js';
+import { isTooLarge, sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import type { Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
 import { sendWithDetails } from './details.js';
 import { identify } from './identity.js';
+import { LostReceives } from './lost-receives.js';
 import {
   type Batch,
   type Receive,
@@ -18,6 +21,8 @@ import {
 } from './source.js';
 
 const DELAY_SECONDS_MAX = 12 * 3600;
+/** For a job whose result is too large, in a queue without a dead-letter queue. */
+const TOO_LARGE_DELAY_SECONDS = 60;
 /** Keeps the results in one request to a few megabytes. */
 const RESULT_CHARS_PER_WEIGHT = 10_000;
 
@@ -48,7 +53,7 @@ class Items<T> {
   }
 }
 
-function verdictOf(result: Omit<SettleResult, 'receipt'> | undefined): Verdict {
+export function verdictOf(result: Omit<SettleResult, 'receipt'> | undefined): Verdict {
   if (result?.ok) return 'ok';
   return result?.error && !result.error.retryable && result.error.code !== 'internal' ? 'lost' : 'retry';
 }
@@ -60,6 +65,7 @@ export class MessageSource implements Source<string> {
   readonly delaysRetries = true;
   readonly #transport: Transport;
   readonly #identity: Record<string, string>;
+  readonly #lost = new LostReceives();
   /** The queue's limit, which is infinite without a dead-letter queue, or nothing if it cannot be read. */
   readonly #attemptLimit = remember(() =>
     this.#transport.request('GET /v1/queues/{id}', { parameter: this.queue }).then(
@@ -82,21 +88,26 @@ export class MessageSource implements Source<string> {
     return weight;
   }
 
-  async receive({ limit, onePerGroup, acks, waitMs, signal }: Receive<string>): Promise<Received<string>> {
+  async receive(
+    { limit, onePerGroup, acks, waitMs, signal }: Receive<string>,
+    headers?: Record<string, string>,
+  ): Promise<Received<string>> {
     const { ack } = encode(acks);
-    const { body, text } = await this.#transport.exchange('POST /v1/queues/{id}/receive', {
-      parameter: this.queue,
-      body: {
-        maxMessages: limit,
-        onePerGroup: onePerGroup || undefined,
-        visibilityTimeout: this.leaseMs / 1000,
-        waitTime: waitMs / 1000,
-        ack: ack.receipts.length > 0 ? ack.receipts.map(({ receipt }) => receipt) : undefined,
-      },
-      headers: { ...WANT_HINTS, ...this.#identity },
-      waitMs,
-      signal,
-    });
+    const { body, text } = await this.#lost.track((ids) =>
+      this.#transport.exchange('POST /v1/queues/{id}/receive', {
+        parameter: this.queue,
+        body: {
+          maxMessages: limit,
+          onePerGroup: onePerGroup || undefined,
+          visibilityTimeout: this.leaseMs / 1000,
+          waitTime: waitMs / 1000,
+          ack: ack.receipts.length > 0 ? ack.receipts.map(({ receipt }) => receipt) : undefined,
+        },
+        headers: { ...WANT_HINTS, ...this.#identity, ...headers, ...ids },
+        waitMs,
+        signal,
+      }),
+    );
     const deliveries = body.messages.map((message) => this.#delivery(message));
     return {
       deliveries,
@@ -119,16 +130,21 @@ export class MessageSource implements Source<string> {
       items: Items<T>,
       request: (body: { receipts: T[] }) => Promise<SettleResponse>,
     ): Promise<void> => {
-      if (items.receipts.length > 0) items.judge(verdicts, (await request({ receipts: items.receipts })).results);
+      if (items.receipts.length === 0) return;
+      const results = await sendSplitting(
+        items.receipts,
+        async (part) => (await request({ receipts: [...part] })).results,
+      );
+      items.judge(verdicts, results);
     };
     const sendFailures = (items: Items<Nack>, route: `POST /v1/queues/{id}/${'nack' | 'dead-letter'}`): Promise<void> =>
       send(items, (body) =>
-        sendWithDetails(body.receipts, (receipts) => transport.request(route, { parameter, body: { receipts } })),
+        sendWithDetails(body.receipts, body.receipts.length > 1, (receipts) =>
+          transport.request(route, { parameter, body: { receipts } }),
+        ),
       );
     await Promise.all([
-      send(ack, ({ receipts }) =>
-        transport.request('POST /v1/queues/{id}/ack', { parameter, body: ackBody(receipts) }),
-      ),
+      send(ack, ({ receipts }) => this.#ack(receipts)),
       send(release, (body) => transport.request('POST /v1/queues/{id}/release', { parameter, body })),
       sendFailures(fail, 'POST /v1/queues/{id}/nack'),
       sendFailures(deadLetter, 'POST /v1/queues/{id}/dead-letter'),
@@ -147,13 +163,7 @@ export class MessageSource implements Source<string> {
         places.push({ batch, index, progress: delivery.progress });
       }
     }
-    const body = receiptsBody(items.receipts);
-    const { results } = await this.#transport.request('POST /v1/queues/{id}/visibility', {
-      parameter: this.queue,
-      body,
-      node,
-      headers: this.#identity,
-    });
+    const results = await this.#extend(items.receipts, node);
     for (const [at, { batch, index, progress }] of places.entries()) {
       const delivery = batch.deliveries[index];
       if (delivery && results[at]?.ok && delivery.progress === progress) delivery.progress = undefined;
@@ -166,6 +176,30 @@ export class MessageSource implements Source<string> {
       batches.map(() => 'ok'),
       relevant,
     );
+  }
+
+  /** A job whose result alone is too large for a proxy fails, like one whose result is too large for the broker. */
+  async #ack(deliveries: readonly Delivery<string>[]): Promise<SettleResponse> {
+    const parameter = this.queue;
+    try {
+      return await this.#transport.request('POST /v1/queues/{id}/ack', { parameter, body: ackBody(deliveries) });
+    } catch (thrown) {
+      const [delivery] = deliveries;
+      if (!isTooLarge(thrown) || deliveries.length > 1 || delivery?.result === undefined) throw thrown;
+      const error = `payload_too_large: the result of ${Buffer.byteLength(delivery.result)} bytes got HTTP status 413`;
+      this.#transport.warn(`queue ${JSON.stringify(this.queue)}: job ${delivery.job?.id} failed with ${error}`);
+      delivery.onAck?.(false);
+      const delay = (await this.#attemptLimit()) === Infinity ? TOO_LARGE_DELAY_SECONDS : undefined;
+      const body = { receipts: [{ receipt: delivery.receipt, error, delay }] };
+      return this.#transport.request(`POST /v1/queues/{id}/${delay ? 'nack' : 'dead-letter'}`, { parameter, body });
+    }
+  }
+
+  #extend(renewals: readonly string[], node?: number): Promise<SettleResult[]> {
+    return sendSplitting(renewals, async (part) => {
+      const request = { parameter: this.queue, body: receiptsBody(part), node, headers: this.#identity };
+      return (await this.#transport.request('POST /v1/queues/{id}/visibility', request)).results;
+    });
   }
 
   /** The response to a nack does not say whether it made a dead letter. */
@@ -195,10 +229,10 @@ export class MessageSource implements Source<string> {
       .filter(({ progress }) => progress !== undefined)
       .map((delivery) => this.#renewal(delivery));
     if (receipts.length === 0) return;
-    // If this fails, a job resumes from earlier progress, which is better than holding up the settlements.
-    await this.#transport
-      .request('POST /v1/queues/{id}/visibility', { parameter: this.queue, body: receiptsBody(receipts) })
-      .catch(() => undefined);
+    await this.#extend(receipts).catch((error: LanewayError) => {
+      // Unless another node is ready for it, resuming from earlier progress is better than holding up the settlements.
+      if (error.code === 'node_down') throw error;
+    });
   }
 
   #delivery({ messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage): Delivery<string> {

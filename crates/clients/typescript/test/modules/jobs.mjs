@@ -12,6 +12,7 @@ if (existsSync(`${process.env.BROKEN_IF}-hangs`)) await new Promise(() => {});
 const queue = new Client().messageQueue(process.env.QUEUE);
 
 queue.job('pid', () => process.pid);
+queue.job('once', () => console.error('once has run'), { maxAttempts: 1 });
 queue.job('reject', ({ text }) => Promise.reject(new DeadLetter(text)));
 queue.job('throw', () => null.field, { maxAttempts: 1 });
 queue.job('exit', () => process.exit(3), { maxAttempts: 1 });

@@ -1,0 +1,22 @@
+/** Splits a request that is too large. A proxy's limit can be far below the broker's. */
+
+import { LanewayError } from './errors.js';
+
+export function isTooLarge(error: unknown): boolean {
+  return error instanceof LanewayError && error.status === 413;
+}
+
+/** Returns one result for each item. After a 413 it sends the halves in order, and throws only for a single item. */
+export async function sendSplitting<T, R>(
+  items: readonly T[],
+  send: (items: readonly T[]) => Promise<R[]>,
+): Promise<R[]> {
+  try {
+    return await send(items);
+  } catch (error) {
+    if (items.length < 2 || !isTooLarge(error)) throw error;
+    const middle = items.length >> 1;
+    const first = await sendSplitting(items.slice(0, middle), send);
+    return first.concat(await sendSplitting(items.slice(middle), send));
+  }
+}
