@@ -30,7 +30,7 @@ queue.job(blocking), queue.job(awaiting), other.job(awaiting)
 """
 
 UNAVAILABLE = 503, b'{"error": {"code": "unavailable", "message": "no leader"}}'
-EXPIRED = 200, json.dumps({"results": [{"error": {"code": "receipt_expired", "message": "ended"}}]}).encode()
+EXPIRED = 200, b'{"results": [{"error": {"code": "receipt_expired", "message": "", "retryable": false}}]}'
 
 
 def starts(proxy):
