@@ -12,8 +12,8 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    backup, clock, cluster, injected, jobs, kill9, leases, matrix, messages, scale, split_pause, state,
-    topics, workflows,
+    backup, clock, cluster, failover, injected, jobs, kill9, leases, matrix, messages, scale, split_pause,
+    state, topics, workflows,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -76,6 +76,29 @@ enum Command {
         /// Seed of the clients' choices and of the faults [default: a random one, printed].
         #[arg(long, default_value_t = rand::random(), hide_default_value = true)]
         seed: u64,
+    },
+    /// Times sends and job starts through each library and Celery, while each node in turn has each fault.
+    /// A send may take 2 s and a start 5 s. The logs are always kept.
+    Failover {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        options: failover::Options,
+    },
+    /// Sends one-attempt jobs through the libraries while nodes are killed. Each must run exactly once.
+    ExactlyOnce {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        options: failover::exactly_once::Options,
+    },
+    /// The Rust sender or worker of `failover` and `exactly-once`.
+    #[command(hide = true)]
+    Agent {
+        #[arg(value_parser = ["send", "work"])]
+        role: String,
+        #[arg(long)]
+        one_attempt: bool,
     },
     /// Judges a history again, with the journals beside it.
     Judge {
@@ -335,6 +358,17 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
             until_stopped(split_pause::run(&args.options, &binary, dir))
         }),
         Command::Backup { common, run } => run_backup(&common, run),
+        Command::Failover { common, options } => {
+            in_folder(&Common { keep: true, ..common }, |dir, binary| {
+                until_stopped(Box::pin(failover::run(&options, &binary, dir))).map(|()| true)
+            })
+        }
+        Command::ExactlyOnce { common, options } => in_folder(&common, |dir, binary| {
+            until_stopped(Box::pin(failover::exactly_once::run(&options, &binary, dir))).map(|()| true)
+        }),
+        Command::Agent { role, one_attempt } => {
+            until_stopped(failover::run_agent(&role, one_attempt)).map(|()| true)
+        }
         Command::Judge { file } => {
             let judgement = kill9::judge(&file)?;
             judgement.print();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use laneway_client::Client;
-use laneway_rig::{DevCluster, Process, Signal, Usage, WAIT_MAX, free_port, port_is_free};
+use laneway_rig::{DevCluster, Process, Usage, WAIT_MAX, free_port, port_is_free};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -139,14 +139,6 @@ impl Cluster {
             );
             sleep(Duration::from_millis(200)).await;
         }
-    }
-
-    /// Signals a node of a `dev` cluster.
-    pub(crate) fn signal(&self, node: u64, signal: Signal) -> Result<()> {
-        self.dev
-            .as_ref()
-            .context("not a dev cluster")?
-            .signal(node, signal)
     }
 
     /// How many times three nodes it has.

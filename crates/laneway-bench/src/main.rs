@@ -32,12 +32,15 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Benchmarks on local nodes. Uses free loopback ports, and keeps data under TMPDIR.
 #[derive(Debug, Parser)]
-#[command(bin_name = "cargo xtask bench")]
+#[command(
+    bin_name = "cargo xtask bench",
+    after_help = "`failover` and `exactly-once` run the client libraries through faults. Each has its own --help."
+)]
 struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `archive`, `compare`, `failover`, `jobs`, `messages`, `nodes`, `partitions`, `single`, `tls`
+    /// Rounds of `archive`, `compare`, `jobs`, `messages`, `nodes`, `partitions`, `single`, `tls`
     /// and `topics`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -65,8 +68,6 @@ enum Benchmark {
     /// The capacity of nine nodes over that of three, over HTTP and through the Rust library. Clients, lanes
     /// and partitions grow with the nodes.
     Nodes,
-    /// The slowest push while a node is killed, and while it hangs.
-    Failover,
     /// Latency with 16 partitions and with 1.
     Partitions,
     /// Memory, disk and CPU of an empty node.
@@ -141,7 +142,6 @@ async fn main() -> Result<()> {
             Benchmark::Instructions(options) => instructions::run(&args, options).await,
             Benchmark::Train => train::run(&args).await,
             Benchmark::Nodes => nodes::capacity(&args).await,
-            Benchmark::Failover => nodes::failover(&args).await,
             Benchmark::Partitions => resources::partitions(&args).await,
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
             Benchmark::Sizing => sizing::run(&args).await,

@@ -1,4 +1,4 @@
-//! Builds and runs `laneway-bench`.
+//! Builds and runs `laneway-bench`, or `chaos` for the benchmarks that need its faults.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,7 +6,10 @@ use std::process::Command;
 use anyhow::Result;
 use clap::Args;
 
-use crate::repo::{self, release_binary, run};
+use crate::repo::{self, command, release_binary, run};
+
+const CHAOS_BENCHMARKS: [&str; 2] = ["failover", "exactly-once"];
+const TYPESCRIPT: &str = "crates/clients/typescript";
 
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
@@ -15,14 +18,53 @@ pub(crate) struct BenchArgs {
 }
 
 pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
-    let mut bench = Command::new(binary()?);
-    let skips_build = |option: &String| {
-        option.starts_with("--binary") || ["help", "--help", "-h"].contains(&option.as_str())
+    let has = |flag: &str| {
+        options
+            .iter()
+            .any(|option| option.split('=').next() == Some(flag))
     };
-    if !options.is_empty() && !options.iter().any(skips_build) {
+    let shows_help = options.is_empty() || ["help", "--help", "-h"].into_iter().any(has);
+    let needs = |flag| !shows_help && !has(flag);
+    let mut bench;
+    if let Some(name) = CHAOS_BENCHMARKS.into_iter().find(|name| has(name)) {
+        bench = Command::new(repo::binary("chaos-tests", "chaos", &[])?);
+        bench
+            .arg(name)
+            .args(options.iter().filter(|option| *option != name));
+        if needs("--python") {
+            bench.arg("--python").arg(install_python()?);
+        }
+        if needs("--typescript") {
+            // The package's `prepare` script compiles it.
+            let package = repo::root().join(TYPESCRIPT);
+            run(command("npm").current_dir(&package).args([
+                "install",
+                "--no-audit",
+                "--no-fund",
+                "--no-update-notifier",
+                "--no-save",
+            ]))?;
+            bench.arg("--typescript").arg(package);
+        }
+    } else {
+        bench = Command::new(binary()?);
+        bench.args(options);
+    }
+    if needs("--binary") {
         bench.arg("--binary").arg(release_binary()?);
     }
-    run(bench.args(options))
+    run(&mut bench)
+}
+
+fn install_python() -> Result<PathBuf> {
+    let venv = repo::target_dir().join("xtask/bench-python");
+    if !venv.join("bin/pip").exists() {
+        run(command("python3").args(["-m", "venv"]).arg(&venv))?;
+    }
+    run(command(venv.join("bin/pip"))
+        .args(["install", "--quiet", "--disable-pip-version-check"])
+        .args(["nats-py==2.17.0", "--editable", "crates/clients/python[celery]"]))?;
+    Ok(venv.join("bin/python"))
 }
 
 pub(crate) fn binary() -> Result<PathBuf> {
