@@ -9,6 +9,8 @@ mod v0_2;
 mod v0_3;
 #[cfg(target_os = "linux")]
 mod v0_4;
+#[cfg(target_os = "linux")]
+mod v0_5;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -76,8 +76,47 @@ pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixtu
     }
 }
 
+/// An upgraded cluster adds to the archive of release 0.`minor`, whose `queue` has one message with `body`.
+pub(super) async fn check_archive_continues(minor: u16, queue: &str, body: &str) {
+    let dir = unpack(&format!("v0.{minor}"));
+    let token = saved(dir.path(), "admin.token");
+    // Another host than that of `check_data_and_backup`, whose ports are the same.
+    let laneway = || {
+        let mut command = command(&format!("127.0.2.{}", 100 + minor));
+        command.current_dir(&dir).envs(archive_settings(dir.path()));
+        command
+    };
+    let start = || {
+        Broker::serve_as(
+            laneway(),
+            &dir.path().join("node.toml"),
+            &dir.path().join("data"),
+            &[],
+        )
+    };
+
+    let broker = start();
+    let admin = Http::new(&broker.url, token.trim());
+    let send = &format!(r#"POST /v1/queues/{queue}/messages {{"messages":[{{"body":"upgraded"}}]}}"#);
+    admin.until(200, "", "GET /readyz").await;
+    admin.until(200, "", "POST /admin/v1/cluster/finalize").await;
+    admin.expect(201, send).await;
+    admin.until(200, "", "POST /admin/v1/archive/hand-over").await;
+    broker.kill();
+
+    std::fs::remove_dir_all(dir.path().join("data")).unwrap();
+    run(laneway().args(["archive", "verify"])).unwrap();
+    run(laneway().args(["restore", "--archive", "--config", "node.toml"])).unwrap();
+    let broker = start();
+    let peek = &format!("GET /v1/queues/{queue}/messages");
+    let found = Http::new(&broker.url, token.trim()).until(200, "", peek).await;
+    let mut bodies = column(&found["messages"], "body");
+    bodies.sort();
+    assert_eq!(bodies, [body, "upgraded"]);
+}
+
 /// The variables that name a fixture's archive. Nothing if it has none.
-pub(super) fn archive_settings(dir: &Path) -> Vec<(&'static str, String)> {
+fn archive_settings(dir: &Path) -> Vec<(&'static str, String)> {
     if !dir.join("saved/archive").exists() {
         return Vec::new();
     }
@@ -89,7 +128,7 @@ pub(super) fn archive_settings(dir: &Path) -> Vec<(&'static str, String)> {
     ]
 }
 
-pub(super) fn command(host: &str) -> Command {
+fn command(host: &str) -> Command {
     let mut command = laneway();
     command
         .env("LANEWAY_LISTEN", "127.0.0.1:0")

@@ -2,11 +2,8 @@
 
 use serde_json::json;
 
-use super::fixture::{Fixture, archive_settings, assert_kept, check_data_and_backup, column, command};
-use super::{PREFIXES, unpack};
-use crate::broker::Broker;
-use crate::deployed::run;
-use crate::http::Http;
+use super::PREFIXES;
+use super::fixture::{Fixture, assert_kept, check_archive_continues, check_data_and_backup, column};
 
 impl Fixture<'_> {
     /// The receipt of the running job is still live.
@@ -66,39 +63,5 @@ async fn data_backup_and_archive_open_whole() {
 
 #[tokio::test]
 async fn upgraded_cluster_continues_its_archive() {
-    let dir = unpack("v0.4");
-    let token = std::fs::read_to_string(dir.path().join("saved/admin.token")).unwrap();
-    // Another host than that of the test above, whose ports are the same.
-    let laneway = || {
-        let mut command = command("127.0.2.104");
-        command.current_dir(&dir).envs(archive_settings(dir.path()));
-        command
-    };
-    let start = || {
-        Broker::serve_as(
-            laneway(),
-            &dir.path().join("node.toml"),
-            &dir.path().join("data"),
-            &[],
-        )
-    };
-
-    let broker = start();
-    let admin = Http::new(&broker.url, token.trim());
-    let send = r#"POST /v1/queues/wal-paced/messages {"messages":[{"body":"upgraded"}]}"#;
-    admin.until(200, "", "GET /readyz").await;
-    admin.until(200, "", "POST /admin/v1/cluster/finalize").await;
-    admin.expect(201, send).await;
-    admin.until(200, "", "POST /admin/v1/archive/hand-over").await;
-    broker.kill();
-
-    std::fs::remove_dir_all(dir.path().join("data")).unwrap();
-    run(laneway().args(["archive", "verify"])).unwrap();
-    run(laneway().args(["restore", "--archive", "--config", "node.toml"])).unwrap();
-    let broker = start();
-    let peek = "GET /v1/queues/wal-paced/messages";
-    let found = Http::new(&broker.url, token.trim()).until(200, "", peek).await;
-    let mut bodies = column(&found["messages"], "body");
-    bodies.sort();
-    assert_eq!(bodies, ["committed", "upgraded"]);
+    check_archive_continues(4, "wal-paced", "committed").await;
 }
