@@ -111,6 +111,7 @@ async fn each_route_needs_its_role() {
         ("send", "POST /v1/queues/x/messages"),
         ("peek", "GET /v1/queues/x/messages"),
         ("receive", "POST /v1/queues/x/receive"),
+        ("start", "POST /v1/queues/x/start"),
         ("ack", "POST /v1/queues/x/ack"),
         ("nack", "POST /v1/queues/x/nack"),
         ("release", "POST /v1/queues/x/release"),
@@ -124,7 +125,7 @@ async fn each_route_needs_its_role() {
         ("operator", all.as_str()),
         ("read-write", &all.replace("delete purge ", "")),
         ("producer", "send"),
-        ("consumer", "receive ack nack release extend"),
+        ("consumer", "receive start ack nack release extend"),
         ("queues-read-only", "list get peek"),
         ("read-only", "list get peek progress"),
     ] {
