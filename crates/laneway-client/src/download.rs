@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use reqwest::{Certificate, Url};
 
-use crate::ClientError;
 use crate::transport::innermost;
+use crate::{ClientError, normalize_pem};
 
 /// Fetches one URL over HTTP or HTTPS, trusting the bundled and the system roots.
 ///
@@ -29,7 +29,7 @@ impl Downloader {
 
     /// Also trusts the CA certificates in `pem`. Returns `None` if there are none, or one is invalid.
     pub fn with_roots(mut self, pem: &str) -> Option<Self> {
-        self.roots = Certificate::from_pem_bundle(pem.as_bytes()).ok()?;
+        self.roots = Certificate::from_pem_bundle(normalize_pem(pem.as_bytes()).as_bytes()).ok()?;
         (!self.roots.is_empty() && self.client().is_ok()).then_some(self)
     }
 

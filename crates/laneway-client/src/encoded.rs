@@ -1,35 +1,39 @@
-//! Single attempts for the outbox relay, which encodes its messages and retries by itself.
+//! Requests of the outbox relay, which encodes its messages and backs off by itself.
 
-use laneway_wire::limits::CHECK_KIND_HEADER;
 use laneway_wire::queues::SendResponse;
 use laneway_wire::{PushResult, PushStatus};
 use serde_json::value::RawValue;
 
+use crate::failover::unique_id;
 use crate::handle::Kind;
 use crate::{Client, Cluster, LanewayError, Queue};
 
 type Results = Vec<Result<(), LanewayError>>;
 
 impl Cluster {
-    /// Asks one node whether it accepts the token.
+    /// Asks a node whether it accepts the token.
     #[doc(hidden)]
     pub async fn check_credentials(&self) -> Result<(), LanewayError> {
         let call = |client: Client| async move { client.me().await.map(drop) };
-        self.attempt(self.choose(None), call).await
+        self.request_without_backoff(call).await
     }
 }
 
 impl Queue {
-    /// Sends or pushes items in the API's JSON, and returns a result for each. After a transient failure the
-    /// next call goes to another node.
+    /// Sends or pushes items in the API's JSON, and returns a result for each.
     #[doc(hidden)]
     pub async fn send_encoded(
         &self,
         items: &[&RawValue],
         traceparent: Option<&str>,
     ) -> Result<Results, LanewayError> {
-        let call = |client| self.post_encoded(client, items, traceparent);
-        let results = self.cluster.attempt(self.cluster.choose(None), call).await?;
+        // The id makes a repeat at another node safe even in a queue that does not deduplicate.
+        let id = (self.cluster.node_count() > 1).then(|| unique_id().into());
+        let call = |mut client: Client| {
+            client.request_id.clone_from(&id);
+            self.post_encoded(client, items, traceparent)
+        };
+        let results = self.cluster.request_without_backoff(call).await?;
         if results.len() != items.len() {
             return Err(LanewayError::bad_response("the number of results is wrong"));
         }
@@ -38,7 +42,7 @@ impl Queue {
 
     async fn post_encoded(
         &self,
-        client: Client,
+        mut client: Client,
         items: &[&RawValue],
         traceparent: Option<&str>,
     ) -> Result<Results, LanewayError> {
@@ -50,11 +54,10 @@ impl Queue {
                 .map(|sent| sent.error.map_or(Ok(()), |error| Err(error.into())))
                 .collect());
         }
-        let mut headers = vec![(CHECK_KIND_HEADER, "1")];
-        headers.extend(traceparent.map(|context| ("traceparent", context)));
-        let pushed: Vec<PushResult<'static>> = client
-            .post_with_headers("/api/v1/push", &body("items"), &headers)
-            .await?;
+        client
+            .headers
+            .extend(traceparent.map(|context| ("traceparent", context.to_owned())));
+        let pushed: Vec<PushResult<'static>> = client.post("/api/v1/push", &body("items")).await?;
         let result = |pushed: PushResult<'_>| match pushed.status {
             PushStatus::Queued | PushStatus::Duplicate => Ok(()),
             PushStatus::Error => Err(LanewayError::of_item(

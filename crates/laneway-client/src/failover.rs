@@ -1,19 +1,22 @@
 //! The nodes of a cluster, and requests that move on to the next node when one fails.
 
+mod any_node;
 mod error;
+mod health;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::jobs::waits::Waits;
 use crate::middleware::Middleware;
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, normalize_pem};
 
+pub(crate) use any_node::is_read;
 pub use error::LanewayError;
+pub(crate) use health::{Health, Status, Tracker};
 
 const URL_DEFAULT: &str = "http://127.0.0.1:6632";
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -21,9 +24,11 @@ const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a send or transaction is retried. By default the broker remembers a push's request id for 144 s.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a node that did not respond, or serves no clients, gets no requests, unless no other node is
-/// left.
-const AVOID_MS: u64 = 15_000;
+/// The time that a cluster gets to move the leaders of a node that has failed or is full.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The longest backoff during that time, so that a call ends soon after the election.
+const FAILOVER_BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -31,19 +36,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The nodes of one cluster. Cheap to clone; clones share connections and know which nodes have failed.
 #[derive(Clone)]
 pub struct Cluster {
-    nodes: Arc<Nodes>,
+    health: Arc<Health>,
+    waits: Arc<Waits>,
+    /// Whether a request is aborted when its node is left.
+    may_abort: bool,
     pub(crate) request_timeout: Duration,
     pub(crate) middleware: Arc<Middleware>,
-}
-
-struct Nodes {
-    clients: Vec<Client>,
-    /// For each node, the milliseconds after `created` until which it is avoided.
-    avoided_until: Vec<AtomicU64>,
-    created: Instant,
-    /// The node for requests that prefer none.
-    current: AtomicUsize,
-    waits: Waits,
 }
 
 impl Cluster {
@@ -53,15 +51,11 @@ impl Cluster {
         if clients.is_empty() {
             return Err(LanewayError::invalid("a cluster needs at least one URL"));
         }
-        let nodes = Nodes {
-            avoided_until: clients.iter().map(|_| AtomicU64::new(0)).collect(),
-            created: Instant::now(),
-            current: AtomicUsize::new(usize::from(random()) % clients.len()),
-            waits: Waits::new(),
-            clients,
-        };
+        let first = usize::from(random()) % clients.len();
         Ok(Self {
-            nodes: Arc::new(nodes),
+            health: Health::new(clients, first),
+            waits: Arc::new(Waits::new()),
+            may_abort: true,
             request_timeout: REQUEST_TIMEOUT_DEFAULT,
             middleware: Arc::default(),
         })
@@ -72,9 +66,11 @@ impl Cluster {
     pub fn from_env() -> Result<Self, LanewayError> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         let read = |path: String| {
-            std::fs::read_to_string(&path).map_err(|error| {
-                LanewayError::invalid(format!("cannot read LANEWAY_CA_FILE {path}: {error}"))
-            })
+            std::fs::read(&path)
+                .map(|pem| normalize_pem(&pem))
+                .map_err(|error| {
+                    LanewayError::invalid(format!("cannot read LANEWAY_CA_FILE {path}: {error}"))
+                })
         };
         let ca = variable("LANEWAY_CA_FILE").map(read).transpose()?;
         let urls = variable("LANEWAY_URL").unwrap_or_else(|| URL_DEFAULT.to_owned());
@@ -89,7 +85,8 @@ impl Cluster {
         Self::new(clients)
     }
 
-    /// Sets how long a node may take to respond before the next one is tried. The default is 10 s.
+    /// Sets how long a node may take to respond before the next one is tried. The default is 10 s. A node
+    /// that does not even respond to a probe is left sooner.
     #[must_use]
     pub fn with_request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
@@ -97,7 +94,7 @@ impl Cluster {
     }
 
     /// Runs a call of [`Client`], and after a transient failure repeats it on the next node, for up to a
-    /// minute. At a quota or a full disk it fails at once.
+    /// minute. At a quota it fails at once, and at a full disk after trying any other nodes for 2 s.
     ///
     /// The call must be safe to repeat, as reads and the creation of a queue are.
     pub async fn request<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, LanewayError>
@@ -116,42 +113,81 @@ impl Cluster {
         E: Into<LanewayError>,
         F: Future<Output = Result<T, E>>,
     {
-        let (deadline, mut backoff) = (Instant::now() + RETRY_TIMEOUT, Backoff::default());
+        // A short pause of the node must not become an unknown outcome.
+        let cluster = Self {
+            may_abort: false,
+            ..self.clone()
+        };
+        cluster.request_until_unknown(call).await
+    }
+
+    /// Like [`Self::request`], for a caller that handles an unknown outcome by itself.
+    pub(crate) async fn request_until_unknown<T, E, F>(
+        &self,
+        call: impl Fn(Client) -> F,
+    ) -> Result<T, LanewayError>
+    where
+        E: Into<LanewayError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut retries = Retries::default();
         loop {
             let result = self.attempt(self.choose(None), &call).await;
             match result.map_err(LanewayError::of_atomic_call) {
-                Err(error) if error.is_retryable() && !error.is_full() && Instant::now() < deadline => {
-                    backoff.wait(&error).await
+                Err(error) if error.is_retryable() && retries.has_time(self, &error, deadline) => {
+                    retries.wait(self, &error).await;
                 }
                 result => return result,
             }
         }
     }
 
+    /// Tries each node that is up at most once, for a caller that has its own backoff.
+    pub(crate) async fn request_without_backoff<T, E, F>(
+        &self,
+        call: impl Fn(Client) -> F,
+    ) -> Result<T, LanewayError>
+    where
+        E: Into<LanewayError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let deadline = Instant::now() + FAILOVER_TIMEOUT;
+        let mut nodes_left = self.node_count();
+        let mut failed = None;
+        loop {
+            let error = match self.attempt(self.choose(None), &call).await {
+                Ok(output) => return Ok(output),
+                Err(error) => error.after(failed.as_ref()),
+            };
+            nodes_left -= 1;
+            let has_alternative = nodes_left > 0 && self.health.has_alternative();
+            if !error.is_node_failure() || !has_alternative || Instant::now() >= deadline {
+                return Err(error);
+            }
+            failed = Some(error);
+        }
+    }
+
     pub(crate) fn waits(&self) -> &Waits {
-        &self.nodes.waits
+        &self.waits
     }
 
     /// Whether this program has set the lane queue's retry delay to 0, through any of the cluster's clients.
     pub(crate) fn retries_at_once(&self, queue: &str) -> bool {
-        self.nodes
+        self.health
             .clients
             .iter()
             .any(|client| client.zero_delays().contains(queue))
     }
 
     pub(crate) fn node_count(&self) -> usize {
-        self.nodes.clients.len()
+        self.health.clients.len()
     }
 
-    /// The first node from `preferred` on that is not avoided.
+    /// `preferred` if that is up, and otherwise the current node.
     pub(crate) fn choose(&self, preferred: Option<usize>) -> usize {
-        let first = preferred.unwrap_or_else(|| self.nodes.current.load(Relaxed));
-        let (count, now) = (self.node_count(), self.now_ms());
-        let mut nodes = (first..first + count).map(|node| node % count);
-        nodes
-            .find(|node| self.nodes.avoided_until[*node].load(Relaxed) <= now)
-            .unwrap_or(first)
+        self.health.choose(preferred)
     }
 
     /// Runs `call` once on `node`. After a transient failure, requests that prefer no node go to the next
@@ -165,22 +201,23 @@ impl Cluster {
         E: Into<LanewayError>,
         F: Future<Output = Result<T, E>>,
     {
-        let mut client = self.nodes.clients[node]
+        let mut client = self.health.clients[node]
             .clone()
             .with_answer_wait(self.request_timeout);
-        client.checks_kind = true;
+        client.in_cluster = true;
+        client.tracker = (self.node_count() > 1).then(|| Tracker {
+            health: Arc::clone(&self.health),
+            node,
+            may_abort: self.may_abort,
+        });
         let result = call(client).await.map_err(Into::into);
-        match &result {
-            Ok(_) => self.nodes.avoided_until[node].store(0, Relaxed),
-            Err(error) if error.is_transient() => {
-                if error.is_node_unusable() {
-                    self.nodes.avoided_until[node].store(self.now_ms() + AVOID_MS, Relaxed);
-                }
-                if self.choose(None) == node || self.nodes.current.load(Relaxed) == node {
-                    self.nodes.current.store((node + 1) % self.node_count(), Relaxed);
-                }
+        if let Err(error) = &result
+            && error.is_transient()
+        {
+            if error.is_node_degraded() {
+                self.health.mark_degraded(node);
             }
-            Err(_) => {}
+            self.health.rotate(node);
         }
         result
     }
@@ -199,15 +236,15 @@ impl Cluster {
         E: Into<LanewayError>,
         F: Future<Output = Result<T, E>>,
     {
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::default();
         loop {
             if let Some(error) = &failed {
                 if !error.is_transient()
-                    || deadline.is_some_and(|deadline| error.is_full() || Instant::now() >= deadline)
+                    || deadline.is_some_and(|deadline| !retries.has_time(self, error, deadline))
                 {
                     return Err(error.clone());
                 }
-                backoff.wait(error).await;
+                retries.wait(self, error).await;
             }
             match self.attempt(self.choose(None), &call).await {
                 Ok(output) => return Ok(output),
@@ -215,17 +252,13 @@ impl Cluster {
             }
         }
     }
-
-    fn now_ms(&self) -> u64 {
-        u64::try_from(self.nodes.created.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
 }
 
 /// Shows only the URLs, because the clients hold the token.
 impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list()
-            .entries(self.nodes.clients.iter().map(Client::base))
+            .entries(self.health.clients.iter().map(Client::base))
             .finish()
     }
 }
@@ -246,16 +279,54 @@ fn connect(url: &str, ca: Option<&str>) -> Result<Client, LanewayError> {
         .ok_or_else(|| LanewayError::invalid("LANEWAY_CA_FILE has no valid PEM certificates"))
 }
 
+/// When one call is repeated.
+#[derive(Default)]
+struct Retries {
+    backoff: Backoff,
+    has_failed_over: bool,
+    failing_since: Option<Instant>,
+    full_since: Option<Instant>,
+}
+
+impl Retries {
+    fn has_time(&mut self, cluster: &Cluster, error: &LanewayError, deadline: Instant) -> bool {
+        let now = Instant::now();
+        if error.is_disk_full() && cluster.node_count() > 1 {
+            return now < deadline.min(*self.full_since.get_or_insert(now) + FAILOVER_TIMEOUT);
+        }
+        !error.is_full() && now < deadline
+    }
+
+    async fn wait(&mut self, cluster: &Cluster, error: &LanewayError) {
+        tracing::warn!(%error, "request failed and will be retried");
+        let pause = if error.is_node_failure() {
+            self.pause_after_node_failure(&cluster.health)
+        } else {
+            self.backoff.next_pause()
+        };
+        sleep(pause).await;
+    }
+
+    fn failing_for(&mut self) -> Duration {
+        self.failing_since.get_or_insert_with(Instant::now).elapsed()
+    }
+
+    fn pause_after_node_failure(&mut self, health: &Health) -> Duration {
+        if health.has_alternative() && !std::mem::replace(&mut self.has_failed_over, true) {
+            Duration::ZERO
+        } else if self.failing_for() < FAILOVER_TIMEOUT {
+            self.backoff.next_pause().min(jittered(FAILOVER_BACKOFF_MAX))
+        } else {
+            self.backoff.next_pause()
+        }
+    }
+}
+
 /// Pauses that double, with jitter.
 #[derive(Default)]
 pub(crate) struct Backoff(Duration);
 
 impl Backoff {
-    async fn wait(&mut self, error: &LanewayError) {
-        tracing::warn!(%error, "request failed and will be retried");
-        sleep(self.next_pause()).await;
-    }
-
     pub(crate) fn next_pause(&mut self) -> Duration {
         self.0 = (self.0 * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         jittered(self.0)

@@ -36,6 +36,7 @@ mod middleware;
 mod overview;
 mod partial;
 mod path;
+mod pem;
 mod placement;
 mod platform;
 mod pop;
@@ -77,6 +78,8 @@ pub use laneway_wire as wire;
 pub use message_queue::MessageQueue;
 pub use middleware::{Next, NextHandler, NextSend};
 pub use partial::MissingPartitions;
+#[doc(hidden)]
+pub use pem::normalize_pem;
 pub use pop::{Pop, Start};
 pub use producer::{NewMessage, OutboxRow, PendingSend, Producer, ProducerOptions, Sent};
 pub use push::Push;

@@ -4,25 +4,32 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use laneway_wire::failover::FAIL_FAST_HEADER;
 use laneway_wire::limits::{
     CHECK_KIND_HEADER, PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_HEADER, WANT_HINTS_HEADER,
     WORKER_HEADER,
 };
 use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
 use laneway_wire::{ErrorBody, ReadyResponse};
+use reqwest::header::CONTENT_TYPE;
 use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{ClientError, Refusal};
+use crate::failover::{Health, Status, Tracker, is_read};
 use crate::partial::MissingPartitions;
 use crate::path::dot_segment;
+use crate::pem::normalize_pem;
 
 /// Longest wait for an answer, beyond a pop's own wait.
 const ANSWER_WAIT_DEFAULT: Duration = Duration::from_secs(35);
 
 /// Longest wait for a connection.
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
+
+/// An idle connection is not reused after this time, because a load balancer may have dropped it silently.
+const IDLE_MAX: Duration = Duration::from_secs(15);
 
 /// Bytes of an unreadable answer that are shown.
 const SHOWN_BYTES_MAX: usize = 200;
@@ -31,17 +38,23 @@ const SHOWN_BYTES_MAX: usize = 200;
 #[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
-    base: Arc<str>,
+    pub(crate) base: Arc<str>,
     roots: Arc<[Certificate]>,
-    request_id: Option<Arc<str>>,
+    pub(crate) request_id: Option<Arc<str>>,
     token: Option<Arc<str>>,
     project: Option<Arc<str>>,
-    answer_wait: Duration,
+    pub(crate) answer_wait: Duration,
     /// Set if listings may be partial.
     pub(crate) missing: Option<MissingPartitions>,
-    /// Set for the requests of a `Cluster`, which must not create a lane queue with the name of a message
-    /// queue.
-    pub(crate) checks_kind: bool,
+    /// Set for the requests of a `Cluster`. They are retried, so they need not wait for a quorum, and they
+    /// must not create a lane queue with the name of a message queue.
+    pub(crate) in_cluster: bool,
+    /// Set if its node is one of several.
+    pub(crate) tracker: Option<Tracker>,
+    /// Set if it chooses a node for each request.
+    pub(crate) any_node: Option<Arc<Health>>,
+    /// Further headers of each request.
+    pub(crate) headers: Vec<(&'static str, String)>,
     /// Set for the receives of a worker.
     pub(crate) wants_hints: bool,
     /// Set for the receives and renewals of a worker.
@@ -86,7 +99,10 @@ impl Client {
             project: None,
             answer_wait: ANSWER_WAIT_DEFAULT,
             missing: None,
-            checks_kind: false,
+            in_cluster: false,
+            tracker: None,
+            any_node: None,
+            headers: Vec::new(),
             wants_hints: false,
             worker: None,
             zero_delays: Arc::default(),
@@ -96,11 +112,7 @@ impl Client {
     /// Trusts the CA certificates in `pem` instead of the system's. Returns `None` if there are none, or one
     /// is invalid.
     pub fn with_ca_certificates(mut self, pem: &str) -> Option<Self> {
-        let lines: Vec<_> = pem
-            .lines()
-            .map(|line| line.trim_start_matches('\u{feff}').trim())
-            .collect();
-        self.roots = Certificate::from_pem_bundle(lines.join("\n").as_bytes())
+        self.roots = Certificate::from_pem_bundle(normalize_pem(pem.as_bytes()).as_bytes())
             .ok()?
             .into();
         self.http = builder(&self.base, &self.roots).build().ok()?;
@@ -145,6 +157,20 @@ impl Client {
         &self.base
     }
 
+    pub(crate) fn with_address_of(&self, other: &Self) -> Self {
+        Self {
+            http: other.http.clone(),
+            base: Arc::clone(&other.base),
+            roots: Arc::clone(&other.roots),
+            any_node: None,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn liveness_request(&self) -> RequestBuilder {
+        self.http.get(format!("{}/livez", self.base))
+    }
+
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         decode(self.send(Method::GET, path, None::<&()>, Duration::ZERO).await?)
     }
@@ -181,20 +207,6 @@ impl Client {
         decode(self.send(Method::POST, path, Some(body), extra).await?)
     }
 
-    /// For a fixed `path`, which is not checked for dot segments.
-    pub(crate) async fn post_with_headers<T: DeserializeOwned>(
-        &self,
-        path: &'static str,
-        body: &impl Serialize,
-        headers: &[(&str, &str)],
-    ) -> Result<T, ClientError> {
-        let mut request = self.request(Method::POST, path, Duration::ZERO).json(body);
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        decode(self.execute(request).await?)
-    }
-
     pub(crate) async fn put<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -220,19 +232,21 @@ impl Client {
 
     /// A GET whose answer comes piece by piece, for as long as there is a piece within the wait for answers.
     pub(crate) async fn get_stream(&self, path: &str) -> Result<Response, ClientError> {
-        let builder = builder(&self.base, &self.roots).read_timeout(self.answer_wait);
-        let failed = |error: &reqwest::Error| self.failed(error);
-        let http = builder.build().map_err(|error| failed(&error))?;
-        let request = self.with_credentials(http.get(format!("{}{path}", self.base)));
-        let sent = request.send().await;
-        let response = sent.map_err(|error| failed(&error))?;
-        let status = response.status();
-        if status.is_success() {
+        let node = match &self.any_node {
+            Some(health) => &self.at(health, Box::pin(self.responsive_node(health)).await, false),
+            None => self,
+        };
+        let builder = builder(&node.base, &node.roots).read_timeout(self.answer_wait);
+        let failed = |error: reqwest::Error| node.failed(&error);
+        let http = builder.build().map_err(failed)?;
+        let request = self.with_credentials(http.get(format!("{}{path}", node.base)));
+        let response = request.send().await.map_err(failed)?;
+        if response.status().is_success() {
             return Ok(response);
         }
-        let retry_after = retry_after(&response);
-        let body = response.bytes().await.map_err(|error| failed(&error))?.to_vec();
-        Err(ClientError::Refused(Answer { status, body }.refusal(retry_after)))
+        Err(ClientError::Refused(
+            Answer::read(response).await.map_err(failed)?.refusal(),
+        ))
     }
 
     async fn send(
@@ -245,11 +259,30 @@ impl Client {
         if let Some(name) = dot_segment(path) {
             return Err(ClientError::DotName { name });
         }
+        if let Some(health) = &self.any_node {
+            let json = body
+                .map(serde_json::to_vec)
+                .transpose()
+                .map_err(|error| ClientError::Connect {
+                    url: self.base.to_string(),
+                    reason: error.to_string(),
+                })?;
+            let request = |node: &Self| {
+                let request = node.request(method.clone(), path, extra);
+                match &json {
+                    Some(json) => request
+                        .header(CONTENT_TYPE, "application/json")
+                        .body(json.clone()),
+                    None => request,
+                }
+            };
+            return Box::pin(self.send_to_any(health, is_read(&method, path), extra, &request)).await;
+        }
         let mut request = self.request(method, path, extra);
         if let Some(body) = body {
             request = request.json(body);
         }
-        self.execute(request).await
+        self.execute(request, extra).await
     }
 
     fn request(&self, method: Method, path: &str, extra: Duration) -> RequestBuilder {
@@ -258,8 +291,13 @@ impl Client {
         if requires_complete {
             request = request.header(REQUIRE_COMPLETE_HEADER, "1");
         }
-        if self.checks_kind {
-            request = request.header(CHECK_KIND_HEADER, "1");
+        if self.in_cluster {
+            request = request
+                .header(CHECK_KIND_HEADER, "1")
+                .header(FAIL_FAST_HEADER, "1");
+        }
+        for (name, value) in &self.headers {
+            request = request.header(*name, value);
         }
         if self.wants_hints {
             request = request.header(WANT_HINTS_HEADER, "1");
@@ -280,21 +318,30 @@ impl Client {
     }
 
     /// The part of [`Self::send`] that is the same for every type of body.
-    async fn execute(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
-        let failed = |error: &reqwest::Error| self.failed(error);
-        let response = request.send().await.map_err(|error| failed(&error))?;
+    pub(crate) async fn execute(
+        &self,
+        request: RequestBuilder,
+        extra: Duration,
+    ) -> Result<Answer, ClientError> {
+        // The box keeps the future of every call small.
+        let exchange = Box::pin(self.exchange(request));
+        let answer = match &self.tracker {
+            Some(tracker) => tracker.track(!extra.is_zero(), exchange).await?,
+            None => exchange.await?,
+        };
+        if answer.status.is_success() {
+            Ok(answer)
+        } else {
+            Err(ClientError::Refused(answer.refusal()))
+        }
+    }
+
+    async fn exchange(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
+        let response = request.send().await.map_err(|error| self.failed(&error))?;
         if let Some(missing) = &self.missing {
             missing.record(response.headers());
         }
-        let status = response.status();
-        let retry_after = retry_after(&response);
-        let body = response.bytes().await.map_err(|error| failed(&error))?.to_vec();
-        let answer = Answer { status, body };
-        if status.is_success() {
-            Ok(answer)
-        } else {
-            Err(ClientError::Refused(answer.refusal(retry_after)))
-        }
+        Answer::read(response).await.map_err(|error| self.failed(&error))
     }
 
     fn with_credentials(&self, mut request: RequestBuilder) -> RequestBuilder {
@@ -323,6 +370,7 @@ fn builder(base: &str, roots: &[Certificate]) -> reqwest::ClientBuilder {
     let builder = reqwest::Client::builder()
         .user_agent(concat!("laneway-rust/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(CONNECT_WAIT)
+        .pool_idle_timeout(IDLE_MAX)
         .https_only(is_https)
         .tls_built_in_root_certs(is_https && roots.is_empty())
         .no_proxy();
@@ -338,13 +386,25 @@ struct Detail {
     detail: String,
 }
 
-struct Answer {
+pub(crate) struct Answer {
     status: StatusCode,
+    pub(crate) node_status: Status,
+    retry_after: Option<u64>,
     body: Vec<u8>,
 }
 
 impl Answer {
-    fn refusal(&self, retry_after: Option<u64>) -> Refusal {
+    async fn read(response: Response) -> reqwest::Result<Self> {
+        Ok(Self {
+            status: response.status(),
+            node_status: Status::of(&response),
+            retry_after: retry_after(&response),
+            body: response.bytes().await?.to_vec(),
+        })
+    }
+
+    fn refusal(&self) -> Refusal {
+        let retry_after = self.retry_after;
         let status = self.status.as_u16();
         if let Ok(ErrorResponse { error }) = serde_json::from_slice(&self.body) {
             return Refusal {

@@ -3,9 +3,11 @@
 //! `schedule` decides which requests to make, and `protocol` makes them. The messages of one response that
 //! belong to one lane or FIFO group form a run, which `run` handles in order and settles.
 
+mod confirm;
 mod details;
 mod identity;
 mod job;
+mod lost_receives;
 mod message;
 mod named;
 mod prefetch;
@@ -15,6 +17,7 @@ mod reports;
 mod retries;
 mod run;
 mod schedule;
+mod split;
 mod transaction;
 
 use std::collections::BTreeMap;
@@ -24,7 +27,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::handle::{Kind, whole_seconds};
-use crate::{LanewayError, Queue, Start};
+use crate::{Cluster, LanewayError, Queue, Start};
+use lost_receives::LostReceives;
 
 pub(crate) use details::SOURCES_MAX;
 pub use job::Job;
@@ -57,6 +61,10 @@ pub struct Worker {
     shutdown_timeout: Duration,
     /// The attempt limits of its named jobs, by name, for the deliveries that come without one.
     attempt_limits: BTreeMap<String, u32>,
+    /// Set by a worker for named jobs.
+    confirms_start: bool,
+    can_dead_letter: bool,
+    lost_receives: Arc<LostReceives>,
     /// Set once it runs.
     identity: Option<Arc<str>>,
     confirmed_acks: Option<mpsc::UnboundedSender<usize>>,
@@ -76,6 +84,9 @@ impl Queue {
             timeout: None,
             shutdown_timeout: Duration::from_secs(25),
             attempt_limits: BTreeMap::new(),
+            confirms_start: false,
+            can_dead_letter: false,
+            lost_receives: Arc::default(),
             identity: None,
             confirmed_acks: None,
         }
@@ -173,8 +184,21 @@ impl Worker {
     {
         self.validate()?;
         let identity = Some(self.new_identity());
-        let worker = Self { identity, ..self };
+        let worker = Self {
+            identity,
+            lost_receives: Arc::default(),
+            ..self
+        };
         schedule::run(worker, Box::new(move |message| Box::pin(handler(message))), stop).await
+    }
+
+    /// The cluster with a request timeout that leaves time to try another node before a lease ends.
+    fn cluster_within_lease(&self) -> Cluster {
+        let cluster = &self.queue.cluster;
+        let lease = Duration::from_secs(self.lease_seconds.into());
+        cluster
+            .clone()
+            .with_request_timeout(cluster.request_timeout.min(lease / 4))
     }
 
     fn count_confirmed(&self, messages: usize) {

@@ -14,6 +14,7 @@ use debug::DebugCommand;
 #[doc(hidden)]
 pub use failure::{error_line, usage_error_line};
 use table::masked;
+use terminal::Exit;
 pub use terminal::exit_code;
 
 mod access;
@@ -211,6 +212,16 @@ impl CtlCommand {
         })
     }
 
+    /// Whether its result depends on the node so much that it must not fail over.
+    fn needs_one_node(&self) -> bool {
+        matches!(
+            self,
+            Self::Debug(_)
+                | Self::Cluster(ClusterCommand::Recover(_))
+                | Self::Standby(standby::StandbyCommand::Promote(_))
+        )
+    }
+
     fn changes(&self) -> bool {
         match self {
             Self::Queues(command) => command.changes(),
@@ -326,6 +337,9 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         return command.run(&args.connection, args.json);
     }
     let connection = args.connection.resolve(args.context.as_deref())?;
+    if args.command.needs_one_node() && connection.has_several_nodes() {
+        bail!(Exit::Usage("this command is for one node: name it with --url"));
+    }
     let (ca_file, timeout) = (connection.ca_file.as_deref(), Duration::from_secs(args.timeout));
     let client = connection.client()?.with_answer_wait(timeout);
     // A partial export or plan would be a wrong one.

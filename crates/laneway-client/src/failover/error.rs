@@ -3,6 +3,7 @@
 use laneway_wire::archive::codes;
 use laneway_wire::queues::ErrorDetail;
 
+use super::health::blames_node;
 use crate::{ClientError, Refusal};
 
 /// Why a send, a worker, a transaction or a [`Cluster::request`](crate::Cluster::request) failed.
@@ -48,9 +49,22 @@ impl LanewayError {
         matches!(self.code.as_str(), "limit_reached" | "storage_full")
     }
 
-    /// Whether the node could not be reached, did not respond in time, or serves no clients.
-    pub(crate) fn is_node_unusable(&self) -> bool {
-        self.transient && (self.status.is_none() || is_other_site(&self.code))
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.code == "storage_full"
+    }
+
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.status == Some(413)
+    }
+
+    /// Whether the node responded that it takes no writes.
+    pub(super) fn is_node_degraded(&self) -> bool {
+        self.is_disk_full() || is_other_site(&self.code)
+    }
+
+    /// Whether it marks its node down.
+    pub(super) fn is_node_failure(&self) -> bool {
+        self.transient && (self.status.is_none_or(blames_node) || self.is_node_degraded())
     }
 
     /// A final failure that changed nothing, such as a middleware's refusal of a message.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::LanewayError;
 
@@ -14,10 +14,16 @@ const LONG_POLLS_MAX: usize = 64;
 /// others.
 const SHORT_POLLS_MAX: usize = 8;
 
-/// A node that hangs is noticed after this time plus the request timeout.
+/// With one URL, a node that hangs is noticed after this time plus the request timeout.
 const LONG_POLL: Duration = Duration::from_secs(20);
 
-/// Paces short polls, and the long polls that a node ends at once while it shuts down.
+/// The shortest turn, which limits the rate of all short polls together.
+const TURN_MIN: Duration = Duration::from_millis(4);
+
+/// The pause between the short polls of one wait.
+const SHORT_POLL_PAUSE: Duration = Duration::from_millis(400);
+
+/// Paces the long polls that a node ends at once while it shuts down.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
 /// The waits of one cluster.
@@ -44,16 +50,23 @@ impl Waits {
         F: Future<Output = Result<T, LanewayError>>,
     {
         loop {
-            let (_permit, wait) = tokio::select! {
+            let (permit, wait) = tokio::select! {
                 biased;
                 permit = self.long_polls.acquire() => (permit, LONG_POLL),
                 permit = self.short_polls.acquire() => (permit, Duration::ZERO),
             };
+            let started = Instant::now();
             let record = read(wait).await?;
             if is_final(&record) {
                 return Ok(record);
             }
-            sleep(POLL_PAUSE).await;
+            if wait.is_zero() {
+                sleep_until(started + TURN_MIN).await;
+                drop(permit);
+                sleep(SHORT_POLL_PAUSE).await;
+            } else {
+                sleep(POLL_PAUSE).await;
+            }
         }
     }
 }

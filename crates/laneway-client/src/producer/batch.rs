@@ -3,7 +3,9 @@
 //! A retry repeats the request unchanged under the same id. The broker then stores nothing twice, even in a
 //! queue that does not deduplicate, and needs no dedup id for each message.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use laneway_wire::queues::{BATCH_MAX, JobBatchResponse, JobSendResult};
 use laneway_wire::{PushItem, PushRequest, PushStatus, Text};
@@ -44,6 +46,8 @@ pub(super) struct Batch {
     id: String,
     items: Vec<Item>,
     bytes: usize,
+    /// By position, the results of attempts in which other messages met a full disk.
+    decided: Mutex<BTreeMap<usize, SendResult>>,
 }
 
 impl Batch {
@@ -53,6 +57,7 @@ impl Batch {
             id: unique_id(),
             items: Vec::new(),
             bytes: 0,
+            decided: Mutex::default(),
         }
     }
 
@@ -106,7 +111,11 @@ impl Batch {
                     Err(error) if is_repeat && error.is_transient() => Err(error.maybe_done()),
                     result => result,
                 })),
-                Err(error) if may_blame_one_message(&error) && batch.items.len() > 1 => {
+                Err(error)
+                    if may_blame_one_message(&error)
+                        && batch.items.len() > 1
+                        && batch.decided().is_empty() =>
+                {
                     let mut second = Self::new(&batch.queue);
                     second.items = batch.items.split_off(batch.items.len() / 2);
                     batch.id = unique_id();
@@ -118,9 +127,14 @@ impl Batch {
     }
 
     fn finish(self, results: impl IntoIterator<Item = SendResult>) {
-        for (item, result) in self.items.into_iter().zip(results) {
-            item.finish(result);
+        let mut decided = std::mem::take(&mut *self.decided());
+        for (index, (item, result)) in self.items.into_iter().zip(results).enumerate() {
+            item.finish(decided.remove(&index).unwrap_or(result));
         }
+    }
+
+    fn decided(&self) -> MutexGuard<'_, BTreeMap<usize, SendResult>> {
+        self.decided.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn request(&self, client: Client) -> Result<Vec<SendResult>, LanewayError> {
@@ -134,10 +148,23 @@ impl Batch {
         }
         // The others may be stored, and the retry gets their results again.
         let mut errors = results.iter().filter_map(|result| result.as_ref().err());
-        match errors.find(|error| error.is_transient() && !error.is_full()) {
-            Some(error) => Err(error.clone().maybe_done()),
-            None => Ok(results),
+        if let Some(error) = errors
+            .clone()
+            .find(|error| error.is_transient() && !error.is_full())
+        {
+            return Err(error.clone().maybe_done());
         }
+        let full = errors.find(|error| error.is_disk_full()).cloned();
+        let Some(full) = full.filter(|_| self.queue.cluster.node_count() > 1) else {
+            return Ok(results);
+        };
+        let mut decided = self.decided();
+        for (index, result) in results.into_iter().enumerate() {
+            if !result.as_ref().is_err_and(LanewayError::is_transient) {
+                decided.entry(index).or_insert(result);
+            }
+        }
+        Err(full)
     }
 
     async fn push(&self, client: &Client) -> Result<Vec<SendResult>, LanewayError> {

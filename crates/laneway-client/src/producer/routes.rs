@@ -73,8 +73,11 @@ impl Routes {
     }
 }
 
-/// Asks one node. This also shows whether a node that has failed is back.
+/// Asks one node, unless it is down.
 pub(super) async fn fetch(queue: &Queue, node: usize) -> Option<Routing> {
+    if queue.cluster.choose(Some(node)) != node {
+        return None;
+    }
     let mut path = String::from("/v1/routing");
     push_query(&mut path, "queue", &queue.name);
     if queue.kind == Kind::Lane {

@@ -150,7 +150,7 @@ impl Permit {
         self.held_until = Instant::now();
         let operation = &self.operation("release");
         let release = |client: Client| async move { client.lock_call(operation).await };
-        let result = match self.cluster.request_at_most_once(release).await {
+        let result = match self.cluster.request_until_unknown(release).await {
             Err(error) if error.outcome_unknown() => {
                 may_be_released |= was_held;
                 self.cluster.request(release).await

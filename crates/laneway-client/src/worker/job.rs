@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tokio::time::sleep;
 
+use super::split::in_parts;
 use super::{Failure, Message};
 use crate::encode::to_json;
 use crate::{Call, Client, Cluster, LanewayError};
@@ -120,6 +121,15 @@ impl Job {
     }
 
     async fn add_page(&self, step: &str, jobs: Vec<WorkflowJob>) -> Result<usize, LanewayError> {
+        let are_new = in_parts(&jobs, |part| Box::pin(self.add_part(step, part.to_vec()))).await?;
+        are_new.into_iter().map(|is_new| is_new.map(usize::from)).sum()
+    }
+
+    async fn add_part(
+        &self,
+        step: &str,
+        jobs: Vec<WorkflowJob>,
+    ) -> Result<Vec<Result<bool, LanewayError>>, LanewayError> {
         let mut request = AddJobsRequest::default();
         (request.receipt, request.jobs) = (self.0.lease.receipts[self.0.index].clone(), jobs);
         let (cluster, workflow, request) = (self.cluster(), self.own_workflow()?, &request);
@@ -128,7 +138,7 @@ impl Job {
         let response = cluster
             .creating_queues(queues, || cluster.request(attempt))
             .await?;
-        Ok(response.jobs.iter().filter(|job| !job.duplicate).count())
+        Ok(response.jobs.iter().map(|job| Ok(!job.duplicate)).collect())
     }
 
     /// Leaves the result for the ack.

@@ -74,7 +74,12 @@ impl JobWorker {
                 }
             })
         });
-        let (name, handle) = (job.name(), with_rules(job.error_rules.clone(), handle));
+        let name = job.name();
+        let handle = with_rules(
+            job.error_rules.clone(),
+            |body| decode_arguments::<A>(body).is_ok(),
+            handle,
+        );
         if let Some(attempts) = job.attempts_max {
             self.worker.attempt_limits.insert(name.to_owned(), attempts);
         }
@@ -111,6 +116,8 @@ impl JobWorker {
             created = Box::pin(worker.queue.create_if_missing(None)) => created?,
             () = &mut stop => return Ok(()),
         };
+        worker.confirms_start = true;
+        worker.can_dead_letter = can_dead_letter;
         if !can_dead_letter {
             // The broker's hints allow prefetching here, but a crash would use up the limited attempts.
             if !std::mem::take(&mut worker.attempt_limits).is_empty() {
@@ -146,11 +153,18 @@ impl std::fmt::Debug for JobWorker {
     }
 }
 
-fn with_rules(rules: ErrorRules, handler: Handler) -> Handler {
+/// Also confirms the start of a last attempt. Its arguments are decoded before and after that, because they
+/// need not be `Send`.
+fn with_rules(rules: ErrorRules, decodes: fn(&str) -> bool, handler: Handler) -> Handler {
     let handler = Arc::new(handler);
     Box::new(move |message| {
         let handler = Arc::clone(&handler);
-        Box::pin(rules.clone().apply(async move { handler(message).await }))
+        Box::pin(rules.clone().apply(async move {
+            if message.needs_confirmation() && decodes(message.body()) {
+                Box::pin(message.confirm_start()).await?;
+            }
+            handler(message).await
+        }))
     })
 }
 

@@ -1,15 +1,17 @@
 //! A worker's requests, for both kinds of queue. Each function here makes one attempt, which is safe to
 //! repeat.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use laneway_wire::failover::CONFIRMS_START_HEADER;
 use laneway_wire::limits::LANES_PER_POP_MAX;
 use laneway_wire::queues::{
-    Deliveries, Delivery, JobAck, JobAckRequest, ProgressChange, ProgressRequest, ReceiveOptions,
-    SettleResponse, SettleResult, WorkerHints,
+    Deliveries, Delivery, JobAck, ProgressChange, ProgressRequest, ReceiveOptions, SettleResponse,
+    SettleResult, WorkerHints,
 };
 use laneway_wire::{AckBatchRequest, AckItem, AckResult, AckStatus, Text};
 use serde::{Deserialize, Serialize};
@@ -20,15 +22,22 @@ use tokio::sync::oneshot;
 use super::details::Details;
 use super::message::{Content, Lease};
 use super::retries::RETRY_REASON;
+use super::split::in_parts;
 use super::{Failure, SECONDS_MAX, Worker};
 use crate::failover::unique_id;
 use crate::handle::{Kind, whole_seconds};
 use crate::{Client, LanewayError, Pop};
 
-/// A node that hangs is noticed after this time plus the request timeout.
+/// With one URL, a node that hangs is noticed after this time plus the request timeout.
 const LONG_POLL_SECONDS: u32 = 5;
 
 const REASON_BYTES_MAX: usize = 4_096;
+
+/// The results in one request. A proxy may reset a larger upload instead of responding with a 413.
+const RESULTS_BYTES_MAX: usize = 512 << 10;
+
+/// The backoff of a job whose result is too large for a proxy, if it cannot be dead-lettered.
+const OVERSIZED_RETRY_SECONDS: u32 = 60;
 
 const LEASE_ENDED: &str = "invalid or expired lease";
 
@@ -82,14 +91,18 @@ impl Worker {
             // The acks of a receive take no results.
             let mut verdicts = None;
             if acks.iter().any(Ack::has_results) {
-                verdicts = Some(self.ack(client.clone(), acks).await?);
+                verdicts = Some(Box::pin(self.ack(client.clone(), acks)).await?);
             } else {
                 request.ack = receipts(acks);
             }
-            let response: Deliveries = client
-                .post_waiting(&self.queue.path("receive"), &request, wait)
-                .await?;
-            let verdicts = verdicts.unwrap_or_else(|| verdicts_by_ack(acks, response.acks));
+            if self.confirms_start {
+                client.headers.push((CONFIRMS_START_HEADER, "1".to_owned()));
+            }
+            let path = self.queue.path("receive");
+            let receive = |client: Client| async move { client.post_waiting(&path, &request, wait).await };
+            let response: Deliveries = self.lost_receives.track(client, receive).await?;
+            let verdicts =
+                verdicts.unwrap_or_else(|| verdicts_by_ack(acks, response.acks.into_iter().map(verdict)));
             return Ok((self.runs_of(response.messages, response.hints), verdicts));
         }
         let pop = Pop {
@@ -101,11 +114,14 @@ impl Worker {
             start: Some(self.start.clone()),
             ..Pop::new(&self.queue.name)
         };
-        let popped: Popped = if acks.is_empty() {
-            client.get_waiting(&pop.path(), wait).await?.unwrap_or_default()
-        } else {
-            client.post(&pop.path(), &self.completions(acks)).await?
+        let receive = |client: Client| async move {
+            if acks.is_empty() {
+                Ok(client.get_waiting(&pop.path(), wait).await?.unwrap_or_default())
+            } else {
+                client.post(&pop.path(), &self.completions(acks)).await
+            }
         };
+        let popped: Popped = self.lost_receives.track(client, receive).await?;
         let mut runs = Vec::new();
         for message in popped.messages {
             let run = self.run_of(&mut runs, Some(message.partition), popped.hints);
@@ -124,18 +140,45 @@ impl Worker {
 
     /// Returns a verdict for each of `acks`.
     pub(super) async fn ack(&self, client: Client, acks: &[Ack]) -> Result<Vec<Verdict>, LanewayError> {
-        match self.queue.kind {
-            Kind::Lane => ack_lanes(&client, &self.completions(acks)).await,
-            Kind::Message if acks.iter().any(Ack::has_results) => {
-                let response: SettleResponse =
-                    client.post(&self.queue.path("ack"), &with_results(acks)).await?;
-                Ok(verdicts_by_ack(acks, response.results))
-            }
-            Kind::Message => {
-                let results = self.settle(&client, "ack", receipts(acks).into()).await?;
-                Ok(verdicts_by_ack(acks, results))
+        let client = &client;
+        if self.queue.kind == Kind::Lane {
+            return in_parts(acks, |part| async move {
+                ack_lanes(client, &self.completions(part)).await
+            })
+            .await;
+        }
+        let verdicts = if acks.iter().any(Ack::has_results) {
+            self.ack_with_results(client, &with_results(acks)).await?
+        } else {
+            self.settle(client, "ack", &receipts(acks)).await?
+        };
+        Ok(verdicts_by_ack(acks, verdicts))
+    }
+
+    /// Fails a job whose result alone is too large for a proxy.
+    async fn ack_with_results(&self, client: &Client, acks: &[JobAck]) -> Result<Vec<Verdict>, LanewayError> {
+        let largest = acks
+            .iter()
+            .filter_map(|ack| Some(ack.result.as_ref()?.get().len()))
+            .max();
+        let mut verdicts = Vec::new();
+        for part in acks.chunks(RESULTS_BYTES_MAX / largest.unwrap_or(1)) {
+            verdicts.extend(self.settle(client, "ack", part).await?);
+        }
+        for (ack, verdict) in acks.iter().zip(&verdicts) {
+            if verdict.as_ref().is_err_and(LanewayError::is_too_large) {
+                let error = "payload_too_large: the result was rejected with status 413";
+                let mut item = json!({"receipt": ack.receipt, "error": error});
+                let verb = if self.can_dead_letter {
+                    "dead-letter"
+                } else {
+                    item["delay"] = OVERSIZED_RETRY_SECONDS.into();
+                    "nack"
+                };
+                all_decided(self.settle(client, verb, &[item]).await?)?;
             }
         }
+        Ok(verdicts)
     }
 
     /// Fails the message at `index` if there is a `failure`, and returns all others from there on without
@@ -165,17 +208,19 @@ impl Worker {
             // A failure ends the lease by itself, unless a transaction with an unknown outcome has settled
             // its message.
             let retry = (rest < lease.receipts.len()).then(|| lane_ack(lease, rest, AckStatus::Retry));
-            let mut request = json!(self.batch(failed.into_iter().chain(retry)));
+            let request = json!(self.batch(failed.into_iter().chain(retry)));
             if let Some((_, Some(details))) = failure {
-                details.add_to(&mut request["acknowledgments"][0]);
+                let mut detailed = request.clone();
+                details.add_to(&mut detailed["acknowledgments"][0]);
+                match ack_lanes(&client, &detailed).await {
+                    Err(error) if error.is_too_large() => {}
+                    result => return all_decided(result?),
+                }
             }
             return all_decided(ack_lanes(&client, &request).await?);
         }
         if rest < lease.receipts.len() {
-            let results = self
-                .settle(&client, "release", lease.receipts[rest..].into())
-                .await?;
-            all_decided(results.into_iter().map(verdict))?;
+            all_decided(self.settle(&client, "release", &lease.receipts[rest..]).await?)?;
         }
         let Some((failure, details)) = failure else {
             return Ok(());
@@ -189,8 +234,7 @@ impl Worker {
         } else {
             "nack"
         };
-        let results = self.fail(&client, verb, item, details).await?;
-        all_decided(results.into_iter().map(verdict))
+        all_decided(self.fail(&client, verb, item, details).await?)
     }
 
     async fn fail(
@@ -199,17 +243,17 @@ impl Worker {
         verb: &str,
         item: serde_json::Value,
         details: Option<&Details>,
-    ) -> Result<Vec<SettleResult>, LanewayError> {
+    ) -> Result<Vec<Verdict>, LanewayError> {
         if let Some(details) = details {
             let mut detailed = item.clone();
             details.add_to(&mut detailed);
-            match self.settle(client, verb, json!([detailed])).await {
+            match self.settle_whole(client, verb, &[detailed]).await {
                 // A broker before 0.4 refuses the fields, and the failure must be reported all the same.
                 Err(error) if matches!(error.status(), Some(400 | 413)) => {}
                 result => return result,
             }
         }
-        self.settle(client, verb, json!([item])).await
+        self.settle_whole(client, verb, &[item]).await
     }
 
     /// Renews the leases of one response, and marks those that have ended as lost.
@@ -224,7 +268,7 @@ impl Worker {
             if renewed == 0 {
                 leases.iter().for_each(|lease| lease.lose());
             } else if renewed < leases.len() {
-                self.find_lost(&client, leases).await?;
+                all_decided(in_parts(leases, |part| self.find_lost(&client, part)).await?)?;
             }
             return Ok(());
         }
@@ -234,10 +278,8 @@ impl Worker {
                 .flat_map(|lease| (0..lease.receipts.len()).map(move |index| (lease, index)))
         };
         let change = |(lease, index): (&&Lease, usize)| json!({"receipt": lease.receipts[index], "visibilityTimeout": self.lease_seconds});
-        let results = self
-            .settle(&client, "visibility", held().map(change).collect())
-            .await?;
-        let verdicts: Vec<_> = results.into_iter().map(verdict).collect();
+        let changes: Vec<_> = held().map(change).collect();
+        let verdicts = self.settle(&client, "visibility", &changes).await?;
         for ((lease, index), verdict) in held().zip(&verdicts) {
             // The receipt of a handled message ends with its ack, and that of the running one with its
             // transaction.
@@ -256,7 +298,7 @@ impl Worker {
 
     /// A renewal only counts lanes. An ack for an id that no message has changes nothing, and its error tells
     /// whether the lane is still leased.
-    async fn find_lost(&self, client: &Client, leases: &[&Lease]) -> Result<(), LanewayError> {
+    async fn find_lost(&self, client: &Client, leases: &[&Lease]) -> Result<Vec<Verdict>, LanewayError> {
         let unknown = unique_id();
         let probes = leases.iter().map(|lease| AckItem {
             transaction_id: Text::from(unknown.as_str()),
@@ -272,19 +314,28 @@ impl Worker {
                 lease.lose();
             }
         }
-        all_decided(results.into_iter().map(lane_verdict))
+        Ok(results.into_iter().map(lane_verdict).collect())
     }
 
-    async fn settle(
+    /// Returns a verdict for each item. It splits a request that is too large.
+    pub(super) async fn settle<T: Serialize + Sync>(
         &self,
         client: &Client,
         verb: &str,
-        receipts: serde_json::Value,
-    ) -> Result<Vec<SettleResult>, LanewayError> {
-        let response: SettleResponse = client
-            .post(&self.queue.path(verb), &json!({"receipts": receipts}))
-            .await?;
-        Ok(response.results)
+        items: &[T],
+    ) -> Result<Vec<Verdict>, LanewayError> {
+        in_parts(items, |part| self.settle_whole(client, verb, part)).await
+    }
+
+    async fn settle_whole<T: Serialize + Sync>(
+        &self,
+        client: &Client,
+        verb: &str,
+        items: &[T],
+    ) -> Result<Vec<Verdict>, LanewayError> {
+        let request = BTreeMap::from([("receipts", items)]);
+        let response: SettleResponse = client.post(&self.queue.path(verb), &request).await?;
+        Ok(response.results.into_iter().map(verdict).collect())
     }
 
     /// Completing a lane's message also completes those before it, so each ack names only its last.
@@ -451,22 +502,22 @@ fn receipts(acks: &[Ack]) -> Vec<String> {
     receipts.cloned().collect()
 }
 
-fn with_results(acks: &[Ack]) -> JobAckRequest {
-    let mut request = JobAckRequest::default();
+fn with_results(acks: &[Ack]) -> Vec<JobAck> {
+    let mut items = Vec::new();
     for Ack { lease, messages, .. } in acks {
         let values = lease.reports.values();
         for index in messages.clone() {
             let mut ack = JobAck::default();
             (ack.receipt, ack.result) = (lease.receipts[index].clone(), values.results.get(&index).cloned());
-            request.receipts.push(ack);
+            items.push(ack);
         }
     }
-    request
+    items
 }
 
 /// Merges the results of each ack's receipts. A transient error comes first, so that the ack is repeated.
-fn verdicts_by_ack(acks: &[Ack], results: Vec<SettleResult>) -> Vec<Verdict> {
-    let mut verdicts = results.into_iter().map(verdict);
+fn verdicts_by_ack(acks: &[Ack], verdicts: impl IntoIterator<Item = Verdict>) -> Vec<Verdict> {
+    let mut verdicts = verdicts.into_iter();
     let mut merge = |ack: &Ack| {
         let errors = verdicts.by_ref().take(ack.messages.len()).filter_map(Result::err);
         errors.max_by_key(LanewayError::is_transient).map_or(Ok(()), Err)

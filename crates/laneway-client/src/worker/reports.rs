@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde_json::value::RawValue;
 use tokio::sync::Notify;
 
+use super::confirm::Confirmation;
+
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     values: Mutex<Values>,
@@ -19,6 +21,7 @@ pub(super) struct Values {
     /// The latest progress of the running job.
     pub(super) progress: Option<(usize, Arc<RawValue>)>,
     pub(super) is_progress_sent: bool,
+    pub(super) confirmation: Option<Confirmation>,
 }
 
 impl Reports {

@@ -45,6 +45,16 @@ impl Retries {
         }
     }
 
+    /// The failure of a job that must not run again, because its last attempt ended without a report.
+    pub(super) fn exhausted(self) -> Option<Failure> {
+        let limit = self
+            .declared_limit
+            .filter(|limit| self.attempt > (*limit).max(1))?;
+        Some(Failure::DeadLetter(format!(
+            "no attempts left: the job allows {limit}"
+        )))
+    }
+
     pub(super) fn allows_one_attempt(self) -> bool {
         self.sent_limit.or(self.declared_limit) == Some(1)
     }

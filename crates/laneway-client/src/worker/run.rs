@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::confirm::Confirmation;
 use super::details::Details;
 use super::message::{Content, Lease};
 use super::prefetch::Usage;
@@ -113,10 +114,7 @@ impl Shared {
     /// Returns only with an error that ends the worker.
     async fn keep_renewing(&self, leases: &[Arc<Lease>], mut renewed: Instant) -> LanewayError {
         let length = Duration::from_secs(self.worker.lease_seconds.into());
-        // There must be time to try another node before the lease ends.
-        let cluster = self.worker.queue.cluster.clone();
-        let timeout = cluster.request_timeout.min(length / 4);
-        let cluster = cluster.with_request_timeout(timeout);
+        let cluster = self.worker.cluster_within_lease();
         loop {
             sleep_until(renewed + RENEWAL_INTERVAL_MAX.min(length / 3)).await;
             if renewed.elapsed() > length {
@@ -161,11 +159,22 @@ impl Shared {
         let Some(limit) = self.worker.timeout else {
             return handling.await;
         };
-        match tokio::time::timeout(limit, &mut handling).await {
-            Ok(result) => result,
-            Err(_) if lease.in_transaction.load(SeqCst) => handling.await,
-            Err(_) => Err(Failure::Error(format!("the handler timed out after {limit:?}"))),
+        let mut left = limit;
+        while !left.is_zero() {
+            if let Ok(result) = tokio::time::timeout(left, &mut handling).await {
+                return result;
+            }
+            // A job's time begins once its start is confirmed.
+            left = match lease.confirmation() {
+                Some(Confirmation::Pending) => limit,
+                Some(Confirmation::DoneAt(start)) => limit.saturating_sub(start.elapsed()),
+                None => Duration::ZERO,
+            };
         }
+        if lease.in_transaction.load(SeqCst) {
+            return handling.await;
+        }
+        Err(Failure::Error(format!("the handler timed out after {limit:?}")))
     }
 
     pub(super) async fn reaches(&self, phase: Phase) {
@@ -246,6 +255,10 @@ impl Runner {
                 break;
             }
             self.retries = content.retries(&shared.worker);
+            if let Some(failure) = self.retries.exhausted() {
+                return Some(failure);
+            }
+            lease.reports.values().confirmation = None;
             let message = Message {
                 content,
                 lease: Arc::clone(&lease),
@@ -301,9 +314,8 @@ impl Runner {
             Phase::Cancelling => "interrupted by shutdown",
             _ => "the worker lost its lease",
         };
-        self.retries
-            .allows_one_attempt()
-            .then(|| Failure::DeadLetter(reason.to_owned()))
+        let has_started = lease.confirmation() != Some(Confirmation::Pending);
+        (has_started && self.retries.allows_one_attempt()).then(|| Failure::DeadLetter(reason.to_owned()))
     }
 
     /// A transaction has acknowledged this message. Only in a lane does that cover the messages before it.
@@ -356,7 +368,13 @@ impl Runner {
         }
         let failed = failure.as_ref().map(|failure| (failure, self.details.as_ref()));
         let give_back = |client| worker.give_back(client, lease, self.handled, failed, delay);
-        worker.queue.cluster.retry(None, None, give_back).await
+        match worker.queue.cluster.retry(None, None, give_back).await {
+            Err(error) if error.is_too_large() => {
+                tracing::warn!(queue = %worker.queue.name, %error, "cannot report a failure, so its lease will expire");
+                Ok(())
+            }
+            result => result,
+        }
     }
 }
 

@@ -47,7 +47,9 @@ struct Scheduler {
     prefetch: Prefetch,
     acks: VecDeque<Ack>,
     requests: usize,
-    is_polling: bool,
+    long_polls: usize,
+    /// A receive was lost, and reporting it should not wait for the end of a long poll.
+    has_lost_receive: bool,
     tasks: JoinSet<Result<Event, LanewayError>>,
 }
 
@@ -111,7 +113,8 @@ impl Scheduler {
             }),
             acks: VecDeque::new(),
             requests: 0,
-            is_polling: false,
+            long_polls: 0,
+            has_lost_receive: false,
             tasks: JoinSet::new(),
         }
     }
@@ -127,7 +130,7 @@ impl Scheduler {
         let (asked, runs) = match event {
             Event::Settled => return,
             Event::Polled(asked, runs) => {
-                self.is_polling = false;
+                self.long_polls -= 1;
                 (Some(asked), runs)
             }
             Event::Acked {
@@ -137,6 +140,7 @@ impl Scheduler {
             } => {
                 self.requests -= 1;
                 if let Some((acks, error)) = undecided {
+                    self.has_lost_receive |= asked.is_some() && error.outcome_unknown();
                     self.tasks
                         .spawn(retry_acks(Arc::clone(&self.shared.worker), acks, error));
                 }
@@ -168,10 +172,11 @@ impl Scheduler {
                 one_per_group,
             ));
         }
-        if !self.is_polling
+        if (self.long_polls == 0 || self.has_lost_receive && self.long_polls < REQUESTS_MAX)
             && let Some(asked) = self.reserve()
         {
-            self.is_polling = true;
+            self.long_polls += 1;
+            self.has_lost_receive = false;
             self.tasks
                 .spawn(long_poll(Arc::clone(&self.shared), asked, one_per_group));
         }
@@ -252,7 +257,9 @@ async fn retry_acks(worker: Arc<Worker>, acks: Vec<Ack>, error: LanewayError) ->
         *lock() = acks;
         result
     };
-    worker.queue.cluster.retry(Some(error), None, attempt).await?;
+    // Acks that made a receive too large are split when they go alone.
+    let failed = Some(error).filter(|error| !error.is_too_large());
+    worker.queue.cluster.retry(failed, None, attempt).await?;
     Ok(Event::Settled)
 }
 

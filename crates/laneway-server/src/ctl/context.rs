@@ -22,7 +22,8 @@ use crate::flags;
 #[derive(Clone, Debug, Default, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Connection {
-    /// Address of a node, as host:port or a URL [default: the current context, or 127.0.0.1:6632].
+    /// Address of a node, as host:port or a URL, or of several separated by commas [default: the current
+    /// context, or 127.0.0.1:6632].
     #[arg(long, global = true, env = URL_VARIABLE)]
     url: Option<String>,
     /// API key or JWT, if authentication is on.
@@ -71,6 +72,10 @@ impl Connection {
             (None, Some(token)) => client.with_token(flags::token(token)),
             (None, None) => client,
         })
+    }
+
+    pub(super) fn has_several_nodes(&self) -> bool {
+        trust::addresses(self.url()).count() > 1
     }
 
     fn url(&self) -> &str {

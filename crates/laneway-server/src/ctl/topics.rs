@@ -12,6 +12,7 @@ use laneway_client::wire::topics::{
 use serde::de::DeserializeOwned;
 
 use super::queues::{Bodies, attribute};
+use super::retry::random_id;
 use super::table::Table;
 use super::terminal::Exit;
 use super::{deleted, shown};
@@ -182,15 +183,16 @@ impl TopicCommand {
                 bodies,
                 subject,
             } => {
-                let topic = client.topic(topic);
                 let message = |body: String| {
                     let mut message = PublishMessage::new(body);
                     (message.subject, message.attributes) = (subject.clone(), bodies.attributes());
                     (message.group_id, message.dedup_id) = (bodies.group.clone(), bodies.dedup_id.clone());
                     message
                 };
-                let publish =
-                    async |batch: Vec<String>| topic.publish(batch.into_iter().map(message).collect()).await;
+                let publish = async |batch: Vec<String>| {
+                    let topic = client.with_request_id(&random_id()).topic(topic);
+                    topic.publish(batch.into_iter().map(message).collect()).await
+                };
                 return bodies.send(json, publish).await;
             }
             Self::Subscriptions(command) => return command.run(client, json).await,

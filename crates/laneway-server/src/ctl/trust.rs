@@ -1,19 +1,34 @@
-//! `--ca-file`.
+//! The client for `--url` and `--ca-file`.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use laneway_client::Client;
+use laneway_client::{Client, normalize_pem};
 
 use crate::config::values::unquoted;
 
 const CA_FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// A client of `url`. With a CA file it uses HTTPS only, so that a forgotten scheme cannot expose a token.
-pub(super) fn client(url: &str, ca_file: Option<&Path>) -> Result<Client> {
-    let url = unquoted(url);
+/// A client that fails over among the addresses in `list`, in their order.
+pub(super) fn client(list: &str, ca_file: Option<&Path>) -> Result<Client> {
+    let mut pem = Vec::new();
+    let mut urls = addresses(list);
+    let first = node_client(urls.next().unwrap_or(list), ca_file, &mut pem)?;
+    let others = urls.map(|url| node_client(url, ca_file, &mut pem));
+    Ok(first.with_fallbacks(others.collect::<Result<_>>()?))
+}
+
+pub(super) fn addresses(list: &str) -> impl Iterator<Item = &str> {
+    unquoted(list)
+        .split(',')
+        .map(unquoted)
+        .filter(|url| !url.is_empty())
+}
+
+/// With a CA file it uses HTTPS only, so that a forgotten scheme cannot expose a token.
+fn node_client(url: &str, ca_file: Option<&Path>, pem: &mut Vec<u8>) -> Result<Client> {
     let Some(path) = ca_file else {
         return Ok(Client::new(url)?);
     };
@@ -23,12 +38,13 @@ pub(super) fn client(url: &str, ca_file: Option<&Path>) -> Result<Client> {
         !url.to_ascii_lowercase().starts_with("http://"),
         "--ca-file and LANEWAY_CA_FILE need an https:// URL, not {url}"
     );
-    let mut pem = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(CA_FILE_BYTES_MAX).read_to_end(&mut pem))
-        .with_context(|| format!("cannot read {}", path.display()))?;
-    let pem = crate::config::decode(&pem).unwrap_or_else(|| String::from_utf8_lossy(&pem).into_owned());
+    // The file may be a pipe, which can be read only once.
+    if pem.is_empty() {
+        File::open(path)
+            .and_then(|file| file.take(CA_FILE_BYTES_MAX).read_to_end(pem))
+            .with_context(|| format!("cannot read {}", path.display()))?;
+    }
     Client::new(&url)?
-        .with_ca_certificates(&pem)
+        .with_ca_certificates(&normalize_pem(pem))
         .with_context(|| format!("{} has no valid PEM certificates", path.display()))
 }

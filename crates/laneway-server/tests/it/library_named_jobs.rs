@@ -29,7 +29,7 @@ tokio::task_local! {
     static TENANT: &'static str;
 }
 
-async fn start() -> (TempDir, Broker, Client, Cluster) {
+pub(crate) async fn start() -> (TempDir, Broker, Client, Cluster) {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::in_process(&dir.path().join("data"));
     let client = Client::new(&broker.url).unwrap();
@@ -38,7 +38,7 @@ async fn start() -> (TempDir, Broker, Client, Cluster) {
     (dir, broker, client, cluster.with_request_timeout(WAIT_MAX))
 }
 
-async fn until(condition: impl AsyncFn() -> bool) {
+pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
     let wait = async {
         while !condition().await {
             sleep(Duration::from_millis(20)).await;
@@ -48,7 +48,7 @@ async fn until(condition: impl AsyncFn() -> bool) {
 }
 
 /// Runs the worker until `test` has ended.
-async fn working(worker: JobWorker, test: impl Future<Output = ()>) {
+pub(crate) async fn working(worker: JobWorker, test: impl Future<Output = ()>) {
     let (stop, stopped) = oneshot::channel::<()>();
     let worker = tokio::spawn(worker.run(async { drop(stopped.await) }));
     timeout(WAIT_MAX, Box::pin(test)).await.unwrap();
@@ -63,7 +63,7 @@ async fn create_plain(client: &Client, name: &str) {
     client.declare_message_queue(&settings).await.unwrap();
 }
 
-async fn failed(handle: &JobHandle<()>) -> workflows::Job {
+pub(crate) async fn failed(handle: &JobHandle<()>) -> workflows::Job {
     match timeout(WAIT_MAX, handle.result()).await.unwrap() {
         Err(JobError::Unsuccessful(job)) if job.state == JobState::Failed => *job,
         other => panic!("{other:?}"),

@@ -33,6 +33,7 @@ mod http;
 mod in_process;
 mod incidents;
 mod library;
+mod library_failover;
 mod library_failures;
 mod library_guest;
 mod library_jobs;

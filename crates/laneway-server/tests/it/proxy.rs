@@ -1,12 +1,29 @@
-//! An HTTP proxy in front of a node, which records what passes and can edit JSON responses.
+//! An HTTP proxy in front of a node, which records what passes, and can edit JSON responses and inject faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+
+/// What the proxy does with a request.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Action {
+    Forward,
+    /// Forwards it, and adds the header that asks for another node.
+    Avoid,
+    /// Asks the rule again until that says something else.
+    Hold,
+    /// Forwards it, and closes the connection in place of the response.
+    LoseResponse,
+    Respond(u16, String),
+}
+
+/// Gets a request's head and the length of its body.
+type Rule = Box<dyn FnMut(&str, usize) -> Action + Send>;
 
 pub(crate) struct Proxy {
     pub(crate) url: String,
@@ -14,6 +31,7 @@ pub(crate) struct Proxy {
     pub(crate) connections: AtomicUsize,
     /// The path and body of each request.
     pub(crate) requests: Mutex<Vec<(String, Value)>>,
+    rule: Mutex<Rule>,
     node: String,
     client: reqwest::Client,
     edit: fn(&mut Value),
@@ -27,6 +45,7 @@ impl Proxy {
             url: format!("http://{}", listener.local_addr().unwrap()),
             connections: AtomicUsize::new(0),
             requests: Mutex::default(),
+            rule: Mutex::new(Box::new(|_, _| Action::Forward)),
             node: node.to_owned(),
             client: crate::http::client(),
             edit,
@@ -40,6 +59,19 @@ impl Proxy {
             }
         });
         proxy
+    }
+
+    pub(crate) fn set_rule(&self, rule: impl FnMut(&str, usize) -> Action + Send + 'static) {
+        *self.rule.lock() = Box::new(rule);
+    }
+
+    /// How many requests had a path that ends with `route`.
+    pub(crate) fn count(&self, route: &str) -> usize {
+        self.requests
+            .lock()
+            .iter()
+            .filter(|(path, _)| path.ends_with(route))
+            .count()
     }
 
     /// Serves one request. `None` ends the connection.
@@ -66,14 +98,30 @@ impl Proxy {
         let json = serde_json::from_slice(&body).unwrap_or_default();
         self.requests.lock().push((path.to_owned(), json));
 
-        let response = request.body(body).send().await.ok()?;
-        let (status, mut text) = (response.status(), response.text().await.ok()?);
+        let action = loop {
+            let action = self.rule.lock()(&head, body.len());
+            match action {
+                Action::Hold => tokio::time::sleep(Duration::from_millis(20)).await,
+                action => break action,
+            }
+        };
+        let (status, mut text) = if let Action::Respond(status, text) = &action {
+            (reqwest::StatusCode::from_u16(*status).ok()?, text.clone())
+        } else {
+            let response = request.body(body).send().await.ok()?;
+            (response.status(), response.text().await.ok()?)
+        };
+        let header = match action {
+            Action::LoseResponse => return None,
+            Action::Avoid => "x-laneway-avoid: disk-full\r\n",
+            _ => "",
+        };
         if let Ok(mut json) = serde_json::from_str(&text) {
             (self.edit)(&mut json);
             text = json.to_string();
         }
         let response = format!(
-            "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{text}",
+            "HTTP/1.1 {status}\r\n{header}content-length: {}\r\n\r\n{text}",
             text.len()
         );
         stream.write_all(response.as_bytes()).await.ok()

@@ -6,6 +6,7 @@ use laneway_client::wire::queues::{Attributes, BATCH_MAX, JobMessage, OnDuplicat
 use laneway_client::{Client, ClientError};
 
 use crate::ctl::input::Lines;
+use crate::ctl::retry::random_id;
 use crate::ctl::terminal::Exit;
 use crate::ctl::{fail_after_printing, shown};
 use crate::flags;
@@ -76,7 +77,7 @@ pub(crate) struct Bodies {
 
 impl SendArgs {
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
-        let (queue, bodies) = (client.message_queue(&self.queue), &self.bodies);
+        let bodies = &self.bodies;
         ensure!(
             self.unique_key.is_none() || bodies.bodies.len() == 1,
             Exit::Usage("--unique-key needs exactly one BODY: more would be duplicates")
@@ -96,7 +97,10 @@ impl SendArgs {
             message.job_id.clone_from(&self.job_id);
             message
         };
-        let send = async |batch: Vec<String>| queue.send_jobs(batch.into_iter().map(message).collect()).await;
+        let send = async |batch: Vec<String>| {
+            let queue = client.with_request_id(&random_id()).message_queue(&self.queue);
+            queue.send_jobs(batch.into_iter().map(message).collect()).await
+        };
         bodies.send(json, send).await
     }
 }

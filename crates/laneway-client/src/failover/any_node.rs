@@ -1,0 +1,97 @@
+//! A [`Client`] for several nodes, with which every command of `laneway ctl` fails over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use reqwest::{Method, RequestBuilder};
+use tokio::time::{Instant, sleep};
+
+use super::health::{Health, Tracker, blames_node};
+use super::{FAILOVER_TIMEOUT, Retries};
+use crate::transport::Answer;
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Uses the addresses of `others` when this client's node is down. It repeats only reads, requests with
+    /// an id, and those that did nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_fallbacks(mut self, mut others: Vec<Self>) -> Self {
+        if !others.is_empty() {
+            others.insert(0, self.clone());
+            self.base = Vec::from_iter(others.iter().map(Self::base)).join(",").into();
+            self.any_node = Some(Health::new(others, 0));
+        }
+        self
+    }
+
+    pub(crate) async fn send_to_any(
+        &self,
+        health: &Arc<Health>,
+        is_read: bool,
+        extra: Duration,
+        request: &(dyn Fn(&Self) -> RequestBuilder + Sync),
+    ) -> Result<Answer, ClientError> {
+        let may_repeat = is_read || self.request_id.is_some();
+        let started = Instant::now();
+        let mut retries = Retries::default();
+        let mut unknown_write = None;
+        loop {
+            let node = if is_read {
+                health.choose(None)
+            } else {
+                self.responsive_node(health).await
+            };
+            let client = self.at(health, node, may_repeat);
+            let error = match client.execute(request(&client), extra).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            let is_final = matches!(&error, ClientError::Refused(refusal) if !blames_node(refusal.status))
+                || error.outcome_unknown() && !may_repeat
+                || retries.failing_for() >= FAILOVER_TIMEOUT
+                || started.elapsed() >= self.answer_wait + extra;
+            if is_final {
+                return Err(unknown_write.unwrap_or(error));
+            }
+            if error.outcome_unknown() && !is_read {
+                unknown_write = Some(error);
+            }
+            health.rotate(node);
+            sleep(retries.pause_after_node_failure(health)).await;
+        }
+    }
+
+    /// Checks the node first, for a request that cannot move to another once it is sent.
+    pub(crate) async fn responsive_node(&self, health: &Arc<Health>) -> usize {
+        let started = Instant::now();
+        for _ in &health.clients {
+            let node = health.choose(None);
+            if health.has_just_responded(node) || started.elapsed() >= self.answer_wait {
+                break;
+            }
+            let client = self.at(health, node, true);
+            let probe = client.liveness_request().timeout(self.answer_wait);
+            // The tracker records the result.
+            drop(client.execute(probe, Duration::ZERO).await);
+        }
+        health.choose(None)
+    }
+
+    /// This client's settings with the address of one node.
+    pub(crate) fn at(&self, health: &Arc<Health>, node: usize, may_abort: bool) -> Self {
+        let mut client = self.with_address_of(&health.clients[node]);
+        client.tracker = Some(Tracker {
+            health: Arc::clone(health),
+            node,
+            may_abort,
+        });
+        client
+    }
+}
+
+/// A pop is a GET that leases, and `ctl tail` reads with POST.
+pub(crate) fn is_read(method: &Method, path: &str) -> bool {
+    method == Method::GET && !path.starts_with("/api/v1/pop")
+        || matches!(path, "/api/v1/fetch" | "/api/v1/partitions/changed")
+}

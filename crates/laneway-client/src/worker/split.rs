@@ -1,0 +1,30 @@
+//! Requests that are too large for a proxy.
+
+use crate::LanewayError;
+
+/// Sends `items` in order, halving a request that gets a 413. An item that gets one alone has it as its
+/// result.
+pub(super) async fn in_parts<'a, T, R, F>(
+    mut items: &'a [T],
+    request: impl Fn(&'a [T]) -> F,
+) -> Result<Vec<Result<R, LanewayError>>, LanewayError>
+where
+    F: Future<Output = Result<Vec<Result<R, LanewayError>>, LanewayError>>,
+{
+    let mut results = Vec::new();
+    let mut limit = items.len();
+    while !items.is_empty() {
+        let (part, rest) = items.split_at(limit.min(items.len()));
+        match request(part).await {
+            Ok(more) => results.extend(more),
+            Err(error) if !error.is_too_large() => return Err(error),
+            Err(error) if part.len() == 1 => results.push(Err(error)),
+            Err(_) => {
+                limit = part.len() / 2;
+                continue;
+            }
+        }
+        items = rest;
+    }
+    Ok(results)
+}

@@ -1,0 +1,135 @@
+//! A worker whose requests are lost or rejected on the way.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use laneway_client::wire::workflows::JobState;
+use laneway_client::{Client, Cluster};
+use tokio::sync::{Barrier, mpsc};
+
+use super::{HOUR, ends, message, only};
+use crate::http::Http;
+use crate::library_named_jobs::{failed, start, until, working};
+use crate::proxy::{Action, Proxy};
+
+async fn proxied(url: &str) -> (Arc<Proxy>, Cluster) {
+    let proxy = Proxy::start(url, |_| ()).await;
+    let cluster = Cluster::new([Client::new(&proxy.url).unwrap()]).unwrap();
+    (proxy, cluster.with_request_timeout(HOUR))
+}
+
+#[tokio::test]
+async fn messages_of_a_lost_receive_come_again_before_their_lease_ends() {
+    let (_dir, broker, ..) = start().await;
+    Http::new(&broker.url, "")
+        .expect(201, r#"POST /v1/queues {"name":"q"}"#)
+        .await;
+    let (proxy, cluster) = proxied(&broker.url).await;
+    for queue in [cluster.message_queue("q"), cluster.lane_queue("lanes")] {
+        queue.producer().send(message()).await.unwrap();
+        // More rejections follow than the header has room for.
+        let election = Action::Respond(503, r#"{"error":"","code":"no_leader"}"#.to_owned());
+        let mut actions = [Action::LoseResponse].into_iter().chain(vec![election; 8]);
+        proxy.set_rule(move |_, _| actions.next().unwrap_or(Action::Forward));
+        let (sender, mut attempts) = mpsc::unbounded_channel();
+        let handler = move |message: laneway_client::Message| {
+            sender.send(message.attempt()).unwrap();
+            async { Ok(()) }
+        };
+        let handled = async { assert!(attempts.recv().await == Some(1) || queue.is_lane_queue()) };
+        ends(queue.worker().lease(HOUR).run(handler, handled))
+            .await
+            .unwrap();
+    }
+    assert_eq!(proxy.count("/livez"), 0);
+}
+
+#[tokio::test]
+async fn last_attempt_runs_only_after_its_start_is_confirmed() {
+    let (_dir, broker, _, direct) = start().await;
+    let (proxy, cluster) = proxied(&broker.url).await;
+    let job = direct.message_queue("q").job::<(), ()>("job");
+    let once = job.clone().max_attempts(1).send(&()).await.unwrap();
+    let worker = cluster.message_queue("q").worker().lease(HOUR);
+
+    proxy.set_rule(only("/start", Action::Hold));
+    let hasty = worker.timeout(Duration::from_millis(1));
+    let hasty = hasty.shutdown_timeout(Duration::ZERO);
+    working(
+        hasty.job(&job, async |_, ()| Ok(())),
+        until(async || proxy.count("/start") == 1),
+    )
+    .await;
+    let record = once.status().await.unwrap();
+    assert_eq!((record.state, record.attempts), (JobState::Ready, 0));
+
+    let (proxy, cluster) = proxied(&broker.url).await;
+    let mut fault = Some(Action::LoseResponse);
+    proxy.set_rule(move |head, _| {
+        fault
+            .take_if(|_| head.contains("/start"))
+            .unwrap_or(Action::Forward)
+    });
+    let test = async {
+        once.result().await.unwrap();
+        job.send(&()).await.unwrap().result().await.unwrap();
+    };
+    let worker = cluster.message_queue("q").worker().lease(HOUR);
+    working(worker.job(&job, async |_, ()| Ok(())), Box::pin(test)).await;
+    assert_eq!(proxy.count("/start"), 2);
+}
+
+#[tokio::test]
+async fn results_that_are_too_large_for_a_proxy_are_split_and_one_fails_alone() {
+    let (_dir, broker, _, direct) = start().await;
+    let (proxy, cluster) = proxied(&broker.url).await;
+    proxy.set_rule(|_, bytes| match bytes {
+        ..30_000 => Action::Forward,
+        _ => Action::Respond(413, "<html>".to_owned()),
+    });
+    let job = direct.message_queue("q").job::<usize, String>("fill");
+    let large = job.send(&50_000).await.unwrap();
+    let mut handles = Vec::new();
+    for _ in 0..11 {
+        handles.push(job.send(&20_000).await.unwrap());
+    }
+    let together = Arc::new(Barrier::new(12));
+    let worker = cluster.message_queue("q").worker().concurrency(12).lease(HOUR);
+    let worker = worker.job(&job, move |_, bytes| {
+        let together = Arc::clone(&together);
+        async move {
+            together.wait().await;
+            Ok("x".repeat(bytes))
+        }
+    });
+    let test = async {
+        for handle in handles {
+            assert_eq!(handle.result().await.unwrap().len(), 20_000);
+        }
+        let error = large.result().await.unwrap_err().to_string();
+        assert!(error.contains("payload_too_large"), "{error}");
+    };
+    working(worker, test).await;
+}
+
+#[tokio::test]
+async fn declared_limit_holds_for_a_job_that_ended_its_workers() {
+    let (_dir, broker, _, cluster) = start().await;
+    let queue = cluster.message_queue("q");
+    let job = queue
+        .job::<(), ()>("crash")
+        .backoff(Duration::ZERO, Duration::ZERO);
+    let handle = job.send(&()).await.unwrap();
+    for _ in 0..2 {
+        let receive = r#"POST /v1/queues/q/receive {"visibilityTimeout":1,"waitTime":5}"#;
+        Http::new(&broker.url, "").until(200, "receipt", receive).await;
+    }
+    let test = async {
+        assert_eq!(
+            failed(&handle).await.error.unwrap(),
+            "no attempts left: the job allows 2"
+        );
+    };
+    working(queue.worker().job(&job.max_attempts(2), |_, ()| pending()), test).await;
+}
