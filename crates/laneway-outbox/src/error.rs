@@ -40,6 +40,15 @@ impl From<tokio_postgres::Error> for Error {
 }
 
 impl Error {
+    /// Whether the database has text that it cannot send as UTF-8.
+    pub(crate) fn is_encoding(&self) -> bool {
+        let codes = [
+            SqlState::CHARACTER_NOT_IN_REPERTOIRE,
+            SqlState::UNTRANSLATABLE_CHARACTER,
+        ];
+        matches!(self, Self::Database(error) if error.code().is_some_and(|code| codes.contains(code)))
+    }
+
     /// Whether the database is away, starting or busy, rather than set up wrongly.
     pub(crate) fn is_transient(&self) -> bool {
         if let Self::WithoutTls { second, .. } = self {

@@ -165,7 +165,7 @@ impl Relay {
         Ok(pause)
     }
 
-    /// Needs the lock, and commits. Returns whether the batch was full.
+    /// Needs the lock, and commits. Returns whether more rows may be waiting.
     async fn move_batch(
         &mut self,
         client: &Client,
@@ -175,7 +175,19 @@ impl Relay {
         let Options {
             table, cluster, turn, ..
         } = &self.options;
-        let batch = table.read(client, &self.holds.waiting(started)).await?;
+        let held = self.holds.waiting(started);
+        let batch = match table.read(client, &held).await {
+            Err(error) if error.is_encoding() => {
+                let rejected = table.find_unreadable(client, &held, *turn).await?;
+                let (id, error) = rejected.first().ok_or(error)?;
+                if self.rejection_log.allows() {
+                    warn!(id, error, "row was rejected and stays in the table");
+                }
+                table.finish(client, &[], &rejected).await?;
+                return Ok(true);
+            }
+            batch => batch?,
+        };
         if (may_keep_rows || self.has_kept_rows) && !batch.queues.is_empty() {
             table.check_deletable(client, &batch).await?;
         }

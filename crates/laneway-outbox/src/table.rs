@@ -1,7 +1,7 @@
 //! The outbox table, and every statement on it.
 
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -141,6 +141,43 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
     /// It is one statement, because a second snapshot could show a row without one that was committed before
     /// it.
     pub(crate) async fn read(&self, client: &Client, held: &[&QueueName]) -> Result<Batch, Error> {
+        let columns = format!(
+            "kind, queue, id, uid::text, extract(epoch FROM created_at)::float8,
+                CASE WHEN fits THEN key END, CASE WHEN fits THEN body END, CASE WHEN fits THEN options::text END,
+                (SELECT bool_or(place = share OR total > {BATCH_BYTES_MAX}) FROM summed)"
+        );
+        let found = self.select_batch(client, held, &columns).await?;
+        let mut batch = Batch {
+            queues: Vec::new(),
+            is_full: found.first().map_or(Ok(false), |row| row.try_get(8))?,
+        };
+        for columns in found {
+            let queue = QueueName {
+                kind: columns.try_get(0)?,
+                name: columns.try_get(1)?,
+            };
+            let row = Row {
+                id: columns.try_get(2)?,
+                uid: columns.try_get(3)?,
+                created_seconds: columns.try_get(4)?,
+                key: columns.try_get(5)?,
+                body: columns.try_get(6)?,
+                options: columns.try_get(7)?,
+            };
+            match batch.queues.last_mut() {
+                Some((last, rows)) if *last == queue => rows.push(row),
+                _ => batch.queues.push((queue, vec![row])),
+            }
+        }
+        Ok(batch)
+    }
+
+    async fn select_batch(
+        &self,
+        client: &Client,
+        held: &[&QueueName],
+        columns: &str,
+    ) -> Result<Vec<tokio_postgres::Row>, Error> {
         let (table, heads) = (&self.quoted, self.heads_query());
         // With `queue = q.queue` the planner could walk the primary key instead, through the rows of all
         // other queues.
@@ -161,35 +198,55 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
                     sum(CASE WHEN bytes <= {BATCH_BYTES_MAX} THEN bytes ELSE 0 END) OVER (ORDER BY place, id) AS total
                 FROM picked
             )
-            SELECT kind, queue, id, uid::text, extract(epoch FROM created_at)::float8,
-                CASE WHEN fits THEN key END, CASE WHEN fits THEN body END, CASE WHEN fits THEN options::text END,
-                (SELECT bool_or(place = share OR total > {BATCH_BYTES_MAX}) FROM summed)
+            SELECT {columns}
             FROM summed WHERE total <= {BATCH_BYTES_MAX} ORDER BY kind, queue, id"
         );
         let (kinds, names): (Vec<_>, Vec<_>) = held.iter().map(|queue| (&queue.kind, &queue.name)).unzip();
         let found = client
             .query_typed(&query, &[(&kinds, Type::TEXT_ARRAY), (&names, Type::TEXT_ARRAY)])
             .await?;
-        let mut batch = Batch {
-            queues: Vec::new(),
-            is_full: found.first().map_or(Ok(false), |row| row.try_get(8))?,
-        };
-        for columns in found {
-            let queue = queue_name(&columns)?;
-            let row = Row {
-                id: columns.try_get(2)?,
-                uid: columns.try_get(3)?,
-                created_seconds: columns.try_get(4)?,
-                key: columns.try_get(5)?,
-                body: columns.try_get(6)?,
-                options: columns.try_get(7)?,
-            };
-            match batch.queues.last_mut() {
-                Some((last, rows)) if *last == queue => rows.push(row),
-                _ => batch.queues.push((queue, vec![row])),
+        Ok(found)
+    }
+
+    /// Bisects a batch that could not be read as UTF-8, and returns the rows at fault with their errors. It
+    /// replaces the failed transaction with one that has no lock.
+    pub(crate) async fn find_unreadable(
+        &self,
+        client: &Client,
+        held: &[&QueueName],
+        turn: Duration,
+    ) -> Result<Vec<(i64, String)>, Error> {
+        let started = Instant::now();
+        client.batch_execute("ROLLBACK").await?;
+        client
+            .batch_execute(&format!("{}; SAVEPOINT trial", begin(turn)))
+            .await?;
+        let rows = self.select_batch(client, held, "id").await?;
+        let ids = rows
+            .iter()
+            .map(|row| row.try_get(0))
+            .collect::<Result<Vec<i64>, _>>()?;
+        let convert = format!(
+            "SELECT count(convert_to(concat_ws(' ', kind, queue, key, options,
+                CASE WHEN octet_length(body) <= {BATCH_BYTES_MAX} THEN body END), 'UTF8'))
+            FROM {} WHERE id = ANY($1)",
+            self.quoted
+        );
+        let mut unreadable = Vec::new();
+        let mut parts = vec![&ids[..]];
+        while started.elapsed() < turn / 2
+            && let Some(part) = parts.pop()
+        {
+            let converted = client.query_typed(&convert, &[(&part, Type::INT8_ARRAY)]).await;
+            match (converted.map_err(Error::from), part) {
+                (Ok(_), _) => continue,
+                (Err(error), _) if !error.is_encoding() => return Err(error),
+                (Err(error), [id]) => unreadable.push((*id, error.to_string())),
+                (Err(_), _) => parts.extend(part.chunks(part.len().div_ceil(2))),
             }
+            client.batch_execute("ROLLBACK TO trial").await?;
         }
-        Ok(batch)
+        Ok(unreadable)
     }
 
     /// Deletes the batch and undoes that. It fails if a row stays, which would be sent again in every round.
@@ -261,14 +318,19 @@ CREATE INDEX IF NOT EXISTS "{name}_failed" ON {quoted} (id) WHERE error IS NOT N
         client.batch_execute(&begin(turn)).await?;
         let count = format!("SELECT count(*) FROM {} WHERE error IS NOT NULL", self.quoted);
         let failed = client.query_typed_one(&count, &[]).await?.try_get(0)?;
+        // A name is read as bytes, because an SQL_ASCII database stores any.
         let query = format!(
-            "{} SELECT kind, queue, id, extract(epoch FROM clock_timestamp())::float8 - extract(epoch FROM created_at)::float8 FROM heads",
+            "{} SELECT kind, convert_to(queue, CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END),
+                id, extract(epoch FROM clock_timestamp())::float8 - extract(epoch FROM created_at)::float8 FROM heads",
             self.heads_query()
         );
         let mut heads = Vec::new();
         for columns in client.query_typed(&query, &[]).await? {
             heads.push(Head {
-                queue: queue_name(&columns)?,
+                queue: QueueName {
+                    kind: columns.try_get(0)?,
+                    name: String::from_utf8_lossy(columns.try_get(1)?).into_owned(),
+                },
                 id: columns.try_get(2)?,
                 age_seconds: columns.try_get(3)?,
             });
@@ -305,13 +367,6 @@ fn begin(turn: Duration) -> String {
          SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off",
         turn_ms / 4
     )
-}
-
-fn queue_name(columns: &tokio_postgres::Row) -> Result<QueueName, Error> {
-    Ok(QueueName {
-        kind: columns.try_get(0)?,
-        name: columns.try_get(1)?,
-    })
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@ mod verify;
 use std::path::Path;
 use std::sync::Arc;
 
+use laneway_client::normalize_pem;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
@@ -138,12 +139,13 @@ fn client_certificate(
         format!("cannot use sslkey {name}: {problem}; sslcertmode=disable connects without it")
     };
     let bytes = std::fs::read(&key_file).map_err(|error| unusable(&error))?;
-    if String::from_utf8_lossy(&bytes).contains("ENCRYPTED") {
+    let pem = normalize_pem(&bytes);
+    if pem.contains("ENCRYPTED") {
         return Err(unusable(
             &"the relay does not support encrypted keys and sslpassword",
         ));
     }
-    let key = PrivateKeyDer::from_pem_slice(&bytes).or_else(|_| PrivateKeyDer::try_from(bytes.clone()));
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).or_else(|_| PrivateKeyDer::try_from(bytes));
     let key = key.map_err(|_| unusable(&"it has no key in PEM or DER"))?;
     let key = provider.key_provider.load_private_key(key);
     let key = key.map_err(|error| unusable(&error))?;
@@ -152,7 +154,10 @@ fn client_certificate(
 }
 
 fn read(parameter: &str, file: &Path) -> Result<Certificates, String> {
-    match CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
+    let pem = std::fs::read(file)
+        .map(|bytes| normalize_pem(&bytes))
+        .map_err(pem::Error::Io);
+    match pem.and_then(|pem| CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()) {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) => Err(format!("{parameter} {} has no PEM certificate", file.display())),
         Err(error) => Err(format!("cannot read {parameter} {}: {error}", file.display())),

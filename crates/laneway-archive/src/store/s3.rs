@@ -327,7 +327,8 @@ fn client(settings: &ArchiveSettings, is_local: bool) -> Result<Client, Error> {
         builder = builder.no_proxy();
     }
     if let Some(file) = &settings.ca_file {
-        let pem = read_text("archive.ca_file", file)?;
+        // Files that were joined can each begin with a byte order mark.
+        let pem = read_text("archive.ca_file", file)?.replace('\u{feff}', "\n");
         let certificates = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
         if certificates.is_empty() {
             let message = format!("archive.ca_file: {} holds no PEM certificate", file.display());

@@ -203,3 +203,31 @@ fn million_rows_for_a_missing_queue_are_not_read_to_reach_a_good_one() {
         .unwrap();
     assert!(read < 500_000, "{read} rows were read");
 }
+
+#[test]
+fn text_that_is_not_utf8_fails_only_its_row() {
+    let Some(mut shop) = Shop::open() else { return };
+    // Windows-1252 leaves the byte 0x81 undefined.
+    for (encoding, byte) in [("sql_ascii", r"\xe9"), ("win1252", r"\x81")] {
+        shop.session().run(&format!(
+            "CREATE DATABASE {encoding} ENCODING '{encoding}' TEMPLATE template0"
+        ));
+        shop.database = format!("{}/{encoding}", shop.database.rsplit_once('/').unwrap().0);
+        let session = postgres::Session::open(&shop.database).unwrap();
+        session.run(&run(&mut shop.command("schema")).unwrap());
+        session.run(&format!(
+            r#"INSERT INTO laneway_outbox (kind, queue, key, body, options) VALUES
+               ('lane', 'q', 'k', '1', NULL), ('lane', 'q', 'k', E'"{byte}"', NULL), ('lane', 'q', E'{byte}', '3', NULL),
+               ('lane', E'{byte}', 'k', '4', NULL), ('lane', 'q', 'k', '5', E'{{"transactionId": "{byte}"}}'),
+               ('lane', 'q', 'k', '"é"', NULL)"#
+        ));
+        if encoding == "sql_ascii" {
+            assert!(run(&mut shop.command("status")).unwrap().contains('\u{fffd}'));
+        }
+        let _relay = shop.relay("");
+        session.until("count(*) = count(error) FROM laneway_outbox");
+        let failed = session.run("SELECT id FROM laneway_outbox WHERE error LIKE '%UTF8%' ORDER BY id");
+        assert_eq!(failed, ["2", "3", "4", "5"]);
+        assert_eq!(shop.lanes("q")["k"], ["1", "\"é\""]);
+    }
+}

@@ -114,6 +114,13 @@ fn sslmode_decides_what_is_verified() {
     status("wrong.test", "sslmode=require&channel_binding=require").unwrap();
     status("wrong.test", "sslmode=verify-ca&sslrootcert=ours%2Fca.crt").unwrap();
     status("db.test", "sslmode=verify-full&sslrootcert=ours/ca.crt").unwrap();
+    let marked = |name: &str| format!("\u{feff}{}", fs::read_to_string(dir.join(name)).unwrap());
+    let joined = marked("other/ca.crt") + &marked("ours/ca.crt");
+    let utf16 = joined.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [marked("ours/ca.crt").into_bytes(), joined.into_bytes(), utf16] {
+        fs::write(dir.join("windows.crt"), bytes).unwrap();
+        status("db.test", "sslmode=verify-full&sslrootcert=windows.crt").unwrap();
+    }
     assert_fails(status("db.test", "sslmode=disable"), "no encryption");
     assert_fails(
         status("wrong.test", "sslmode=verify-full&sslrootcert=ours/ca.crt"),
