@@ -161,9 +161,15 @@ def test_a_write_that_is_not_safe_to_repeat_outlasts_a_pause(nodes, patient, nam
     assert kv.get("k").value == 1
 
 
-def test_a_node_is_left_although_an_alarm_has_interrupted_the_caller(nodes, send):
+class Alarm(BaseException):
+    """Like Airflow's timeout."""
+
+
+# Celery's own socket can raise `TimeoutError` too.
+@pytest.mark.parametrize(("send", "kind"), [("library", Alarm), ("celery", TimeoutError)], indirect=["send"])
+def test_a_node_is_left_although_an_alarm_has_interrupted_the_caller(nodes, send, kind):
     def on_alarm(*_):
-        raise TimeoutError("the alarm")
+        raise kind("the alarm")
 
     def hang(request):
         if request.path.endswith("/messages"):
@@ -173,7 +179,7 @@ def test_a_node_is_left_although_an_alarm_has_interrupted_the_caller(nodes, send
     def is_sent():
         try:
             return send(1)
-        except TimeoutError as error:
+        except kind as error:
             errors.append(str(error))
 
     nodes[0].respond, errors = hang, []
