@@ -96,6 +96,8 @@ pub enum AuditAction {
     /// Since feature level 5, like the following one.
     CancelJob,
     CancelWorkflow,
+    /// A queue was deleted by its `expiresAfter`. Since feature level 6.
+    ExpireQueue,
 }
 
 impl AuditAction {
@@ -121,6 +123,7 @@ impl AuditAction {
         Self::FreeLock,
         Self::CancelJob,
         Self::CancelWorkflow,
+        Self::ExpireQueue,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -146,6 +149,7 @@ impl AuditAction {
             Self::FreeLock => "lock.free",
             Self::CancelJob => "job.cancel",
             Self::CancelWorkflow => "workflow.cancel",
+            Self::ExpireQueue => "expire",
         }
     }
 
@@ -172,7 +176,8 @@ impl AuditAction {
             | Self::ResetStream
             | Self::FreeLock
             | Self::CancelJob
-            | Self::CancelWorkflow => AuditClass::Changes,
+            | Self::CancelWorkflow
+            | Self::ExpireQueue => AuditClass::Changes,
             Self::CreateKey | Self::RevokeKey => AuditClass::Keys,
         }
     }

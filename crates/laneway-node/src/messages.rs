@@ -70,6 +70,7 @@ use std::sync::{Arc, OnceLock};
 use laneway_core::catalog::MessageCatalog;
 use laneway_replica::Replicas;
 
+use crate::access::Access;
 use crate::background::{Runner, Task};
 use crate::encryption::Keyring;
 use crate::quotas::Quotas;
@@ -86,6 +87,7 @@ pub struct Messages {
     keyring: Arc<Keyring>,
     dispatchers: Arc<controls::dispatch::Dispatchers>,
     throttling: Arc<controls::status::Throttling>,
+    shared_jump: Arc<controls::held_clock::SharedJump>,
     peeks: Arc<peek::RateLimiter>,
     usage: Arc<queue_expiry::Usage>,
     redrive_waits: Arc<redrive::coordinator::Waits>,
@@ -111,6 +113,7 @@ impl Messages {
             keyring,
             dispatchers: Arc::default(),
             throttling: Arc::default(),
+            shared_jump: Arc::default(),
             peeks: Arc::default(),
             usage: Arc::new(queue_expiry::Usage::new()),
             redrive_waits: Arc::default(),
@@ -122,7 +125,7 @@ impl Messages {
         }
     }
 
-    pub(crate) fn spawn_tasks(&self, runner: &Runner) {
+    pub(crate) fn spawn_tasks(&self, runner: &Runner, access: &Access) {
         let replicas = &self.replicas;
         runner.on_partition_leaders(Task::MessageUpkeep, replicas, self, |owner, partition| {
             Box::pin(upkeep::round(owner, partition))
@@ -131,9 +134,13 @@ impl Messages {
             Box::pin(controls::scheduled::round(&owner.replicas, partition))
         });
         runner.spawn(Task::Redrives, self, Self::coordinate_redrives);
-        runner.on_catalog_leader(Task::QueueExpiry, replicas, self, |owner, countdowns| {
-            Box::pin(owner.expire_queues(countdowns))
-        });
+        let context = (self.clone(), access.clone());
+        runner.on_catalog_leader(
+            Task::QueueExpiry,
+            replicas,
+            &context,
+            |(owner, access), countdowns| Box::pin(owner.expire_queues(access, countdowns)),
+        );
     }
 
     /// Begins the names of the attributes that a dead letter gains.

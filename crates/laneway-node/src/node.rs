@@ -211,7 +211,7 @@ impl Node {
         inner.state.spawn_tasks(runner);
         inner.lanes.spawn_tasks(runner);
         self.lane_controls().spawn_tasks(runner);
-        inner.messages.spawn_tasks(runner);
+        inner.messages.spawn_tasks(runner, &inner.access);
         runner.spawn(Task::Schedules, self, |node| {
             node.schedules().clone().run(node.background().clone())
         });

@@ -35,6 +35,10 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     fn confirmed_us(&self) -> u64 {
         0
     }
+    /// The system clock, while `wall_us` ignores a jump of it.
+    fn unconfirmed_us(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The operating system's clocks.

@@ -14,6 +14,9 @@ pub const NAMES_BYTES_MAX: usize = 447 - 36;
 pub struct NodeSettings {
     /// The largest forward clock jump, downtime included, that needs no confirmation, in ms. 0 accepts any.
     pub clock_jump_ms_max: u64,
+    /// Stamps follow an accepted forward jump at once, instead of slewing. For `laneway dev`.
+    #[doc(hidden)]
+    pub follows_clock_jumps: bool,
     /// The key that API keys and other secrets derive from. The same on every node.
     pub master_key: Option<MasterKey>,
     /// The highest feature level that this node offers. At most [`FeatureLevel::LATEST`].
@@ -55,6 +58,7 @@ impl Default for NodeSettings {
         Self {
             // Longer than a weekend.
             clock_jump_ms_max: 72 * 3_600_000,
+            follows_clock_jumps: false,
             master_key: None,
             feature_level_max: FeatureLevel::LATEST,
             peer_transport: None,

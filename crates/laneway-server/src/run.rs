@@ -240,6 +240,9 @@ async fn until_stopped(
     }
 }
 
+/// A development broker is often off for weeks. A clock in the wrong year is still ignored.
+const DEV_CLOCK_JUMP_MS_MAX: u64 = 90 * 86_400_000;
+
 /// Under `laneway dev`, connects to the controller and takes the clock's offset from it.
 async fn connect_dev(setup: &mut Setup) -> Result<Option<Arc<Link>>> {
     let Some(socket) = setup.dev.take() else {
@@ -248,6 +251,9 @@ async fn connect_dev(setup: &mut Setup) -> Result<Option<Arc<Link>>> {
     let link = Link::connect(socket.try_clone()?).await;
     let link = link.context("cannot reach the parent process of `laneway dev`")?;
     setup.node.clock_offset_us = Arc::clone(&link.clock_offset_us);
+    // In a virtual machine, a laptop's sleep looks like a jump of the clock.
+    setup.node.follows_clock_jumps = true;
+    setup.node.clock_jump_ms_max = DEV_CLOCK_JUMP_MS_MAX;
     Ok(Some(link))
 }
 

@@ -95,6 +95,25 @@ impl Access {
             .await
     }
 
+    /// Records that a queue has expired. With an action of their own, the many expiries of reply queues push
+    /// no deletion out of the trail.
+    pub(crate) async fn record_expiry(
+        &self,
+        project: &str,
+        queue: &str,
+        unused: Duration,
+    ) -> Result<(), RequestError> {
+        let detail = format!("expiresAfter: no receive for {} s", unused.as_secs());
+        self.record_in(
+            project,
+            &Principal::admin("broker"),
+            AuditAction::ExpireQueue,
+            queue,
+            &detail,
+        )
+        .await
+    }
+
     /// Like [`Self::record`], in the trail of the given project.
     pub(super) async fn record_in(
         &self,
@@ -107,6 +126,7 @@ impl Access {
         let action = match action {
             _ if self.is_known_everywhere(action) => action,
             AuditAction::Fetch | AuditAction::Receive => AuditAction::Peek,
+            AuditAction::ExpireQueue => AuditAction::Delete,
             _ => return Ok(()),
         };
         let truncated = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
@@ -144,14 +164,15 @@ impl Access {
             .await?)
     }
 
-    /// Whether every node can decode the action. Until then, receives and fetches are recorded as peeks, and
-    /// changes not at all.
+    /// Whether every node can decode the action. Until then, receives and fetches are recorded as peeks,
+    /// expiries as deletions, and other changes not at all.
     fn is_known_everywhere(&self, action: AuditAction) -> bool {
         let level = self.router.feature_level();
         action <= AuditAction::RevokeKey
             || (action <= AuditAction::ChangeRate && level >= FeatureLevel::RELEASE_0_3)
             || (action <= AuditAction::FreeLock && level >= FeatureLevel::RELEASE_0_4)
-            || level >= FeatureLevel::RELEASE_0_5
+            || (action <= AuditAction::CancelWorkflow && level >= FeatureLevel::RELEASE_0_5)
+            || level >= FeatureLevel::RELEASE_0_6
     }
 }
 

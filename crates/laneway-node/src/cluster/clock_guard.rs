@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use laneway_raft::run_blocking;
 use laneway_replica::clock::Clock;
+use laneway_replica::options::NodeSettings;
 use laneway_storage::vfs::Vfs;
 use laneway_storage::{failpoint, wal};
 use parking_lot::{Mutex, MutexGuard};
@@ -26,13 +27,14 @@ pub(crate) const CLOCK_FILE: &str = "clock";
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A peer whose time is this close to the system clock confirms it.
-const PEER_TOLERANCE_US: u64 = 60_000_000;
+pub(crate) const PEER_TOLERANCE_US: u64 = 60_000_000;
 
 /// The system clock, without unconfirmed jumps.
 #[derive(Debug)]
 pub(crate) struct ClockGuard {
     system: Arc<dyn Clock>,
     jump_us_max: u64,
+    follows_jumps: bool,
     state: Mutex<State>,
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
@@ -73,7 +75,12 @@ impl Reading {
 impl ClockGuard {
     /// Starts from the time saved in `dir`, or else from its newest log entry. A limit of 0 accepts every
     /// jump. Blocking.
-    pub(crate) fn open(system: Arc<dyn Clock>, vfs: Arc<dyn Vfs>, dir: PathBuf, jump_ms_max: u64) -> Self {
+    pub(crate) fn open(
+        system: Arc<dyn Clock>,
+        vfs: Arc<dyn Vfs>,
+        dir: PathBuf,
+        settings: &NodeSettings,
+    ) -> Self {
         let saved = vfs
             .read(&dir.join(CLOCK_FILE))
             .ok()
@@ -83,11 +90,11 @@ impl ClockGuard {
         trusted.wall_us = last.unwrap_or(trusted.wall_us);
         Self {
             system,
-            jump_us_max: if jump_ms_max == 0 {
-                u64::MAX
-            } else {
-                jump_ms_max.saturating_mul(1_000)
+            jump_us_max: match settings.clock_jump_ms_max {
+                0 => u64::MAX,
+                ms => ms.saturating_mul(1_000),
             },
+            follows_jumps: settings.follows_clock_jumps,
             state: Mutex::new(State {
                 trusted,
                 is_held: false,
@@ -194,7 +201,14 @@ impl Clock for ClockGuard {
         self.read().0
     }
 
+    fn unconfirmed_us(&self) -> Option<u64> {
+        self.jump().map(|_| self.system.wall_us())
+    }
+
     fn confirmed_us(&self) -> u64 {
+        if self.follows_jumps {
+            return self.wall_us();
+        }
         self.state()
             .released
             .map_or(0, |released| released.wall_at(self.monotonic_us()))

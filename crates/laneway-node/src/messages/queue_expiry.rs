@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::validate::WAIT_SECONDS;
 use super::{Error, Messages, Queue};
+use crate::access::Access;
 use crate::api::RequestError;
 use crate::background::Next;
 use crate::routing::Verb;
@@ -112,7 +113,11 @@ impl Countdowns {
 }
 
 impl Messages {
-    pub(super) async fn expire_queues(&self, countdowns: &mut Countdowns) -> Result<Next, RequestError> {
+    pub(super) async fn expire_queues(
+        &self,
+        access: &Access,
+        countdowns: &mut Countdowns,
+    ) -> Result<Next, RequestError> {
         let version = Some(self.replicas.catalog.version());
         if countdowns.version != version {
             self.catalog(|catalog| countdowns.follow(catalog.queues()));
@@ -130,7 +135,7 @@ impl Messages {
         };
         countdowns.counted = Some(now);
         countdowns.count(elapsed, responses);
-        let error = self.delete_expired(countdowns).await.err();
+        let error = self.delete_expired(access, countdowns).await.err();
         Ok(Next::after(INTERVAL).despite(error.map(|error| RequestError {
             class: error.code.class(),
             code: error.code.as_str(),
@@ -171,7 +176,7 @@ impl Messages {
         Some(responses)
     }
 
-    async fn delete_expired(&self, countdowns: &mut Countdowns) -> Result<(), Error> {
+    async fn delete_expired(&self, access: &Access, countdowns: &mut Countdowns) -> Result<(), Error> {
         let mut due = Vec::new();
         for (queue, left) in countdowns.queues.values() {
             if left.is_zero() && due.len() < DELETIONS_PER_ROUND_MAX {
@@ -191,7 +196,7 @@ impl Messages {
             if counts.in_flight > 0 || self.is_needed(queue) {
                 countdowns.restart(queue.queue_id());
             } else {
-                deletions.push(self.delete_unused(queue));
+                deletions.push(self.delete_unused(access, queue));
             }
         }
         join_all(deletions).await.into_iter().collect()
@@ -210,11 +215,12 @@ impl Messages {
         })
     }
 
-    async fn delete_unused(&self, queue: &Queue) -> Result<(), Error> {
+    async fn delete_unused(&self, access: &Access, queue: &Queue) -> Result<(), Error> {
         let delete = AdminAction::Change(queue.queue_id(), QueueAction::Delete { force: false });
         self.administer(None, delete).await?;
         tracing::info!(project = %queue.project, queue = %queue.name, "deleted a queue that has expired");
-        Ok(())
+        let unused = expires_after(queue).unwrap_or_default();
+        Ok(access.record_expiry(&queue.project, &queue.name, unused).await?)
     }
 }
 

@@ -77,7 +77,8 @@ impl<'a> Routed<'a> {
         // A dedup row has no room for an id, so a repeat must be able to derive it.
         let known_seed = chosen.map(|id| id.0).or(unique_key).or(dedup_key).or(retry_key);
         let id_seed = known_seed.unwrap_or_else(rand::random);
-        let due = controls.due.filter(|due| {
+        let due = controls.due.map(|due| owner.in_cluster_time(due));
+        let due = due.filter(|due| {
             let now = owner.now();
             due.resolve(now) > now
         });

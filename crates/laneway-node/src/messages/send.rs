@@ -117,6 +117,7 @@ impl Messages {
             self.check_controls(&queue, outgoing)
                 .map_err(|error| Error::new(error.code, format!("messages[{index}]: {error}")))?;
         }
+        self.compare_clocks(batch, |it| it.controls.due).await;
         let enables_priorities =
             batch.iter().any(|it| it.controls.priority > 0) && !queue.has(Flag::Priorities);
         if enables_priorities {

@@ -142,7 +142,7 @@ impl Foundation {
             seams.clock,
             Arc::clone(&vfs),
             dir.clone(),
-            settings.clock_jump_ms_max,
+            settings,
         ));
         seams.clock = clock_guard.clone();
         let (wal, recovery) = open_wal(&seams, wal_dir, &options.storage)?;

@@ -164,6 +164,10 @@ impl Clock for ClusterClock {
         self.own.confirmed_us().max(agreed)
     }
 
+    fn unconfirmed_us(&self) -> Option<u64> {
+        self.own.unconfirmed_us()
+    }
+
     fn is_settled(&self) -> bool {
         self.settled.load(Ordering::Acquire)
     }

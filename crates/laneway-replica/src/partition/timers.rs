@@ -22,6 +22,9 @@ const TICK_US_MAX: u64 = 500_000;
 /// Shortest sleep of the timer, so that a burst of deadlines makes few entries.
 const TIMER_US_MIN: u64 = 2_000;
 
+/// Longest sleep of the timer, because it stands still while the machine sleeps.
+const TIMER_US_MAX: u64 = 5_000_000;
+
 /// Expired KV entries are removed this late, so that many share one entry.
 const EXPIRY_DELAY_US: u64 = 1_000_000;
 
@@ -59,7 +62,7 @@ impl Running {
     pub(super) fn arm_timer(&mut self) {
         let Some(wait) = self.next_due_us() else { return };
         let now = self.context.clock.monotonic_us();
-        let due = now + wait.max(TIMER_US_MIN);
+        let due = now + wait.clamp(TIMER_US_MIN, TIMER_US_MAX);
         let armed = self.timers.armed.as_ref();
         if armed.is_some_and(|armed| armed.at <= due && armed.at + TICK_US_MAX > now) {
             return;

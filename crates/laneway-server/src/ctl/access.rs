@@ -53,7 +53,7 @@ pub(super) enum KeysCommand {
 pub(super) struct AuditArgs {
     /// Only this action: peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe,
     /// subscription.change, configure, seek, stream.reset, lock.free, job.cancel, workflow.cancel, schedule,
-    /// key.create, key.revoke, quota.set, rate.change or cluster.change.
+    /// key.create, key.revoke, quota.set, rate.change, cluster.change or expire.
     #[arg(long)]
     action: Option<String>,
     /// Only reads of payloads (data), or only the other events (management).

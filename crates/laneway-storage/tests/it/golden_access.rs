@@ -50,6 +50,11 @@ fn access_commands_and_rows_of_level_5_are_golden() {
     check(records(&AuditAction::ALL[19..21]).collect(), 5);
 }
 
+#[test]
+fn access_commands_and_rows_of_level_6_are_golden() {
+    check(records(&AuditAction::ALL[21..22]).collect(), 6);
+}
+
 fn records(actions: &[AuditAction]) -> impl Iterator<Item = AccessCommand> {
     let text = str::to_owned;
     actions.iter().map(move |&action| {

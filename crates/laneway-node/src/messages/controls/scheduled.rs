@@ -132,6 +132,8 @@ impl Messages {
         due.map_or(Ok(()), |due| self.check_due(due))?;
         self.check_level("changing a message").await?;
         let queue = self.queue(queue).await?;
+        self.compare_clocks(&[due], |due| *due).await;
+        let due = due.map(|due| self.in_cluster_time(due));
         let has_moved = self.may_hold_moved(&queue);
         for _ in 0..SEARCHES_MAX {
             let Some(position) = Box::pin(self.locate(queue.queue_id(), id, has_moved)).await? else {

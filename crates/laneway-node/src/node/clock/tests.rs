@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use laneway_core::catalog::{Patch, SettingsPatch};
+use laneway_core::internal::controls::Due;
 use laneway_replica::clock::Clock;
 use laneway_replica::partition::PartitionHandle;
 use laneway_replica::seams::Seams;
@@ -11,9 +12,11 @@ use laneway_storage::vfs::{SimVfs, Vfs};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::clock_guard::{CLOCK_FILE, ClockGuard};
-use crate::internal::test_util::one_partition;
+use crate::internal::test_util::{Cluster, eventually, one_partition};
+use crate::messages::outgoing::Outgoing;
+use crate::messages::{MessageId, NewQueue, QueueRef, ReceiveRequest, WallTime};
 use crate::node::start::start_node;
-use crate::{ConfigureRequest, Node, NodeSettings, PushItem, PushRequest};
+use crate::{ConfigureRequest, Node, NodeOptions, NodeSettings, PushItem, PushRequest};
 
 const DAY_US: u64 = 86_400_000_000;
 const TODAY: u64 = 20_000;
@@ -44,14 +47,15 @@ impl Clock for Calendar {
 }
 
 async fn start(dir: &Path, clock: Arc<Calendar>) -> Node {
+    start_with(one_partition(dir), NodeSettings::default(), clock).await
+}
+
+async fn start_with(options: NodeOptions, settings: NodeSettings, clock: Arc<Calendar>) -> Node {
     let seams = Seams {
         clock,
         ..Seams::machine()
     };
-    start_node(one_partition(dir), NodeSettings::default(), seams)
-        .await
-        .unwrap()
-        .0
+    start_node(options, settings, seams).await.unwrap().0
 }
 
 fn partition(node: &Node) -> &PartitionHandle {
@@ -164,13 +168,122 @@ async fn long_shutdown_expires_the_backlog_once_confirmed() {
     node.shutdown().await;
 }
 
+/// Sends a message for `time`, and repeats the request as a client might.
+async fn send_at(node: &Node, time: WallTime) -> MessageId {
+    let (api, queue) = (node.message_queues(), QueueRef::new("", "later"));
+    let new = NewQueue {
+        name: "later".into(),
+        ..NewQueue::default()
+    };
+    eventually(async || api.create_queue(new.clone(), None).await.ok()).await;
+    let mut outgoing = Outgoing::default();
+    outgoing.message.body = "m".into();
+    outgoing.controls.due = Some(Due::At(time));
+    let key = time.0.to_string();
+    let send = async || {
+        let results = api
+            .send_outgoing(&queue, vec![outgoing.clone()], Some(&key))
+            .await;
+        Some(results.ok()?.remove(0).ok()?.sent.id)
+    };
+    let id = eventually(&send).await;
+    assert_eq!(eventually(&send).await, id);
+    id
+}
+
+/// Returns when the message is due in the cluster's time.
+async fn reschedule(node: &Node, id: MessageId, time: WallTime) -> WallTime {
+    let (api, queue) = (node.message_queues(), QueueRef::new("", "later"));
+    let change = async || {
+        api.change_message(&queue, id, Some(Due::At(time)), false)
+            .await
+            .ok()
+    };
+    eventually(change).await.unwrap()
+}
+
+/// A message for a second later by `clock` arrives, and not before that.
+async fn assert_delivers_by(node: &Node, clock: &Calendar) {
+    let due = WallTime(clock.wall_us()).plus_seconds(1);
+    let id = send_at(node, due).await;
+    let (api, queue) = (node.message_queues(), QueueRef::new("", "later"));
+    let receive = async || {
+        api.receive(&queue, ReceiveRequest::default(), None)
+            .await
+            .ok()?
+            .pop()
+    };
+    assert_eq!(eventually(receive).await.message.id, id);
+    // Stamps may run 5 % fast.
+    assert!(clock.wall_us() + 100_000 >= due.0);
+}
+
+#[tokio::test]
+async fn a_near_delivery_time_holds_after_a_long_shutdown_and_nothing_is_deleted() {
+    let (dir, clock) = (backlog().await, Calendar::at(TODAY + 10));
+    let node = start(dir.path(), Arc::clone(&clock)).await;
+    assert_delivers_by(&node, &clock).await;
+    assert_eq!((push(&node).await, retained(&node).await), (TODAY, 2));
+
+    let now = WallTime(clock.wall_us());
+    let far = now.plus_seconds(86_400);
+    let id = send_at(&node, far).await;
+    assert_eq!(reschedule(&node, id, far).await, far);
+    assert_eq!(
+        reschedule(&node, id, now.plus_seconds(600)).await.0 / DAY_US,
+        TODAY
+    );
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_near_delivery_time_becomes_a_delay_only_if_a_majority_has_the_jump() {
+    let mut cluster = Cluster::unstarted(3, |options| options.partitions = 1).await;
+    let clocks = [TODAY; 3].map(Calendar::at);
+    for (at, clock) in clocks.iter().enumerate() {
+        let node = start_with(cluster.options(at), NodeSettings::default(), Arc::clone(clock)).await;
+        cluster.nodes[at] = Some(node);
+    }
+    cluster.ready().await;
+    let node = cluster.node(0);
+    eventually(async || (node.feature_level() >= crate::FeatureLevel::RELEASE_0_6).then_some(())).await;
+
+    clocks[0].set(TODAY + 4);
+    let soon = WallTime(clocks[0].wall_us()).plus_seconds(600);
+    let id = send_at(node, soon).await;
+    assert_eq!(reschedule(node, id, soon).await, soon);
+
+    for clock in &clocks {
+        clock.set(TODAY + 4);
+    }
+    eventually(async || (reschedule(node, id, soon).await.0 / DAY_US == TODAY).then_some(())).await;
+    assert!(node.clock_jump().is_some());
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_development_broker_follows_a_jump_at_once_unless_it_is_too_large() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), Calendar::at(TODAY));
+    let mut settings = NodeSettings::default();
+    settings.follows_clock_jumps = true;
+    let node = start_with(one_partition(dir.path()), settings, Arc::clone(&clock)).await;
+    assert_eq!(push(&node).await, TODAY);
+    clock.set(TODAY + 1);
+    assert_delivers_by(&node, &clock).await;
+    clock.set(NEXT_YEAR);
+    assert_eq!(push(&node).await, TODAY + 1);
+    node.shutdown().await;
+}
+
 fn guard(clock: &Arc<Calendar>, vfs: &Arc<SimVfs>, days_max: u64) -> Arc<ClockGuard> {
     vfs.create_dir_all(Path::new("/data")).unwrap();
+    let mut settings = NodeSettings::default();
+    settings.clock_jump_ms_max = days_max * DAY_US / 1_000;
     Arc::new(ClockGuard::open(
         clock.clone(),
         vfs.clone(),
         "/data".into(),
-        days_max * DAY_US / 1_000,
+        &settings,
     ))
 }
 
