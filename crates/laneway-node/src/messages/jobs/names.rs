@@ -33,9 +33,11 @@ pub const OUTCOMES: [JobState; 4] = [
     JobState::Skipped,
 ];
 
-/// Senders choose the names, so further ones count as [`OTHER`] of their queue, and then not at all.
-const NAMES_MAX: usize = 200;
-const SERIES_MAX: usize = 2 * NAMES_MAX;
+/// Senders choose the names, so those beyond a project's share count as [`OTHER`] of their queue, and beyond
+/// twice the share not at all.
+const PROJECT_NAMES_MAX: usize = 200;
+/// Divided evenly among the projects.
+const NODE_NAMES_MAX: usize = 1_000;
 const OTHER: &str = "other";
 
 const BOUNDS_MS: [u64; 12] = [
@@ -131,36 +133,74 @@ impl Series {
     }
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct Names(Mutex<BTreeMap<(QueueId, Box<str>), Series>>);
+fn share(projects: usize) -> usize {
+    (NODE_NAMES_MAX / projects.max(1)).clamp(1, PROJECT_NAMES_MAX)
+}
 
-impl Names {
-    fn add(&self, jobs: Vec<EndedJob>, second: u64) {
-        let mut all = self.0.lock();
-        let is_full = all.len() >= NAMES_MAX;
-        all.retain(|_, series| {
+#[derive(Debug, Default)]
+struct Project(BTreeMap<(QueueId, Box<str>), Series>);
+
+impl Project {
+    /// Forgets old periods. An idle name keeps its counters unless its room is needed.
+    fn prune(&mut self, needs_room: bool, second: u64) {
+        self.0.retain(|_, series| {
             series.periods.retain(|period, _| is_recent(*period, second));
-            !(is_full && series.periods.is_empty())
+            !(needs_room && series.periods.is_empty())
         });
+    }
+
+    fn shrink_to(&mut self, share: usize) {
+        let (mut named, mut others) = (0, 0);
+        self.0.retain(|(_, name), _| {
+            let count = if &**name == OTHER { &mut others } else { &mut named };
+            *count += 1;
+            *count <= share
+        });
+    }
+
+    fn add(&mut self, jobs: Vec<EndedJob>, share: usize, second: u64) {
+        self.prune(self.0.len() >= share, second);
         for job in jobs {
             let mut key = (job.queue, job.name);
-            if all.len() >= NAMES_MAX && !all.contains_key(&key) {
+            if self.0.len() >= share && !self.0.contains_key(&key) {
                 key.1 = OTHER.into();
             }
-            let has_room = all.len() < SERIES_MAX || all.contains_key(&key);
-            if let Some(outcome) = OUTCOMES
-                .iter()
-                .position(|state| *state == job.state)
-                .filter(|_| has_room)
+            if let Some(outcome) = OUTCOMES.iter().position(|state| *state == job.state)
+                && (self.0.len() < 2 * share || self.0.contains_key(&key))
             {
-                all.entry(key).or_default().add(outcome, job.times_us, second);
+                self.0.entry(key).or_default().add(outcome, job.times_us, second);
             }
         }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Names(Mutex<BTreeMap<String, Project>>);
+
+impl Names {
+    fn add(&self, project: &str, jobs: Vec<EndedJob>, second: u64) {
+        let mut all = self.0.lock();
+        let is_new = !all.contains_key(project);
+        if is_new && share(all.len() + 1) < PROJECT_NAMES_MAX {
+            all.retain(|_, other| {
+                other.prune(true, second);
+                !other.0.is_empty()
+            });
+        }
+        let share = share(all.len() + usize::from(is_new));
+        if is_new {
+            all.values_mut().for_each(|other| other.shrink_to(share));
+        }
+        all.entry(project.to_owned())
+            .or_default()
+            .add(jobs, share, second);
     }
 
     fn of_queue(&self, queue: QueueId, second: u64) -> ByName {
         let mut found = ByName::new();
-        for ((_, name), series) in self.0.lock().iter().filter(|((id, _), _)| *id == queue) {
+        let projects = self.0.lock();
+        let all = projects.values().flat_map(|project| &project.0);
+        for ((_, name), series) in all.filter(|((id, _), _)| *id == queue) {
             for (_, tally) in series
                 .periods
                 .iter()
@@ -217,8 +257,9 @@ impl Messages {
     pub fn job_totals(&self) -> Vec<JobTotals> {
         self.count_all_ends();
         let bounds = BOUNDS_MS.map(|ms| Duration::from_millis(ms).as_secs_f64());
-        let all = self.names.0.lock();
-        let totals = all.iter().filter_map(|((queue, name), series)| {
+        let projects = self.names.0.lock();
+        let all = projects.values().flat_map(|project| &project.0);
+        let totals = all.filter_map(|((queue, name), series)| {
             Some(JobTotals {
                 queue: self.catalog(|catalog| catalog.queue(*queue).cloned())?,
                 name: name.to_string(),
@@ -236,9 +277,14 @@ impl Messages {
 
 impl Messages {
     pub(crate) fn count_ends(&self, partition: &PartitionHandle) {
-        let jobs = partition.ends.take_notes();
-        if !jobs.is_empty() {
-            self.names.add(jobs, self.now().0 / 1_000_000);
+        let mut by_queue = BTreeMap::<_, Vec<_>>::new();
+        for job in partition.ends.take_notes() {
+            by_queue.entry(job.queue).or_default().push(job);
+        }
+        for (id, jobs) in by_queue {
+            if let Some(queue) = self.catalog(|catalog| catalog.queue(id).cloned()) {
+                self.names.add(&queue.project, jobs, self.now().0 / 1_000_000);
+            }
         }
     }
 
@@ -279,7 +325,7 @@ mod tests {
     #[test]
     fn percentiles_are_close_and_cover_an_hour() {
         let names = Names::default();
-        names.add((1..=100).map(|ms| ended(0, ms * 1000)).collect(), 0);
+        names.add("a", (1..=100).map(|ms| ended(0, ms * 1000)).collect(), 0);
         let tally = &names.of_queue(QueueId(1), WINDOW_SECONDS - 1)["0"];
         assert_eq!(tally.counts, [0, 100, 0, 0]);
         for percent in [50, 95] {
@@ -295,10 +341,32 @@ mod tests {
     #[test]
     fn names_beyond_the_limit_count_as_other_until_some_are_idle() {
         let names = Names::default();
-        names.add((0..NAMES_MAX + 3).map(|name| ended(name, 1)).collect(), 0);
+        names.add(
+            "a",
+            (0..PROJECT_NAMES_MAX + 3).map(|name| ended(name, 1)).collect(),
+            0,
+        );
         let all = names.of_queue(QueueId(1), 0);
-        assert_eq!((all.len(), all[OTHER].counts[1]), (NAMES_MAX + 1, 3));
-        names.add(vec![ended(999, 1)], WINDOW_SECONDS);
+        assert_eq!((all.len(), all[OTHER].counts[1]), (PROJECT_NAMES_MAX + 1, 3));
+        names.add("a", vec![ended(999, 1)], WINDOW_SECONDS);
         assert!(names.of_queue(QueueId(1), WINDOW_SECONDS).keys().eq(["999"]));
+    }
+
+    #[test]
+    fn every_project_gets_its_share_of_a_bounded_total() {
+        let names = Names::default();
+        let fill = |project, second| {
+            let queue = QueueId(project);
+            let jobs = (0..300).map(|name| EndedJob {
+                queue,
+                ..ended(name, 1)
+            });
+            names.add(&project.to_string(), jobs.collect(), second);
+            names.of_queue(queue, second).len() - 1
+        };
+        let shares: Vec<_> = (1..=10).map(|project| fill(project, 0)).collect();
+        assert_eq!(shares, [200, 200, 200, 200, 200, 166, 142, 125, 111, 100]);
+        assert!((1..=10).all(|project| fill(project, 0) == 100));
+        assert_eq!(fill(11, WINDOW_SECONDS), 200, "idle projects have no share");
     }
 }
