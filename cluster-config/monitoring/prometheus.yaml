@@ -1,4 +1,6 @@
-# Scrapes the Compose cluster from its host.
+# Scrapes the Compose cluster from its host. It has no authentication. For a cluster that has, give the jobs laneway and
+# laneway-queues a key with the permission cluster.monitor, or no series names a queue:
+#   authorization: { credentials_file: /etc/prometheus/laneway.token }
 global:
   scrape_interval: 15s
 rule_files: [alerts.yaml]
@@ -7,7 +9,7 @@ scrape_configs:
     metrics_path: /metrics/prometheus
     static_configs:
       - targets: ["127.0.0.1:6632", "127.0.0.1:6633", "127.0.0.1:6634"]
-  # Any one node reports all queues. With API keys on, this needs a key with the read-only role.
+  # Any one node reports all queues.
   - job_name: laneway-queues
     metrics_path: /metrics/detailed
     static_configs:

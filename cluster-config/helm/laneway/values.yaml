@@ -29,6 +29,14 @@ keys:
   # A secret with master.key and encryption.key, 64 hexadecimal digits each. Empty generates one.
   existingSecret: ""
 
+podMonitor:
+  # Have the Prometheus Operator scrape the nodes, under the job names that the alerts expect.
+  enabled: false
+  # Required if API keys are on: a secret whose `token` is a key with the permission cluster.monitor.
+  tokenSecret: ""
+  # The labels by which your Prometheus selects monitors.
+  labels: {}
+
 tyo:
   # Serve tyo-mq clients on port 17352. API keys do not protect that port: see docs/tyo-mq.md.
   enabled: false

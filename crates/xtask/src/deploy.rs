@@ -52,6 +52,7 @@ pub(crate) fn check(args: &DeployArgs) -> Result<()> {
     helm::lint("maintenance=true,onePerHost=false,tls.existingSecret=a,keys.existingSecret=b")?;
     helm::check_names()?;
     helm::check_outbox()?;
+    helm::check_pod_monitor()?;
     helm::check_service_account()?;
     monitoring::lint(&dir)?;
     if args.kubernetes {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use laneway_node::access::{Permission, Principal};
 use laneway_node::internal::Flag;
 use laneway_node::internal::jobs::OUTCOMES;
 use laneway_node::messages::{Error, Messages, Queue};
@@ -9,8 +10,17 @@ use laneway_node::messages::{Error, Messages, Queue};
 use crate::exposition::{Page, Value};
 use crate::job_state::job_state;
 
-pub(super) fn ended(page: &mut Page, messages: &Messages) {
+/// Whether the caller may learn the names of the queue and its jobs.
+fn may_see(caller: &Principal, queue: &Queue) -> bool {
+    let is_own = caller.project() == queue.project && caller.can_access(&queue.name);
+    caller.check(Permission::Monitor).is_ok() || is_own && caller.check(Permission::QueuesList).is_ok()
+}
+
+pub(super) fn ended(page: &mut Page, messages: &Messages, caller: &Principal) {
     for totals in messages.job_totals() {
+        if !may_see(caller, &totals.queue) {
+            continue;
+        }
         let labels = [
             ("project", &*totals.queue.project),
             ("queue", &totals.queue.name),
@@ -36,8 +46,11 @@ pub(super) fn ended(page: &mut Page, messages: &Messages) {
     }
 }
 
-pub(super) fn throttled(page: &mut Page, messages: &Messages) {
+pub(super) fn throttled(page: &mut Page, messages: &Messages, caller: &Principal) {
     for (queue, limit, time) in messages.throttled_times() {
+        if !may_see(caller, &queue) {
+            continue;
+        }
         let labels = [
             ("project", &*queue.project),
             ("queue", &queue.name),

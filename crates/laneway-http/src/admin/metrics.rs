@@ -87,8 +87,8 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     series::tasks(&mut page, &gateway.node);
     series::timer_totals(&mut page, &gateway.node);
     series::schedule_totals(&mut page, &gateway.node);
-    super::jobs::throttled(&mut page, gateway.node.message_queues());
-    super::jobs::ended(&mut page, gateway.node.message_queues());
+    super::jobs::throttled(&mut page, gateway.node.message_queues(), gateway.principal());
+    super::jobs::ended(&mut page, gateway.node.message_queues(), gateway.principal());
     super::jobs::workflows(&mut page, gateway.node.message_queues());
     if scrape.totals_known {
         series::message_totals(&mut page, &scrape.metrics);

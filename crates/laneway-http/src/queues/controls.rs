@@ -1,5 +1,6 @@
 //! The settings that need a feature level: parking, limits, expiry and encryption.
 
+use laneway_node::access::Permission;
 use laneway_node::internal::{ControlCounts, Flag, Limit, Rate, Setting};
 use laneway_node::messages::{Queue, QueuePatch, QueueType};
 use laneway_node::{ErrorClass, FeatureLevel, RequestError};
@@ -50,6 +51,9 @@ pub(super) async fn write(
             patch.set_flag(flag, is_on);
         }
     }
+    if let (Given::Value(seconds), Some(queue)) = (&spec.expires_after, current) {
+        check_expiry(call, queue, *seconds)?;
+    }
     if !spec.expires_after.is_absent() {
         patch.set(Setting::EXPIRES_AFTER, spec.expires_after.clone().value());
     }
@@ -70,6 +74,21 @@ pub(super) async fn write(
         patch.set_parks(option == OnExhausted::Park);
     }
     Ok(())
+}
+
+/// Making an existing queue expire, or expire sooner, is a way to delete it.
+fn check_expiry(call: &Call, queue: &Queue, seconds: u32) -> Result<(), ApiError> {
+    if queue
+        .get(Setting::EXPIRES_AFTER)
+        .is_some_and(|now| now <= seconds)
+    {
+        return Ok(());
+    }
+    call.caller().check(Permission::QueuesDelete).map_err(|denied| {
+        ApiError::forbidden(format!(
+            "a new or shorter expiresAfter can delete the queue: {denied}"
+        ))
+    })
 }
 
 async fn require_levels(call: &Call, patch: &QueuePatch) -> Result<(), ApiError> {

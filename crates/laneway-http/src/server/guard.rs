@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use axum::http::{HeaderMap, Uri, header};
 pub(crate) use laneway_node::access::Permission;
@@ -33,6 +34,9 @@ const STATUS_PATHS: [&str; 8] = [
 /// A proxy on the node's machine connects from there on behalf of anybody.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
+/// How long a scrape waits for its token to be confirmed.
+const SCRAPER_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Authenticates and authorizes the caller.
 pub(super) async fn admit(
     gateway: &Gateway,
@@ -43,7 +47,10 @@ pub(super) async fn admit(
     let path = route.operation.path;
     let permission = match path {
         // It names the queues of every project.
-        "/metrics/detailed" if gateway.settings.api_keys => Permission::Monitor,
+        "/metrics/detailed" if gateway.requires_credentials() => Permission::Monitor,
+        "/metrics" | "/metrics/prometheus" if gateway.requires_credentials() => {
+            return Ok(Box::pin(scraper(gateway, path, headers)).await);
+        }
         _ => route.permission,
     };
     let mut caller = if permission == Permission::Public {
@@ -78,6 +85,21 @@ pub(super) async fn admit(
         }
     }
     Ok(caller)
+}
+
+/// A token only adds series. Without a confirmed one the caller has no role and is still served, because the
+/// node's own series matter most while there is no quorum.
+async fn scraper(gateway: &Gateway, path: &str, headers: &HeaderMap) -> Principal {
+    if let Ok(token) = bearer_token(headers) {
+        if let Ok(Ok(caller)) =
+            tokio::time::timeout(SCRAPER_TIMEOUT, authenticate(gateway, path, token)).await
+        {
+            return caller;
+        }
+        let warning = "the token is invalid or cannot be confirmed, so no series names a queue";
+        gateway.failures.note_warning("metrics", warning);
+    }
+    Principal::from_jwt(None, Vec::new())
 }
 
 async fn authenticate(gateway: &Gateway, path: &str, token: &str) -> Result<Principal, ApiError> {

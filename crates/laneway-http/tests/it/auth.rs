@@ -19,6 +19,7 @@ async fn requests_without_the_right_token_do_nothing() {
     })
     .await;
     broker.get("/livez").await.expect(200);
+    broker.get("/metrics/detailed").await.expect(401);
     let refused = broker.get("/api/v1/resources/queues").await;
     assert_eq!(refused.header("www-authenticate"), Some("Bearer"));
     refused.expect_error(401, "unauthorized");

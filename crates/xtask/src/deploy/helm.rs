@@ -86,6 +86,27 @@ pub(super) fn check_outbox() -> Result<()> {
     Ok(())
 }
 
+/// A scrape without the key would lack every series that names a queue.
+pub(super) fn check_pod_monitor() -> Result<()> {
+    ensure!(
+        template("laneway", "podMonitor.enabled=true").is_err(),
+        "the chart accepts a monitor without a key"
+    );
+    let objects = template(
+        "laneway",
+        "podMonitor.enabled=true,podMonitor.tokenSecret=scraper",
+    )?;
+    let scrapes = &find(&objects, "PodMonitor", "laneway")?["spec"]["podMetricsEndpoints"];
+    let with_key =
+        items(scrapes).filter(|scrape| scrape["authorization"]["credentials"]["name"] == "scraper");
+    let paths = with_key.map(|scrape| text(&scrape["path"]));
+    ensure!(
+        paths.eq(["/metrics/prometheus", "/metrics/detailed"]),
+        "both pages must be scraped with the key: {scrapes}"
+    );
+    Ok(())
+}
+
 /// The nodes run under the chosen account, which the chart creates only on request.
 pub(super) fn check_service_account() -> Result<()> {
     for (values, name, is_created) in [

@@ -2,6 +2,7 @@
 
 use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::access::{AuditAction, KeySpec, MasterKey, Principal};
+use laneway_node::internal::test_util::eventually;
 use laneway_node::{Node, NodeSettings};
 
 use super::*;
@@ -62,7 +63,7 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         let is_message = operation.path.ends_with("{message}");
         let body = match path.rsplit('/').next().unwrap() {
             "messages" if operation.method == "post" => batch.clone(),
-            "ack" | "nack" | "release" | "dead-letter" => json!({"receipts": ["r"]}),
+            "start" | "ack" | "nack" | "release" | "dead-letter" => json!({"receipts": ["r"]}),
             "visibility" => json!({"receipts": [{"receipt": "r", "visibilityTimeout": 1}]}),
             _ if is_message && operation.method == "patch" => json!({"delay": 1}),
             _ => json!({}),
@@ -179,4 +180,100 @@ async fn project_admin_cannot_use_up_the_clusters_keys() {
             .await;
         client.answer("POST").await.expect(status);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_name_only_the_queues_that_the_key_may_list() {
+    let (broker, node) = &start().await;
+    for project in ["acme", "bolt"] {
+        let owner = &key(node, project, "operator", None).await;
+        let call = |line, body| call_with(broker, owner, line, body);
+        call("POST", json!({"name": "q", "limits": {"maxInFlight": 1}}))
+            .await
+            .expect(201);
+        let job = json!({"body": "b", "keep": 600, "attributes": {"job": "mail"}});
+        call("POST /q/messages", json!({"messages": [job, job]}))
+            .await
+            .expect(201);
+        let received = call("POST /q/receive", json!({"waitTime": 60})).await.json();
+        // The limit holds this one back, which gives the queue a series too.
+        call("POST /q/receive", json!({})).await.expect(200);
+        call(
+            "POST /q/ack",
+            json!({"receipts": column(&received["messages"], "/receipt")}),
+        )
+        .await
+        .expect(200);
+    }
+    for (key, expected) in [
+        (key(node, "default", "cluster.monitor", None).await, [true, true]),
+        (key(node, "acme", "admin", None).await, [true, false]),
+        (key(node, "bolt", "read-only", Some("q*")).await, [false, true]),
+        (key(node, "bolt", "read-only", Some("r*")).await, [false, false]),
+        (key(node, "acme", "producer", None).await, [false, false]),
+        (
+            key(node, "default", "queues-read-only", None).await,
+            [false, false],
+        ),
+        ("authorization: Bearer stale\r\n".to_owned(), [false, false]),
+        (String::new(), [false, false]),
+    ] {
+        for path in ["/metrics", "/metrics/prometheus"] {
+            eventually(async || {
+                let mut client = broker.client().await;
+                client
+                    .send_with("GET", path, &format!("{key}accept: text/plain\r\n"), "")
+                    .await;
+                let page = client.answer("GET").await.expect(200).body;
+                assert!(page.contains("laneway_quorum"));
+                let mut is_complete = true;
+                for (project, is_visible) in ["acme", "bolt"].into_iter().zip(expected) {
+                    assert!(is_visible || !page.contains(project), "{page}");
+                    for series in ["jobs_total", "throttled_seconds_total"] {
+                        is_complete &= is_visible == page.contains(&format!("{series}{{project=\"{project}"));
+                    }
+                }
+                is_complete.then_some(())
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_key_that_may_delete_makes_a_queue_expire_sooner_and_an_expiry_is_audited() {
+    let (broker, node) = &start().await;
+    let operator = &key(node, "a", "operator", None).await;
+    let writer = &key(node, "a", "read-write", None).await;
+    for (key, line, body, status) in [
+        (writer, "POST", json!({"name": "replies", "expiresAfter": 1}), 201),
+        (operator, "POST", json!({"name": "q"}), 201),
+        (writer, "POST", json!({"name": "q", "expiresAfter": 1}), 409),
+        (writer, "PATCH /q", json!({"expiresAfter": 1}), 403),
+        (writer, "PATCH /q", json!({"expires_after": "14d"}), 403),
+        (operator, "PATCH /q", json!({"expiresAfter": 600}), 200),
+        (writer, "PATCH /q", json!({"expiresAfter": 599}), 403),
+        (writer, "PATCH /q", json!({"expiresAfter": 600}), 200),
+        (writer, "PATCH /q", json!({"expiresAfter": 601}), 200),
+        (writer, "PATCH /q", json!({"expiresAfter": null}), 200),
+    ] {
+        call_with(broker, key, line, body).await.expect(status);
+    }
+    let event = eventually(async || {
+        let mut client = broker.client().await;
+        client
+            .send_with("GET", "/v1/audit?action=expire", operator, "")
+            .await;
+        client.answer("GET").await.expect(200).json()["events"]
+            .get(0)
+            .cloned()
+    })
+    .await;
+    assert_eq!(
+        [&event["actor"], &event["project"], &event["target"]],
+        ["broker", "a", "replies"]
+    );
+    call_with(broker, operator, "GET /replies", json!({}))
+        .await
+        .expect(404);
 }
