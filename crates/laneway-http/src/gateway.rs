@@ -56,6 +56,7 @@ pub(crate) struct Gateway {
     /// The body is received even when the memory is full.
     pub(crate) is_essential: bool,
     omits_burst: bool,
+    packs_job_options: bool,
 }
 
 #[derive(Debug)]
@@ -110,6 +111,7 @@ impl Gateway {
             principal: None,
             is_essential: false,
             omits_burst: false,
+            packs_job_options: false,
         }
     }
 

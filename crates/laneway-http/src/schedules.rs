@@ -20,10 +20,11 @@ const QUEUE_NAME_BYTES_MAX: usize = 80;
 
 pub(crate) async fn put(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let name = Segments::of(request.uri().path()).get(2);
-    let (call, name) = (Call::read(gateway, request, &["keepPaused"]).await?, name?);
+    let (mut call, name) = (Call::read(gateway, request, &["keepPaused"]).await?, name?);
+    call.caller().check(Permission::Send)?;
+    let mut spec: wire::ScheduleSpec = call.body()?;
+    call.gateway.unpack_job_options(&mut spec.message)?;
     let caller = call.caller();
-    caller.check(Permission::Send)?;
-    let spec: wire::ScheduleSpec = call.body()?;
     let keeps_paused = call.query.flag("keepPaused") && spec.paused.is_none();
     let (mut definition, content) = from_wire(spec)?;
     definition.queue = target(&call, &definition).await?;
@@ -41,14 +42,14 @@ pub(crate) async fn put(gateway: Gateway, request: Request) -> Result<Response, 
         Change::Replaced => (StatusCode::OK, note(&schedule.definition)),
         Change::Nothing => (StatusCode::OK, AuditNote::DryRun),
     };
-    Ok(note.on(json::response(status, &to_wire(caller, schedule))))
+    Ok(note.on(json::response(status, &to_wire(&call, schedule))))
 }
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (call, name) = read(gateway, request).await?;
     let (caller, schedules) = (call.caller(), call.gateway.node.schedules());
     let schedule = schedules.get((caller.project(), &name), allows(caller)).await?;
-    Ok(json::response(StatusCode::OK, &to_wire(caller, schedule)))
+    Ok(json::response(StatusCode::OK, &to_wire(&call, schedule)))
 }
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -62,7 +63,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
     response.schedules = page
         .items
         .into_iter()
-        .map(|schedule| to_wire(caller, schedule))
+        .map(|schedule| to_wire(&call, schedule))
         .collect();
     response.next_cursor = page.next_cursor;
     Ok(json::response(StatusCode::OK, &response))
@@ -173,7 +174,7 @@ fn from_wire(spec: wire::ScheduleSpec) -> Result<(Definition, Content), ApiError
     Ok((definition, content))
 }
 
-fn to_wire(caller: &Principal, schedule: Schedule) -> wire::Schedule {
+fn to_wire(call: &Call, schedule: Schedule) -> wire::Schedule {
     let (definition, mut spec) = (schedule.definition, wire::ScheduleSpec::default());
     match definition.times {
         Times::Cron(cron) => spec.cron = Some(cron),
@@ -196,7 +197,7 @@ fn to_wire(caller: &Principal, schedule: Schedule) -> wire::Schedule {
     });
     spec.paused = Some(definition.paused);
 
-    let may = |permission| caller.check(permission).is_ok();
+    let may = |permission| call.caller().check(permission).is_ok();
     let content = schedule
         .content
         .filter(|_| may(Permission::Peek) || may(Permission::SchedulesManage));
@@ -204,6 +205,7 @@ fn to_wire(caller: &Principal, schedule: Schedule) -> wire::Schedule {
     response.message_hidden = content.is_none();
     let Content { body, attributes } = content.unwrap_or_default();
     (spec.message.body, spec.message.attributes) = (body, attributes);
+    call.gateway.pack_job_options(&mut spec.message);
     (response.name, response.spec) = (schedule.name, spec);
     response.created_at = stamp::millis(schedule.created);
     response.updated_at = stamp::millis(schedule.updated);

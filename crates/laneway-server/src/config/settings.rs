@@ -271,7 +271,7 @@ pub(super) struct RawHttpSettings {
     pub allowed_origins: Vec<String>,
     /// Turn it on while `laneway ctl` or a Rust client of release 0.3 is in use, which cannot read a rate
     /// that has a `burst`. Responses then leave that out if the request has no `User-Agent`. Those of release
-    /// 0.4 lose it too, also in `export`.
+    /// 0.4 lose it too, also in `export`. It also lets `ctl schedules` of both releases show a scheduled job.
     ///
     /// Unit: boolean. Default: `false`.
     pub omit_burst_for_old_clients: bool,
