@@ -7,7 +7,7 @@ mod guest;
 mod handlers;
 mod jobs;
 mod kinds;
-mod packages;
+pub(crate) mod packages;
 mod subject;
 
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use clap::{Args, ValueEnum};
 
 use self::Scenario::{EachQueue, WholeCluster};
 use self::cluster::Cluster;
+pub(crate) use self::cluster::without_settings;
 use self::subject::{Agent, Kind, Subject};
 use crate::repo::{self, say};
 

@@ -53,8 +53,8 @@ enum Task {
     LintScripts,
     /// Compares the public Rust API of the published crates with the previous release. Needs the git history.
     Api,
-    /// Runs the previous release's examples, `ctl` and library scenarios against this tree, and upgrades
-    /// three nodes from it under load.
+    /// Runs the previous release's examples, `ctl` and library tests against this tree, and upgrades three
+    /// nodes from it under load.
     ///
     /// Builds both versions, so it is not part of CI. Needs what `walkthrough` and `libraries` need.
     Upgrade(release::UpgradeArgs),
@@ -152,7 +152,7 @@ enum Task {
     /// Runs the slow checks that a release must pass besides `.ci/run`, or only those named. Takes hours on
     /// two cores.
     ///
-    /// Needs the git history, and what `.ci/run` installs.
+    /// Needs the git history. `.ci/run release-check` installs the tools, and then runs this task.
     ReleaseCheck(ci::CiArgs),
 }
 

@@ -12,29 +12,37 @@ pub(crate) use self::upgrade::{UpgradeArgs, test_upgrade};
 use crate::repo::{self, run};
 
 /// The commit of the previous release.
-pub(crate) const PREVIOUS: &str = "ff4ff3ac";
-const PREVIOUS_VERSION: &str = "0.4.0";
+pub(crate) const PREVIOUS: &str = "f393c632";
+const PREVIOUS_VERSION: &str = "0.5.0";
 
 /// Unpacks the previous release under the target directory, once, and returns its root.
 pub(crate) fn source() -> Result<PathBuf> {
     let releases = repo::target_dir().join("releases");
     let root = releases.join(PREVIOUS);
     if !root.exists() {
-        let (archive, partial) = (releases.join("source.tar"), releases.join("partial"));
-        fs::create_dir_all(&partial)?;
-        run(repo::command("git")
-            .args(["archive", PREVIOUS, "--output"])
-            .arg(&archive))
-        .context("this task needs the git history: in a shallow clone, run git fetch --unshallow")?;
-        run(Command::new("tar")
-            .arg("-xf")
-            .arg(&archive)
-            .arg("-C")
-            .arg(&partial))?;
-        fs::remove_file(archive)?;
+        let partial = releases.join("partial");
+        unpack(&partial)?;
         fs::rename(partial, &root)?;
     }
     Ok(root)
+}
+
+fn unpack(folder: &Path) -> Result<()> {
+    let archive = folder.join("source.tar");
+    fs::create_dir_all(folder)?;
+    run(repo::command("git")
+        .args(["archive", PREVIOUS, "--output"])
+        .arg(&archive))
+    .context("this task needs the git history: in a shallow clone, run git fetch --unshallow")?;
+    run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(folder))?;
+    Ok(fs::remove_file(archive)?)
+}
+
+/// The cargo on the path. In the release check, `$CARGO` only starts prebuilt binaries.
+fn cargo() -> Command {
+    let mut cargo = repo::command("cargo");
+    cargo.env_remove("CARGO");
+    cargo
 }
 
 /// The previous release's `laneway`, optimized.
@@ -48,8 +56,7 @@ fn program(path_in_target: &str, build_options: &str) -> Result<PathBuf> {
     let root = source()?;
     let path = root.join("target").join(path_in_target);
     if !path.exists() {
-        // The cargo on PATH: in the release check, $CARGO only starts prebuilt binaries.
-        let mut cargo = repo::command("cargo");
+        let mut cargo = cargo();
         cargo.args(["build", "--locked", "--target-dir", "target"]);
         run(cargo.args(build_options.split(' ')).current_dir(&root))?;
     }

@@ -147,7 +147,7 @@ impl Api {
 }
 
 /// A command that inherits none of the developer's `LANEWAY_*` variables.
-pub(super) fn without_settings(program: &Path) -> Command {
+pub(crate) fn without_settings(program: &Path) -> Command {
     let mut command = repo::command(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("LANEWAY_") {

@@ -1,7 +1,9 @@
 //! Checks this tree against the previous release: a rolling upgrade, and that release's own outside checks.
 
 mod ctl;
+mod failures;
 mod libraries;
+mod suites;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,16 +19,27 @@ use crate::release::{self, PREVIOUS_VERSION};
 use crate::repo::{self, run, say};
 use crate::walkthrough;
 
-/// The differences that are no faults, because they correct a wrong result or close a security hole. Each has
-/// the check that finds it, the name under which it is reported, and the reason. A new release starts with an
-/// empty list.
-const CORRECTIONS: &[(Check, &str, &str)] = &[];
+/// The differences that are no faults: they correct a wrong result, close a security hole, or change only
+/// internals that an old test relies on. Each has the check that finds it, the name under which it is
+/// reported, and the reason. A new release starts with an empty list.
+const ACCEPTED: &[(Check, &str, &str)] = &[
+    (
+        Check::Python,
+        "test_django.py::test_jobs_go_on_after_the_database_restarts",
+        "a busy worker keeps a healthy connection, as in 0.4; 0.5 opened one for each job",
+    ),
+    (
+        Check::Typescript,
+        "many waits use a bounded number of connections, and hold up nothing else",
+        "the bound is now up to 1,024 connections, because with 128 the end of a job was noticed late",
+    ),
+];
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
 const PAGES: [&str; 7] = [
     "README.md",
     "docs/message-queues.md",
-    "docs/jobs.md",
+    "docs/job-controls.md",
     "docs/topics.md",
     "docs/state.md",
     "docs/stuck-lanes.md",
@@ -52,6 +65,12 @@ enum Check {
     Ctl,
     /// Its libraries' scenarios.
     Libraries,
+    /// Its Python tests and type checks, with today's library.
+    Python,
+    /// Its TypeScript tests and type checks, with today's library.
+    Typescript,
+    /// Its tests of the Rust client, with today's client.
+    Rust,
     /// A rolling upgrade under load, a rollback and a finalization.
     Rolling,
     /// The chaos tests of state, jobs and topics, with one of the three nodes on the previous release.
@@ -84,11 +103,14 @@ pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
             Check::Manual => compare_examples(&newer),
             Check::Ctl => compare_ctl(&older()?, &newer),
             Check::Libraries => libraries::compare(&newer),
+            Check::Python => suites::python(&newer),
+            Check::Typescript => suites::typescript(&newer),
+            Check::Rust => suites::rust(),
             Check::Rolling => roll(&older()?, &newer).map(|()| Vec::new()),
             Check::Mixed => mix(&older()?, &newer).map(|()| Vec::new()),
         };
         let found = match differences {
-            Ok(differences) => unexplained(check, &differences, CORRECTIONS),
+            Ok(differences) => unexplained(check, &differences, ACCEPTED),
             Err(error) => vec![format!("{error:#}")],
         };
         let (count, seconds) = (found.len(), started.elapsed().as_secs());
@@ -103,15 +125,15 @@ pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
     Ok(())
 }
 
-/// The differences that no correction explains, and the corrections that explain none.
-fn unexplained(check: Check, differences: &[String], corrections: &[(Check, &str, &str)]) -> Vec<String> {
+/// The differences that are not accepted, and the accepted ones that did not occur.
+fn unexplained(check: Check, differences: &[String], accepted: &[(Check, &str, &str)]) -> Vec<String> {
     let mut faults = differences.to_vec();
-    for (_, name, reason) in corrections.iter().filter(|(of, ..)| *of == check) {
+    for (_, name, reason) in accepted.iter().filter(|(of, ..)| *of == check) {
         if differences.iter().any(|difference| difference == name) {
             say(format_args!("{name} differs on purpose: {reason}"));
             faults.retain(|fault| fault != name);
         } else {
-            faults.push(format!("{name} is listed as a correction, and does not differ"));
+            faults.push(format!("{name} is listed as accepted, and does not differ"));
         }
     }
     faults
@@ -155,16 +177,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn correction_explains_only_its_own_difference_and_must_occur() {
-        let corrections = [
+    fn entry_accepts_only_its_own_difference_and_must_occur() {
+        let accepted = [
             (Check::Manual, "a.md:1", "it was wrong"),
             (Check::Manual, "a.md:2", "it was wrong"),
             (Check::Ctl, "a.md:10", "it was wrong"),
         ];
         let differences = ["a.md:1", "a.md:10"].map(str::to_owned);
         assert_eq!(
-            unexplained(Check::Manual, &differences, &corrections),
-            ["a.md:10", "a.md:2 is listed as a correction, and does not differ"]
+            unexplained(Check::Manual, &differences, &accepted),
+            ["a.md:10", "a.md:2 is listed as accepted, and does not differ"]
         );
     }
 }

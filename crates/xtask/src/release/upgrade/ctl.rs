@@ -15,12 +15,19 @@ use crate::broker::{Broker, scratch};
 use crate::repo::{self, say};
 
 /// The pages whose commands are carried out, in this order.
-const RUN_PAGES: [&str; 2] = ["docs/cli.md", "docs/dead-letters.md"];
+const RUN_PAGES: [&str; 5] = [
+    "docs/cli.md",
+    "docs/dead-letters.md",
+    "docs/jobs.md",
+    "docs/workflows.md",
+    "docs/operations.md",
+];
 
-/// The commands of these pages need other nodes, keys or files, so they are only parsed.
-const PARSED_PAGES: [&str; 7] = [
+/// The commands of these pages need other nodes, keys, flags or files, so they are only parsed.
+const PARSED_PAGES: [&str; 8] = [
     "docs/backup.md",
     "docs/deployment.md",
+    "docs/faults.md",
     "docs/scaling.md",
     "docs/security.md",
     "docs/sqs.md",

@@ -1,19 +1,14 @@
 //! Runs the previous release's own `cargo xtask libraries`, with its libraries, on today's broker.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
+use super::failures;
 use crate::broker::scratch;
-use crate::release;
-use crate::repo::{self, say};
-
-/// Follows a failed scenario's name in the task's output.
-const FAILED: &str = ": FAILED after ";
+use crate::{release, repo};
 
 /// Returns the names of the scenarios that fail.
 pub(super) fn compare(newer: &Path) -> Result<Vec<String>> {
@@ -25,28 +20,14 @@ pub(super) fn compare(newer: &Path) -> Result<Vec<String>> {
     symlink(newer, prebuilt.join("laneway"))?;
 
     let root = release::source()?;
-    let mut task = repo::command(xtask)
-        .args(["libraries", "--only", "scenarios"])
+    let mut task = repo::command(xtask);
+    task.args(["libraries", "--only", "scenarios"])
         .current_dir(&root)
         .env(repo::PREBUILT, &prebuilt)
         .env("CARGO", root.join("crates/xtask/scripts/prebuilt-cargo"))
         // In a shared target folder, the old libraries would be installed over today's.
-        .env_remove("CARGO_TARGET_DIR")
-        .stdout(Stdio::piped())
-        .spawn()
-        .context("cannot start the previous release's xtask")?;
-    let mut failed = Vec::new();
-    let output = BufReader::new(task.stdout.take().expect("it is piped"));
-    for line in output.split(b'\n').map_while(Result::ok) {
-        let line = String::from_utf8_lossy(&line);
-        failed.extend(line.split_once(FAILED).map(|(name, _)| name.to_owned()));
-        say(line);
-    }
-    let status = task.wait()?;
+        .env_remove("CARGO_TARGET_DIR");
+    let failed = failures::run(&mut task, &failures::SCENARIOS);
     fs::remove_dir_all(prebuilt)?;
-    ensure!(
-        status.success() || !failed.is_empty(),
-        "the scenarios did not run: {status}"
-    );
-    Ok(failed)
+    failed
 }

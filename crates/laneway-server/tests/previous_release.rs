@@ -1,0 +1,15 @@
+//! The previous release's tests of the Rust client. Only `cargo xtask upgrade` builds them.
+
+#![allow(
+    dead_code,
+    deprecated,
+    reason = "the helpers serve other tests too, and released code cannot change"
+)]
+
+// These use the broker's internals, so they are today's.
+#[path = "it/broker.rs"]
+mod broker;
+#[path = "it/in_process.rs"]
+mod in_process;
+
+include!(env!("PREVIOUS_RELEASE_MODULES"));

@@ -1,0 +1,120 @@
+//! Runs the previous release's library tests and type checks, unchanged, against today's libraries.
+//!
+//! Each function returns the names of the tests that fail, and the type errors.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::failures;
+use crate::broker::scratch;
+use crate::libraries::packages::{AGENTS, PYTHON, TYPESCRIPT, install_python, npm, pytest, python_module};
+use crate::libraries::without_settings;
+use crate::release;
+use crate::repo::{self, run};
+
+/// The tests of the Rust client need a broker, so they are among the server's.
+const RUST_TESTS: &str = "crates/laneway-server/tests/it";
+const RUST_PREFIX: &str = "library";
+const RUST_HELPERS: [&str; 3] = ["ctl_lanes.rs", "http.rs", "proxy.rs"];
+
+pub(super) fn python(binary: &Path) -> Result<Vec<String>> {
+    install_python()?;
+    let root = tree_with_current_libraries()?;
+    let package = root.join(PYTHON);
+    let mut mypy = python_module("mypy");
+    // A type that accepts more is no break.
+    mypy.args([
+        "--strict",
+        "--no-warn-unused-ignores",
+        "--no-warn-redundant-casts",
+    ]);
+    mypy.arg("examples").arg(format!("../../../{AGENTS}/agent.py"));
+    let mut failed = failures::run(mypy.current_dir(&package), &failures::MYPY)?;
+    let mut tests = pytest(binary)?;
+    tests.args([
+        "-rfE",
+        "--tb=short",
+        "--color=no",
+        "--continue-on-collection-errors",
+    ]);
+    failed.extend(failures::run(tests.current_dir(&package), &failures::PYTEST)?);
+    fs::remove_dir_all(root)?;
+    Ok(failed)
+}
+
+pub(super) fn typescript(binary: &Path) -> Result<Vec<String>> {
+    let root = tree_with_current_libraries()?;
+    let package = root.join(TYPESCRIPT).canonicalize()?;
+    let mut tsc = Command::new(package.join("node_modules/.bin/tsc"));
+    tsc.args(["--project", "test", "--pretty", "false", "--diagnostics"]);
+    let mut failed = failures::run(tsc.current_dir(&package), &failures::TSC)?;
+    // This reports an unused `@ts-expect-error`, and a type that accepts more is no break.
+    failed.retain(|error| !error.contains("error TS2578:"));
+    let files = file_names(&package.join("test"), |name| name.ends_with(".test.mjs"))?;
+    let mut tests = without_settings(Path::new("node"));
+    tests
+        .args(["--test", "--test-concurrency=1", "--test-reporter=tap"])
+        .args(files.iter().map(|name| format!("test/{name}")))
+        .current_dir(&package)
+        .env("LANEWAY_BINARY", binary);
+    // A file that fails as a whole is named by its path.
+    let folder = format!("{}/", package.display());
+    let names = failures::run(&mut tests, &failures::TAP)?;
+    failed.extend(names.iter().map(|name| name.replace(&folder, "")));
+    fs::remove_dir_all(root)?;
+    Ok(failed)
+}
+
+/// These tests link the broker, so they use the workspace's debug build.
+pub(super) fn rust() -> Result<Vec<String>> {
+    let folder = release::source()?.join(RUST_TESTS);
+    let files = file_names(&folder, |name| {
+        name.starts_with(RUST_PREFIX) || RUST_HELPERS.contains(&name)
+    })?;
+    let declare = |name: &String| Some(format!("mod {};\n", name.strip_suffix(".rs")?));
+    let modules = folder.join("modules.in");
+    fs::write(&modules, files.iter().filter_map(declare).collect::<String>())?;
+    let mut cargo = release::cargo();
+    cargo
+        .args([
+            "test",
+            "--package",
+            "laneway-server",
+            "--test",
+            "previous_release",
+            RUST_PREFIX,
+        ])
+        .env("PREVIOUS_RELEASE_MODULES", modules);
+    failures::run(&mut cargo, &failures::CARGO)
+}
+
+/// A whole copy of the previous release, because its tests read its manual and examples. It has today's
+/// TypeScript library, which Python's tests use too, and no Python library that could shadow today's.
+fn tree_with_current_libraries() -> Result<PathBuf> {
+    let root = scratch("upgrade-suites")?;
+    release::unpack(&root)?;
+    for package in [PYTHON, TYPESCRIPT] {
+        fs::remove_dir_all(root.join(package).join("src"))?;
+    }
+    let package = root.join(TYPESCRIPT);
+    run(Command::new("cp")
+        .args(["-R", "src", "package.json", "package-lock.json", "tsconfig.json"])
+        .arg(&package)
+        .current_dir(repo::root().join(TYPESCRIPT)))?;
+    run(npm(&package).args(["ci", "--ignore-scripts"]))?;
+    run(npm(&package).args(["run", "prepare"]))?;
+    Ok(root)
+}
+
+fn file_names(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.retain(|name| is_wanted(name));
+    names.sort();
+    Ok(names)
+}
