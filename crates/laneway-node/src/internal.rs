@@ -99,8 +99,8 @@ pub mod jobs {
     pub use crate::messages::jobs::find::JobLabel;
     pub use crate::messages::jobs::names::{JobTotals, OUTCOMES, Tally, Times, WINDOW_SECONDS};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
-    pub use crate::messages::jobs::start::confirming_starts;
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE};
+    pub use crate::messages::start::confirming_starts;
 }
 
 /// Workflows and their steps.

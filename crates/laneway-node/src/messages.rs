@@ -37,6 +37,7 @@ pub(crate) mod send;
 mod send_order;
 mod settle;
 mod spans;
+pub(crate) mod start;
 pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;

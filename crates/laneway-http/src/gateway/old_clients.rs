@@ -3,8 +3,8 @@
 //! Release 0.3 rejects a rate that has a `burst`. Release 0.4 reads it, and sends the same requests. No
 //! response suits both, so the operator chooses with `omit_burst_for_old_clients`.
 //!
-//! Both reject the job options of a schedule's message. They get those packed into a reserved attribute, which
-//! they export and write back like any other.
+//! Both reject the job options of a schedule's message. They get those packed into a reserved attribute,
+//! which they export and write back like any other.
 
 use axum::http::{HeaderMap, header};
 use laneway_node::internal::Rate;

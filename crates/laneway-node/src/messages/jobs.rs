@@ -10,5 +10,4 @@ pub(crate) mod names;
 pub(crate) mod packs;
 pub(crate) mod records;
 pub(crate) mod request;
-pub(crate) mod start;
 mod wait;

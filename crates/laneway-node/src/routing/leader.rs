@@ -376,7 +376,7 @@ impl Router {
         view: &mut GroupView<'_>,
     ) -> Result<(), RequestError> {
         let writes = call.writes();
-        // A call to a silent node would have an unknown outcome, and could run long after its caller has left.
+        // A call to a silent node would have an unknown outcome, and could run after its caller has left.
         let Some(peers) = self
             .peers
             .as_ref()

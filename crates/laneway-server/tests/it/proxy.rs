@@ -1,4 +1,5 @@
-//! An HTTP proxy in front of a node, which records what passes, and can edit JSON responses and inject faults.
+//! An HTTP proxy in front of a node, which records what passes, and can edit JSON responses and inject
+//! faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

@@ -47,7 +47,7 @@ impl Messages {
     }
 
     /// The current task's worker, as far as the feature level allows.
-    pub(in crate::messages) fn recipient(&self, lease: &Lease) -> Recipient {
+    pub(super) fn recipient(&self, lease: &Lease) -> Recipient {
         Recipient {
             name: self.has_details().then(workers::current_name).flatten(),
             // A lease of no length cannot be confirmed.
