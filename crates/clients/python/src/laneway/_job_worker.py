@@ -61,8 +61,7 @@ class JobSource(MessageSource):
     async def start(self, messages: Sequence[Message]) -> Rejections:
         # A hung node must leave time to try another.
         seconds = min(self._transport.settings.timeout, self._lease / 3)
-        receipts = [each._receipt for each in messages]
-        return await in_halves(receipts, lambda part: self._settle("start", part, seconds))
+        return await self._settle("start", [each._receipt for each in messages], seconds)
 
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
