@@ -32,6 +32,7 @@ pub(super) fn python(binary: &Path) -> Result<Vec<String>> {
         "--no-warn-redundant-casts",
     ]);
     mypy.arg("examples").arg(format!("../../../{AGENTS}/agent.py"));
+    mypy.args(Some("tests/typed_program.py").filter(|file| package.join(file).exists()));
     let mut failed = failures::run(mypy.current_dir(&package), &failures::MYPY)?;
     let mut tests = pytest(binary)?;
     tests.args([
