@@ -9,7 +9,7 @@ from conftest import WAIT, wait_until
 from test_job_functions import error_of, working
 from test_work_command import Shop, each_mode
 
-from laneway import AsyncClient, JobError, api
+from laneway import AsyncClient, Client, JobError, api
 
 pytestmark = pytest.mark.usefixtures("short_polls")
 
@@ -123,3 +123,19 @@ def test_the_workers_limit_holds_for_a_declared_job_that_ends_its_workers(client
         assert not runs
         queue.replay()
         assert wait_until(lambda: runs) == [1]
+
+
+def test_a_spent_task_that_cannot_be_cancelled_is_held(proxy, client, name):
+    proxy.respond = lambda each: (403, b"") if each.path.endswith("/cancel") else each.forward()
+    client.message_queue(name).create()
+    with Client(proxy.url) as limited:
+        queue = limited.message_queue(name)
+        task = queue.job(name="task", max_attempts=1)(lambda job: None)
+        task._always_ends = True
+        handle = task.send()
+        abandon(client, name)
+        with working(queue):
+            wait_until(lambda: any(each.path.endswith("/cancel") for each in proxy.requests))
+            task.send().result(WAIT)
+            assert handle.status()["state"] == "running"
+        assert handle.status()["attempts"] == 1

@@ -161,6 +161,12 @@ def test_a_write_that_is_not_safe_to_repeat_outlasts_a_pause(nodes, patient, nam
     assert kv.get("k").value == 1
 
 
+def test_a_lock_is_released_at_another_node(nodes, patient, name):
+    permit = patient.lock(name).acquire(ttl=600)
+    nodes[0].freeze()
+    assert started(permit.release).result(WAIT)
+
+
 class Alarm(BaseException):
     """Like Airflow's timeout."""
 

@@ -1,7 +1,7 @@
 """Many concurrent calls of `result`."""
 
 import asyncio
-import os
+from contextlib import closing
 
 import pytest
 from conftest import WAIT
@@ -10,24 +10,42 @@ import laneway
 from laneway._transport import Transport
 
 
-def test_800_waits_get_a_long_poll_each_if_the_process_has_files_to_spare(monkeypatch):
+class SkippingLoop(asyncio.SelectorEventLoop):
+    """Its clock jumps to the next timer, so that the machine's speed does not count."""
+
+    def __init__(self):
+        super().__init__()
+        self.now, self._selector.select = 0.0, self.skip
+
+    def skip(self, seconds):
+        self.now += seconds
+        return []
+
+    def time(self):
+        return self.now
+
+
+def test_800_waits_notice_their_ends_within_half_a_second(monkeypatch):
+    loop, end = SkippingLoop(), 2
+
+    async def request(_, method, path, *args, **options):
+        if "waitTime" in path:
+            await asyncio.sleep(20)
+        return {"state": "succeeded" if loop.now >= end and ids[0] in path else "running", "result": 1}
+
     async def main():
-        paths, all_wait = [], asyncio.Event()
-
-        async def request(_, method, path, *args, **options):
-            paths.append(path)
-            if len(paths) == 800:
-                all_wait.set()
-            await all_wait.wait()
-            return {"state": "succeeded", "result": 1}
-
-        monkeypatch.setattr(Transport, "request", request)
         async with laneway.AsyncClient("127.0.0.1:1") as client:
-            assert await asyncio.gather(*(client.job(str(n)).result(WAIT) for n in range(800))) == [1] * 800
-        assert all("waitTime" in path for path in paths)
+            waits = [asyncio.create_task(client.job(id).result()) for id in reversed(ids)]
+            assert await waits[-1] == 1
+            assert loop.now < end + 0.5
+            for wait in waits:
+                wait.cancel()
+            await asyncio.wait(waits)
 
-    monkeypatch.setattr(os, "sysconf", lambda _: 4096)
-    asyncio.run(main())
+    ids = [f"job{n:03}" for n in range(800)]
+    monkeypatch.setattr(Transport, "request", request)
+    with closing(loop):
+        loop.run_until_complete(main())
 
 
 @pytest.mark.parametrize("timeout", [None, 600])

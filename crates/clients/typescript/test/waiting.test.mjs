@@ -1,6 +1,5 @@
 // Waiting for many results at once.
 import assert from 'node:assert/strict';
-import fs from 'node:fs';
 import { test } from 'node:test';
 
 import { connect, range, startProxy, until } from './support.mjs';
@@ -9,26 +8,7 @@ const WAITS = 250;
 /** The long polls, the other reads, and some for sends and the worker. */
 const CONNECTIONS_MAX = 128 + 32 + 40;
 
-function limitOpenFiles(t, files) {
-  const read = fs.readFileSync;
-  t.mock.method(fs, 'readFileSync', (path, options) =>
-    path === '/proc/self/limits' ? `Max open files  ${files}  ${files}  files` : read(path, options),
-  );
-}
-
-test('each of 800 waits has a long poll, so it notices its end at once', async (t) => {
-  limitOpenFiles(t, 4096);
-  const proxy = await startProxy(t, () => 'hang');
-  const client = connect(t, { urls: proxy.url, timeoutMs: 600_000 });
-  const waits = Promise.allSettled(range(800).map((n) => client.job(`${n}`).result()));
-  await until(() => proxy.requests.length === 800);
-  assert(proxy.requests.every(({ path }) => path.endsWith('?waitTime=20')));
-  await client.close();
-  await waits;
-});
-
 test('many waits use a bounded number of connections, and hold up nothing else', async (t) => {
-  limitOpenFiles(t, 1024);
   const proxy = await startProxy(t);
   const client = connect(t, { urls: proxy.url });
   const [queue, other] = [client.messageQueue('waited'), client.messageQueue('other')];
@@ -53,7 +33,6 @@ test('many waits use a bounded number of connections, and hold up nothing else',
 });
 
 test('closing the client ends every wait', async (t) => {
-  limitOpenFiles(t, 1024);
   const proxy = await startProxy(t, () => 'hang');
   const client = connect(t, { urls: proxy.url });
   const waits = Promise.allSettled(range(WAITS).map((n) => client.job(`${n}`).result()));

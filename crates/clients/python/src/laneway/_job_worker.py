@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _job_schedules, _json
 from ._dispatcher import Failed, StartHandler
-from ._errors import LanewayError
+from ._errors import LanewayError, Postpone
 from ._job_functions import Declared, function_for
 from ._message import Message
 from ._sources import MessageSource, Rejections, Settlement
@@ -32,6 +32,7 @@ _log = logging.getLogger("laneway.jobs")
 _PROGRESS_SECONDS = 1.0
 # Keeps a job from being delivered between its last failure and its cancellation.
 _CANCEL_SECONDS = 10
+_CANCEL_AGAIN_SECONDS = 60
 _OUTCOMES = {"ack": "succeeded", "nack": "failed", "dead-letter": "dead-lettered", "release": "released"}
 _PLAIN = re.compile(r"[\w.-]+", re.ASCII)
 _FRAME = re.compile(r'^  File "(.+)", line (\d+)', re.MULTILINE)
@@ -96,12 +97,14 @@ class JobSource(MessageSource):
             self.attempts_max = await self._client.message_queue(self.queue)._create_for_jobs(retries=False)
         return self.attempts_max == 0
 
-    async def cancel(self, message: Message) -> None:
+    async def cancel(self, message: Message) -> bool:
         """Makes one attempt. After a failure, the job's next delivery leads to another."""
         try:
             await self._transport.request("POST", f"/v1/jobs/{(message._job or {})['id']}/cancel", b"{}")
         except LanewayError as error:
             _log.warning("cannot cancel %r, which has no attempts left: %s", message, error)
+            return False
+        return True
 
     async def _prepare(self) -> None:
         self.attempts_max = await self._client.message_queue(self.queue)._create_for_jobs(retries=False)
@@ -244,9 +247,9 @@ class JobRunner:
         return self._launch(job, message)
 
     async def _end_spent(self, job: Declared[...], message: Message) -> None:
-        if job._always_ends:
-            # The broker knew the limit, so it has no dead-letter queue. The record keeps its last error.
-            await self.source.cancel(message)
+        # The broker knew the limit, so it has no dead-letter queue. The record keeps its last error.
+        if job._always_ends and not await self.source.cancel(message):
+            raise Postpone(_CANCEL_AGAIN_SECONDS)
         raise Failed("dead-letter", f"no attempts left: the job allows {message._attempts_max}")
 
     def _launch(self, job: Declared[...], message: Message) -> asyncio.Future[None]:

@@ -70,7 +70,9 @@ class BasePermit:
         while True:
             release = self._operation("release")
             try:
-                result = await transport.operate("/api/v1/locks", release, is_idempotent=is_repeated)
+                result = await transport.operate(
+                    "/api/v1/locks", release, is_idempotent=is_repeated, may_abort=True
+                )
             except OutcomeUnknownError:
                 is_repeated = True
                 self._may_be_released |= is_in_time

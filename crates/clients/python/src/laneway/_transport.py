@@ -41,8 +41,7 @@ _DISK_FULL_SECONDS = 2.0
 
 # Each needs a connection. Sends, transactions, workers and the renewals of locks never wait for these.
 _CALLS_MAX = 128
-_LONG_POLLS_MIN = 64
-_LONG_POLLS_MAX = 1024
+_LONG_POLLS_MAX = 64
 # For the waits that get no long poll, which take turns to read their status.
 _SHORT_POLLS_MAX = 8
 
@@ -168,14 +167,6 @@ def _base_url(text: str, has_ca: bool) -> str:
     return str(url).rstrip("/")
 
 
-def _long_polls_max() -> int:
-    """A quarter of the files that the process may open, less those for the client's other requests."""
-    files = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else 0
-    if files < 0:
-        return _LONG_POLLS_MAX
-    return max(_LONG_POLLS_MIN, min(files // 4 - _CALLS_MAX - _LONG_POLLS_MIN, _LONG_POLLS_MAX))
-
-
 class StandIn(Protocol):
     """Takes the place of the brokers of all clients, in a test."""
 
@@ -217,7 +208,7 @@ class Transport:
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self._calls = asyncio.Semaphore(_CALLS_MAX)
-        self.long_polls = asyncio.Semaphore(_long_polls_max())
+        self.long_polls = asyncio.Semaphore(_LONG_POLLS_MAX)
         self.short_polls = asyncio.Semaphore(_SHORT_POLLS_MAX)
         # The nodes that no connection has reached since any node last responded.
         self._unreachable: set[Node] = set()
@@ -369,10 +360,12 @@ class Transport:
         also_ok: int | None = None,
         takes_turn: bool = True,
         is_poll: bool = False,
+        may_abort: bool = False,
     ) -> Any:
         """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied.
 
         With `takes_turn`, each attempt waits until fewer than `_CALLS_MAX` such are under way.
+        With `may_abort`, the caller prefers an unknown outcome to waiting at a silent node.
         """
         content = None if body is None else _json.encode(body)
         deadline = monotonic() + self.settings.delivery_timeout
@@ -389,7 +382,7 @@ class Transport:
                     seconds=seconds or self.settings.attempt_timeout,
                     is_text=is_text,
                     also_ok=also_ok,
-                    is_idempotent=is_idempotent,
+                    is_idempotent=is_idempotent or may_abort,
                     is_poll=is_poll,
                 )
             except LanewayError as error:
@@ -411,12 +404,10 @@ class Transport:
             text = f"the client's other {_CALLS_MAX} calls left no connection within the delivery timeout"
             raise UnavailableError(text, "timeout", None, True)
 
-    async def operate(
-        self, path: str, operation: object, *, is_idempotent: bool = True, takes_turn: bool = True
-    ) -> Any:
+    async def operate(self, path: str, operation: object, **options: Any) -> Any:
         """Calls a KV, lock or timer route with one operation, and returns its result."""
         body = {"operations": [operation]}
-        response = await self.call("POST", path, body, is_idempotent=is_idempotent, takes_turn=takes_turn)
+        response = await self.call("POST", path, body, **options)
         return response["results"][0]
 
     async def list_all(self, path: str, field: str) -> list[Any]:

@@ -40,6 +40,9 @@ _NAME_BYTES_MAX = 128
 _AGE_SECONDS_MAX = 10 * 366 * 24 * 3600
 # Below the minute after which many proxies close a quiet connection.
 _WAIT_SECONDS_MAX = 20
+# A wait without a long poll reads its status at most four times a second, and all of them 1,600 times.
+_SHORT_POLL_PAUSE = 0.25
+_SHORT_POLL_TURN = 0.005
 # The least time between two polls of one wait, and between two short polls of one connection.
 _POLL_PAUSE = 0.05
 _PAGE_JOBS_MAX = 1000
@@ -279,7 +282,7 @@ class _Record(Generic[S]):
             if status["state"] not in self._unfinished:
                 return status
             # A node that is shutting down responds at once.
-            await asyncio.sleep(_POLL_PAUSE)
+            await asyncio.sleep(_POLL_PAUSE if is_watched else _SHORT_POLL_PAUSE)
         if not is_watched:
             # It may have ended since its last turn.
             with contextlib.suppress(asyncio.TimeoutError):
@@ -300,7 +303,7 @@ class _Record(Generic[S]):
         async with self._transport.short_polls:
             status = await self.status()
             if status["state"] in self._unfinished:
-                await asyncio.sleep(_POLL_PAUSE)
+                await asyncio.sleep(_SHORT_POLL_TURN)
             return status
 
     def __repr__(self) -> str:

@@ -1,6 +1,5 @@
 /** Reads and awaits the states of one client's jobs and workflows. Its limits leave all other requests alone. */
 
-import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { LanewayError } from '../errors.js';
@@ -9,14 +8,13 @@ import type { Transport } from '../transport.js';
 import type { Routes } from '../wire.js';
 
 /** Each holds a connection. Further waits poll. */
-const LONG_POLLS_MAX = 1_024;
-const LONG_POLLS_MIN = 128;
+const LONG_POLLS_MAX = 128;
 const SHORT_READS_MAX = 32;
 const LONG_POLL_SECONDS = 20;
 /** The pause between polls that end at once: in the last second of a wait, and at a node that is shutting down. */
 const POLL_PAUSE_MS = 50;
-/** Together, the waits without a long poll make about 250 requests a second. */
-const PAUSE_MS_PER_WAIT = 4;
+/** Together, the waits without a long poll make up to 1,600 requests a second. */
+const PAUSE_MS_PER_WAIT = 0.625;
 
 type Route = 'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}';
 type Status<R extends Route> = Routes[R]['response'];
@@ -25,8 +23,7 @@ const instances = new WeakMap<Transport, Statuses>();
 
 export class Statuses {
   readonly #transport: Transport;
-  readonly #longPollsMax = longPollsMax();
-  readonly #longPolls = new Semaphore(this.#longPollsMax);
+  readonly #longPolls = new Semaphore(LONG_POLLS_MAX);
   readonly #shortReads = new Semaphore(SHORT_READS_MAX);
   #waits = 0;
 
@@ -53,7 +50,7 @@ export class Statuses {
     const end = performance.now() + timeoutMs;
     this.#waits++;
     try {
-      for (let pauseMs = 0; ; pauseMs = Math.max(0, this.#waits - this.#longPollsMax) * PAUSE_MS_PER_WAIT) {
+      for (let pauseMs = 0; ; pauseMs = Math.max(0, this.#waits - LONG_POLLS_MAX) * PAUSE_MS_PER_WAIT) {
         const status = (await this.#longPolls.acquire(Math.min(pauseMs, end - performance.now())))
           ? await this.#longPoll(route, id, end).finally(() => this.#longPolls.release())
           : await this.read(route, id, end);
@@ -77,16 +74,5 @@ export class Statuses {
       const waitTime = Math.max(0, Math.min(Math.floor((end - performance.now()) / 1000), LONG_POLL_SECONDS));
       return transport.attempt<Route>(route, { parameter: id, query: { waitTime }, waitMs: waitTime * 1000, node });
     }) as Promise<Status<R>>;
-  }
-}
-
-/** Leaves three quarters of the process's open files to the application. */
-function longPollsMax(): number {
-  try {
-    const files = Number(/^Max open files +(\d+)/m.exec(readFileSync('/proc/self/limits', 'utf8'))?.[1] ?? Infinity);
-    return Math.max(LONG_POLLS_MIN, Math.min(Math.floor(files / 4) - LONG_POLLS_MIN, LONG_POLLS_MAX));
-  } catch {
-    // Only Linux has the file. Node.js raises its limit to the hard one, which is high by default elsewhere.
-    return LONG_POLLS_MAX;
   }
 }
