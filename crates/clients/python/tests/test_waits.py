@@ -4,7 +4,6 @@ import asyncio
 from contextlib import closing
 
 import pytest
-from conftest import WAIT
 
 import laneway
 from laneway._transport import Transport
