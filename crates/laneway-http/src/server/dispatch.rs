@@ -19,7 +19,7 @@ use laneway_wire::limits::{
 use tracing::{Instrument, debug_span};
 
 use super::audit::{self, Audited};
-use super::router::{self, Endpoint, Route, UNROUTED_LABEL};
+use super::router::{self, Route, UNROUTED_LABEL};
 use super::{charged, console, essential, failover, guard};
 use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
@@ -29,22 +29,14 @@ use crate::names::only_value;
 use crate::sqs::service::Service;
 use crate::{aws, sqs, warning};
 
-pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response {
+pub(super) async fn respond(gateway: Gateway, request: Request) -> Response {
     let cors = Cors::of(&request, &gateway.settings.allowed_origins);
     if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
         return preflight;
     }
     let mut response = match sqs::Protocol::of(&request) {
         Some(protocol) => Box::pin(run_aws(&gateway, protocol, request)).await,
-        None => {
-            let started = Instant::now();
-            let (label, response) = match resolve(&gateway, &mut request) {
-                Target::Route(route) => (route.label, run(&gateway, route, request).await),
-                Target::Page(page) => (UNROUTED_LABEL, page.await),
-                Target::Unrouted(endpoint) => (UNROUTED_LABEL, Box::pin(unrouted(endpoint, request)).await),
-            };
-            record(&gateway, label, started, response)
-        }
+        None => router::call(gateway.clone(), request).await,
     };
     if let Some(cors) = cors {
         cors.allow(&mut response);
@@ -58,50 +50,41 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
     response
 }
 
-/// Serves a route that is not in the tables.
+/// Serves a route, which need not be in the tables.
 pub(super) async fn respond_by(gateway: &Gateway, route: &'static Route, request: Request) -> Response {
     let started = Instant::now();
     record(gateway, route.label, started, run(gateway, route, request).await)
 }
 
-enum Target {
-    Route(&'static Route),
-    /// A page or file of the console.
-    Page(console::Pending),
-    /// With the endpoint if only the method is wrong.
-    Unrouted(Option<&'static Endpoint>),
+/// The router's handler for every route.
+pub(super) async fn routed(route: &'static Route, mut request: Request) -> Response {
+    let gateway = take_gateway(&mut request);
+    respond_by(&gateway, route, request).await
 }
 
-/// If the path matches only without stray slashes, this removes them from the request's URI.
-fn resolve(gateway: &Gateway, request: &mut Request) -> Target {
-    let find = |request: &Request| match router::find(request.uri().path()) {
-        Some(endpoint) => Some(match endpoint.route(request.method()) {
-            Some(route) => Target::Route(route),
-            None => Target::Unrouted(Some(endpoint)),
-        }),
-        None => console::serve(gateway, request).map(Target::Page),
-    };
-    if let Some(target) = find(request) {
-        return target;
-    }
-    let original = request.uri().clone();
-    for uri in router::without_stray_slashes(&original) {
-        *request.uri_mut() = uri;
-        if let Some(target) = find(request) {
-            return target;
-        }
-    }
-    *request.uri_mut() = original;
-    Target::Unrouted(None)
+/// The router adds the `Allow` header.
+pub(super) async fn wrong_method(mut request: Request) -> Response {
+    let (gateway, started) = (take_gateway(&mut request), Instant::now());
+    let response = reject(ApiError::wrong_method(request.uri().path()), request).await;
+    record(&gateway, UNROUTED_LABEL, started, response)
 }
 
-async fn unrouted(endpoint: Option<&Endpoint>, request: Request) -> Response {
-    let Some(endpoint) = endpoint else {
-        return reject(ApiError::no_such_route(request.uri().path()), request).await;
+/// Serves the console, or routes the request again without stray slashes.
+pub(super) async fn unknown_path(mut request: Request) -> Response {
+    let (gateway, started) = (take_gateway(&mut request), Instant::now());
+    let response = if let Some(page) = console::serve(&gateway, &request) {
+        page.await
+    } else if router::remove_stray_slashes(&mut request) {
+        return router::call(gateway, request).await;
+    } else {
+        reject(ApiError::no_such_route(request.uri().path()), request).await
     };
-    let mut response = reject(ApiError::wrong_method(request.uri().path()), request).await;
-    response.headers_mut().insert(header::ALLOW, endpoint.allowed());
-    response
+    record(&gateway, UNROUTED_LABEL, started, response)
+}
+
+fn take_gateway(request: &mut Request) -> Gateway {
+    let gateway = request.extensions_mut().remove();
+    gateway.expect("router::call adds the gateway")
 }
 
 /// Counts the response, and logs it if it is a failure.

@@ -1,5 +1,4 @@
-//! Finds a request's route in the tables of `laneway-wire`. It uses axum's path matcher without the services
-//! around it, which cost about 4,000 instructions a request.
+//! Builds the axum router from the tables of `laneway-wire`.
 //!
 //! Paths are matched before percent-decoding; handlers decode their segments ([`crate::names::Segments`]).
 
@@ -7,11 +6,17 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::LazyLock;
 
+use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method, Uri};
+use axum::http::header::CONTENT_LENGTH;
+use axum::http::{Method, Uri};
 use axum::response::Response;
+use axum::routing::{MethodFilter, MethodRouter};
+use futures_util::FutureExt;
 use laneway_wire::Operation;
+use tower_service::Service;
 
+use super::dispatch;
 use super::guard::Permission;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -60,48 +65,23 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     routes
 });
 
-/// The routes of one path, in the order of the tables.
-pub(super) struct Endpoint(Vec<(Method, &'static Route)>);
-
-impl Endpoint {
-    /// `HEAD` is served as `GET`, and hyper leaves out the body.
-    pub(super) fn route(&self, method: &Method) -> Option<&'static Route> {
-        let method = if method == Method::HEAD {
-            &Method::GET
-        } else {
-            method
-        };
-        let found = self.0.iter().find(|(own, _)| own == method);
-        found.map(|(_, route)| *route)
-    }
-
-    /// The value of the `Allow` header.
-    pub(super) fn allowed(&self) -> HeaderValue {
-        let names = self.0.iter().map(|(method, _)| match *method {
-            Method::GET => "GET,HEAD",
-            _ => method.as_str(),
-        });
-        HeaderValue::try_from(Vec::from_iter(names).join(",")).expect("methods are ASCII")
-    }
-}
-
-static ENDPOINTS: LazyLock<matchit::Router<Endpoint>> = LazyLock::new(|| {
-    let mut by_path: BTreeMap<String, Endpoint> = BTreeMap::new();
+static ROUTER: LazyLock<Router> = LazyLock::new(|| {
+    let mut by_path: BTreeMap<String, MethodRouter> = BTreeMap::new();
     for route in ROUTES.iter() {
         let method: Method = route.operation.method.to_uppercase().parse().expect("a method");
+        let filter = MethodFilter::try_from(method).expect("a standard method");
         for pattern in patterns(route.operation) {
-            let endpoint = by_path.entry(pattern).or_insert(Endpoint(Vec::new()));
-            assert!(endpoint.route(&method).is_none(), "two routes overlap");
-            endpoint.0.push((method.clone(), route));
+            let methods = by_path
+                .remove(&pattern)
+                .unwrap_or_else(|| MethodRouter::new().fallback(dispatch::wrong_method));
+            let handler = move |request: Request| dispatch::routed(route, request);
+            by_path.insert(pattern, methods.on(filter, handler));
         }
     }
-    let mut endpoints = matchit::Router::new();
-    for (pattern, endpoint) in by_path {
-        endpoints
-            .insert(pattern, endpoint)
-            .expect("no two paths conflict");
-    }
-    endpoints
+    let add = |router: Router, (pattern, methods): (String, _)| router.route(&pattern, methods);
+    // `with_state` builds each handler's service now, instead of for every request.
+    let router = by_path.into_iter().fold(Router::new(), add);
+    router.fallback(dispatch::unknown_path).with_state(())
 });
 
 /// All metric labels, with repeats.
@@ -113,12 +93,46 @@ pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
         .chain([UNROUTED_LABEL])
 }
 
-pub(super) fn find(path: &str) -> Option<&'static Endpoint> {
-    Some(ENDPOINTS.at(path).ok()?.value)
+/// Passes the request to the function in [`dispatch`] that its path and method call for.
+pub(super) fn call(gateway: Gateway, mut request: Request) -> impl Future<Output = Response> + Send {
+    request.extensions_mut().insert(gateway);
+    let is_head = request.method() == Method::HEAD;
+    Router::clone(&ROUTER).call(request).map(move |Ok(mut response)| {
+        // When a HEAD is routed twice, axum measures the body that it has already removed.
+        let headers = response.headers_mut();
+        if is_head && headers.get(CONTENT_LENGTH).is_some_and(|length| length == "0") {
+            headers.remove(CONTENT_LENGTH);
+        }
+        response
+    })
+}
+
+/// The targets still to try for a request whose path has no route, last first.
+#[derive(Clone)]
+struct Fallbacks {
+    original: Uri,
+    remaining: Vec<Uri>,
+}
+
+/// Removes more stray slashes from the request's URI. Once none is left, it restores the URI and returns
+/// false.
+pub(super) fn remove_stray_slashes(request: &mut Request) -> bool {
+    let tried = request.extensions_mut().remove::<Fallbacks>();
+    let mut fallbacks = tried.unwrap_or_else(|| Fallbacks {
+        original: request.uri().clone(),
+        remaining: without_stray_slashes(request.uri()).into_iter().rev().collect(),
+    });
+    let Some(next) = fallbacks.remaining.pop() else {
+        *request.uri_mut() = fallbacks.original;
+        return false;
+    };
+    *request.uri_mut() = next;
+    request.extensions_mut().insert(fallbacks);
+    true
 }
 
 /// Removes as few slashes as it can first, because an empty segment may be an empty name.
-pub(super) fn without_stray_slashes(uri: &Uri) -> Vec<Uri> {
+fn without_stray_slashes(uri: &Uri) -> Vec<Uri> {
     let path = uri.path().trim_start_matches('/');
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -170,7 +184,7 @@ mod tests {
 
     #[test]
     fn every_documented_operation_has_a_handler() {
-        assert_eq!(find("/livez").unwrap().allowed(), "GET,HEAD");
+        assert!(ROUTER.has_routes());
         for operation in laneway_wire::operations() {
             let is_bound = |route: &Route| std::ptr::eq(route.operation, operation);
             assert!(ROUTES.iter().any(is_bound), "{}", operation.path);

@@ -35,3 +35,10 @@ async fn wrong_method_lists_the_allowed_ones() {
     let deleted = broker.request("DELETE", "/api/v1/consumer-groups/lagging", "");
     deleted.await.expect(200);
 }
+
+#[tokio::test]
+async fn head_of_a_stream_has_no_length() {
+    let broker = Broker::start().await;
+    let head = broker.request("HEAD", "/admin/v1/backup/", "").await.expect(200);
+    assert_eq!(head.header("content-length"), None);
+}
