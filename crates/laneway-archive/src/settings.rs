@@ -155,18 +155,12 @@ fn read_setting(setting: &str, path: &Path) -> Result<Vec<u8>, Error> {
 
 /// Decodes UTF-8, or the UTF-16 that Windows writes. Drops a byte order mark.
 pub(crate) fn decode_text(bytes: &[u8]) -> Option<String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = bytes.as_chunks() else {
-            return None;
-        };
-        let units = pairs.iter().copied().map(unit);
-        char::decode_utf16(units).map(Result::ok).collect()
+    let encoding = match bytes {
+        [0xff, 0xfe, ..] | [_, 0, _, 0, ..] => encoding_rs::UTF_16LE,
+        [0xfe, 0xff, ..] | [0, _, 0, _, ..] => encoding_rs::UTF_16BE,
+        _ => encoding_rs::UTF_8,
     };
-    let text: String = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, _, 0, ..] => utf16(u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, _, 0, _, ..] => utf16(u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes.to_vec()).ok()?,
-    };
+    let text = encoding.decode_without_bom_handling_and_without_replacement(bytes)?;
     Some(text.trim_start_matches('\u{feff}').to_owned())
 }
 

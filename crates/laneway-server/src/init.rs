@@ -160,7 +160,7 @@ fn node_dir(dir: &Path, node: u16) -> PathBuf {
 }
 
 fn hex_line(key: &EncryptionKey) -> String {
-    key.0.map(|byte| format!("{byte:02x}")).concat() + "\n"
+    hex::encode(key.0) + "\n"
 }
 
 /// Replaces a file atomically and durably. Secrets are private to their owner.

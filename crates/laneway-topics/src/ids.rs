@@ -21,9 +21,5 @@ pub(crate) fn hash_hex(value: &impl Serialize) -> String {
 }
 
 pub(crate) fn sha256_hex(body: &[u8]) -> String {
-    let hash = digest(&SHA256, body);
-    let nibbles = hash.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    nibbles
-        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
-        .collect()
+    hex::encode(digest(&SHA256, body))
 }

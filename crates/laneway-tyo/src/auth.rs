@@ -11,7 +11,7 @@ use subtle::ConstantTimeEq;
 use crate::admission::Credential;
 use crate::error::{Error, Result};
 use crate::fields::Fields;
-use crate::ids::{hash, hex};
+use crate::ids::hash;
 
 pub(crate) const DEFAULT_REALM: &str = "default";
 /// Its subscribers see the messages of all realms.
@@ -241,7 +241,7 @@ impl AuthSettings {
 }
 
 pub(crate) fn token_hash(token: &str) -> String {
-    hex(digest(&SHA256, token.as_bytes()).as_ref())
+    hex::encode(digest(&SHA256, token.as_bytes()))
 }
 
 /// Compares in constant time. Hashing first hides the length too.

@@ -5,18 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SystemRandom, generate};
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
-        .collect()
-}
-
 pub(crate) fn random_id() -> String {
-    hex(&generate::<[u8; 12]>(&SystemRandom::new())
-        .expect("the system has a random source")
-        .expose())
+    let bytes = generate::<[u8; 12]>(&SystemRandom::new()).expect("the system has a random source");
+    hex::encode(bytes.expose())
 }
 
 /// Stored keys and queue names derive from this, so it must not change.

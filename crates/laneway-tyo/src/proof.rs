@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::auth::secrets_equal;
-use crate::ids::{hex, now_ms, random_id};
+use crate::ids::{now_ms, random_id};
 
 pub(crate) const COMMAND_ACTION: &str = "AUTH_MANAGEMENT_COMMAND";
 const CLOCK_SKEW_MS_MAX: u64 = 300_000;
@@ -38,11 +38,8 @@ pub fn sign_command(admin_token: &str, body: &Value) -> Value {
 
 fn signature(action: &str, secret: &str, timestamp: u64, nonce: &str, body: &Value) -> String {
     let text = format!("{action}\n{timestamp}\n{nonce}\n{}", canonical(body));
-    hex(hmac::sign(
-        &hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
-        text.as_bytes(),
-    )
-    .as_ref())
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    hex::encode(hmac::sign(&key, text.as_bytes()))
 }
 
 /// Compact JSON with keys in JavaScript's sort order.

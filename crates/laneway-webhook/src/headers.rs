@@ -83,13 +83,7 @@ pub(crate) fn signature(key: &hmac::Key, unix_seconds: u64, body: &[u8]) -> Stri
     let mut context = hmac::Context::with_key(key);
     context.update(format!("{unix_seconds}.").as_bytes());
     context.update(body);
-    let hex: String = context
-        .sign()
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    format!("t={unix_seconds},v1={hex}")
+    format!("t={unix_seconds},v1={}", hex::encode(context.sign()))
 }
 
 /// Web frameworks parse a JSON body only when it is labelled as one.

@@ -111,8 +111,7 @@ impl S3Store {
     async fn signed(&self, method: Method, url: &str, body: Bytes) -> Result<RequestBuilder, String> {
         let identity = self.credentials.load().await?.into();
         let content = body.clone();
-        let hash = blocking(move || digest(&SHA256, &content)).await?;
-        let hash = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(blocking(move || digest(&SHA256, &content)).await?);
         let mut settings = SigningSettings::default();
         settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
         settings.percent_encoding_mode = PercentEncodingMode::Single;

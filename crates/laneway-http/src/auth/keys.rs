@@ -245,9 +245,5 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 fn decode_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.replace(|c: char| c.is_whitespace() || c == ':', "");
-    (0..digits.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
-        .collect()
+    hex::decode(text.replace(|c: char| c.is_whitespace() || c == ':', "")).ok()
 }

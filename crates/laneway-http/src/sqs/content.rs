@@ -150,7 +150,7 @@ pub(super) fn is_binary(attribute: &Attribute) -> bool {
 }
 
 pub(super) fn body_md5(body: &[u8]) -> String {
-    hex(Md5::new_with_prefix(body))
+    hex::encode(Md5::digest(body))
 }
 
 pub(super) fn attributes_md5(attributes: &[Attribute]) -> Option<String> {
@@ -171,9 +171,5 @@ pub(super) fn attributes_md5(attributes: &[Attribute]) -> Option<String> {
         md5.update([if is_binary(attribute) { 2 } else { 1 }]);
         length_prefixed(&mut md5, &attribute.value);
     }
-    (!attributes.is_empty()).then(|| hex(md5))
-}
-
-fn hex(md5: Md5) -> String {
-    format!("{:032x}", u128::from_be_bytes(md5.finalize().into()))
+    (!attributes.is_empty()).then(|| hex::encode(md5.finalize()))
 }

@@ -199,7 +199,7 @@ fn dedup_id(
     message
         .dedup_id
         .clone()
-        .or_else(|| by_content.then(|| sha256_hex(&message.body)))
+        .or_else(|| by_content.then(|| hex::encode(digest(&SHA256, &message.body))))
 }
 
 fn group_of<'a>(is_scheduled: bool, controls: &Controls, key: &'a str) -> Cow<'a, str> {
@@ -302,12 +302,4 @@ pub(super) fn batch(
         idempotency,
         lanes: lanes.collect(),
     }
-}
-
-fn sha256_hex(body: &[u8]) -> String {
-    let hash = digest(&SHA256, body);
-    let nibbles = hash.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    nibbles
-        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
-        .collect()
 }

@@ -125,7 +125,6 @@ fn cannot_create(path: &Path, reason: io::Error) -> ConfigError {
 
 fn write_key(data: &Path, path: &Path, EncryptionKey(bytes): &EncryptionKey) -> io::Result<()> {
     fs::create_dir_all(data)?;
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     // Whole or not at all: an empty key file would be refused ever after.
     let unfinished = path.with_extension("tmp");
     if unfinished.exists() {
@@ -136,7 +135,7 @@ fn write_key(data: &Path, path: &Path, EncryptionKey(bytes): &EncryptionKey) -> 
         .create_new(true)
         .mode(0o600)
         .open(&unfinished)?;
-    writeln!(file, "{digits}")?;
+    writeln!(file, "{}", hex::encode(bytes))?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;
     File::open(data)?.sync_all()
@@ -160,14 +159,7 @@ fn parse(text: &str) -> Result<Vec<EncryptionKey>, usize> {
 }
 
 fn key(digits: &str) -> Option<EncryptionKey> {
-    if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut key = [0; 32];
-    for (at, byte) in key.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).ok()?;
-    }
-    Some(EncryptionKey(key))
+    hex::FromHex::from_hex(digits).ok().map(EncryptionKey)
 }
 
 /// Never shows what may be part of a key.

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::{fs, io};
 
+use encoding_rs::{Encoding, UTF_8};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue, Deserializer};
@@ -90,19 +91,9 @@ pub(super) fn read(path: &Path, remedy: &str) -> Result<String, ConfigError> {
 
 /// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = bytes.as_chunks() else {
-            return None;
-        };
-        char::decode_utf16(pairs.iter().copied().map(unit))
-            .map(Result::ok)
-            .collect()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    }
+    let (encoding, bom_bytes) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[bom_bytes..])?;
+    Some(text.into_owned())
 }
 
 /// Unifies line endings and replaces quantities such as `"30s"` with numbers, keeping line numbers.
