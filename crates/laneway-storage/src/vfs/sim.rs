@@ -287,6 +287,9 @@ impl Vfs for SimVfs {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock();
         let power_fails = state.begin_operation()?;
+        if state.names.contains_key(path) {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
         let inside: Vec<PathBuf> = state
             .names
             .keys()
@@ -327,6 +330,9 @@ impl Vfs for SimVfs {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.lock();
         let power_fails = state.begin_operation()?;
+        if dir.ancestors().any(|path| state.names.contains_key(path)) {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
         state.dirs.extend(dir.ancestors().map(Path::to_owned));
         fail_if(power_fails)
     }
@@ -464,11 +470,12 @@ impl VfsFile for SimFile {
         let number = state.syncs;
         state.syncs += 1;
         let mut content = self.inode.lock();
-        let dirty = std::mem::take(&mut content.dirty);
         if state.sync_fails_at == Some(number) {
+            let dirty = content.take_dirty();
             content.sync_failed.extend(dirty);
             return Err(io::Error::other("simulated sync error"));
         }
+        content.dirty.clear();
         content.durable_len = content.bytes.len();
         Ok(())
     }

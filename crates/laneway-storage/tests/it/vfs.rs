@@ -141,3 +141,12 @@ fn files_of_a_removed_directory_stay_gone_once_its_parent_is_synced() {
         assert_eq!(vfs.exists(&dir.join("file")).unwrap(), !syncs_parent);
     }
 }
+
+#[test]
+fn file_is_not_taken_for_a_directory() {
+    let vfs = disk();
+    vfs.create(&path("a")).unwrap();
+    assert!(vfs.create_dir_all(&path("a/b")).is_err());
+    assert!(vfs.remove_dir_all(&path("a")).is_err());
+    assert!(vfs.exists(&path("a")).unwrap());
+}

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -54,9 +55,10 @@ pub(super) type Sector = [u8; SECTOR_BYTES];
 pub(super) struct Content {
     pub(super) bytes: Vec<u8>,
     pub(super) durable_len: usize,
-    /// Durable content of every sector written since the last sync.
-    pub(super) dirty: BTreeMap<usize, Sector>,
-    /// Like `dirty`, for sectors whose sync failed. Later syncs skip them, as the kernel does.
+    /// The sectors of each write since the last sync, and what they held before it. A record for each sector
+    /// would be slow in an unoptimized build.
+    pub(super) dirty: Vec<(Range<usize>, Vec<u8>)>,
+    /// Durable content of the sectors whose sync failed. Later syncs skip them, as the kernel does.
     pub(super) sync_failed: BTreeMap<usize, Sector>,
 }
 
@@ -161,26 +163,35 @@ impl Inode {
 }
 
 impl Content {
-    /// Saves the durable content of the sectors of `[from, to)` before they change.
-    pub(super) fn mark_dirty(&mut self, from: usize, to: usize) {
-        for number in from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES) {
-            if let Some(durable) = self.sync_failed.remove(&number) {
-                self.dirty.insert(number, durable);
-            } else if !self.dirty.contains_key(&number) {
-                let start = (number * SECTOR_BYTES).min(self.bytes.len());
-                let end = (start + SECTOR_BYTES).min(self.bytes.len());
-                let mut durable = [0; SECTOR_BYTES];
-                durable[..end - start].copy_from_slice(&self.bytes[start..end]);
-                self.dirty.insert(number, durable);
-            }
+    /// Saves the content of the sectors of `[from, to)` before they change.
+    fn mark_dirty(&mut self, from: usize, to: usize) {
+        let sectors = from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES);
+        for (number, durable) in self.sync_failed.extract_if(sectors.clone(), |_, _| true) {
+            self.dirty.push((number..number + 1, durable.to_vec()));
         }
+        let offset = |number: usize| (number * SECTOR_BYTES).min(self.bytes.len());
+        let before = self.bytes[offset(sectors.start)..offset(sectors.end)].to_vec();
+        self.dirty.push((sectors, before));
+    }
+
+    /// The durable content of every dirty sector, which is what it held before its first write.
+    pub(super) fn take_dirty(&mut self) -> BTreeMap<usize, Sector> {
+        let mut durable = BTreeMap::new();
+        for (sectors, mut before) in self.dirty.drain(..).rev() {
+            before.append(&mut vec![0; sectors.len() * SECTOR_BYTES - before.len()]);
+            durable.extend(sectors.zip(before.as_chunks::<SECTOR_BYTES>().0.iter().copied()));
+        }
+        durable
     }
 
     pub(super) fn resize(&mut self, bytes: usize) {
-        if bytes < self.bytes.len() {
+        if let Some(more) = bytes.checked_sub(self.bytes.len()) {
+            // Unoptimized, `Vec::resize` writes one byte at a time.
+            self.bytes.append(&mut vec![0; more]);
+        } else {
             self.mark_dirty(bytes, self.bytes.len());
+            self.bytes.truncate(bytes);
         }
-        self.bytes.resize(bytes, 0);
     }
 
     pub(super) fn write(&mut self, buffer: &[u8], at: usize) {
@@ -202,7 +213,7 @@ impl Content {
             self.durable_len
         };
         let mut old = std::mem::take(&mut self.sync_failed);
-        let dirty = std::mem::take(&mut self.dirty);
+        let dirty = self.take_dirty();
         let unsynced = old.len() + dirty.len();
         old.extend(dirty.into_iter().filter(|_| !survives()));
         let lost = old.len();
