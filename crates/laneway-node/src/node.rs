@@ -115,8 +115,8 @@ impl Node {
         start::start_node(options, NodeSettings::default(), seams).await
     }
 
-    /// Like [`Node::start_on`], with further settings.
-    #[cfg(any(test, feature = "test-util"))]
+    /// Like [`Node::start_with`], on the given seams. This crate's integration tests call it without the
+    /// feature `test-util`.
     #[doc(hidden)]
     pub async fn start_on_with(
         options: NodeOptions,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::internal::test_util::{self, Cluster, eventually};
+use laneway_node::internal::test_util::{self, TestCluster, eventually};
 use laneway_node::{ClusterChange, EncryptionKey, Node, NodeLimits, NodeOptions, StorageOptions};
 use laneway_topics::internal as topics;
 use serde_json::{Value, json};
@@ -79,7 +79,7 @@ impl Broker {
 
     /// Like [`Self::start_three`], with this many partitions.
     pub(crate) async fn start_spread<const PARTITIONS: u16>() -> (Self, Vec<Self>) {
-        let cluster = Cluster::start_of(3, |options| options.partitions = PARTITIONS).await;
+        let cluster = TestCluster::start_real(3, |options| options.partitions = PARTITIONS).await;
         let lead = ClusterChange::TransferLeader(None, 1);
         eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
         cluster.ready().await;

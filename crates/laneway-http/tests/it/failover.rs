@@ -1,7 +1,7 @@
 //! Lost receives, and a node that tells its clients to use another.
 
 use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::internal::test_util::{Cluster, eventually};
+use laneway_node::internal::test_util::{TestCluster, eventually};
 use laneway_node::{ClusterChange, Node};
 use serde_json::{Value, json};
 
@@ -109,7 +109,7 @@ async fn await_advice(broker: &Broker, reason: Option<&str>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_without_a_quorum_says_so_and_does_not_wait_for_a_leader() {
-    let mut cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
+    let mut cluster = TestCluster::start_real(3, |options| options.partitions = 1).await;
     let broker = serve(cluster.node(0)).await;
     cluster.stop_node(2).await;
     await_advice(&broker, None).await;
@@ -138,7 +138,7 @@ async fn node_without_a_quorum_says_so_and_does_not_wait_for_a_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_a_low_disk_forwards_sends_and_says_so() {
-    let mut cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
+    let mut cluster = TestCluster::start_real(3, |options| options.partitions = 1).await;
     cluster.stop_node(2).await;
     let mut options = cluster.options(2);
     options.limits.disk_free_bytes_min = u64::MAX / 4;

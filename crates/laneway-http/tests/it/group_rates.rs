@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_node::internal::test_util::{Cluster, eventually, grow};
+use laneway_node::internal::test_util::{TestCluster, eventually, grow};
 use laneway_node::{ClusterChange, Node};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -240,7 +240,7 @@ async fn timed_pop(broker: &Broker) -> (Instant, Instant, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rate_holds_across_nodes_leader_changes_and_splits() {
-    let cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
+    let cluster = TestCluster::start_real(3, |options| options.partitions = 1).await;
     let nodes: Vec<Node> = cluster.nodes.iter().flatten().cloned().collect();
     let mut brokers = Vec::new();
     for (dir, node) in cluster.dirs.into_iter().zip(nodes.clone()) {

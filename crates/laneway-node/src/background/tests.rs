@@ -17,7 +17,7 @@ use super::health::Health;
 use super::{Next, Runner, Task, TaskStats, report_error, report_request_error, until_tick};
 use crate::Node;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::internal::test_util::{Cluster, eventually, one_partition};
+use crate::internal::test_util::{TestCluster, eventually, one_partition};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TASK: Task = Task::Timers;
@@ -137,7 +137,7 @@ async fn only_lasting_failures_warn_and_once_a_minute() {
 /// Every supervised task holds a clone of the runner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_ends_every_task() {
-    let cluster = Cluster::start_of(2, |_| {}).await;
+    let cluster = TestCluster::start_real(2, |_| {}).await;
     let runner = cluster.node(0).background().clone();
     runner.inject_panic(Task::LeaseExpiries);
     eventually(async || (stats(&runner, Task::LeaseExpiries).panics == 1).then_some(())).await;

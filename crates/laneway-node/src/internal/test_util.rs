@@ -1,23 +1,37 @@
 //! Nodes and clusters inside a test's process, for the tests of this crate and of the crates above it.
 
-use std::collections::BTreeMap;
+// The paths are explicit because this crate's integration tests include this file by its path.
+#[path = "test_util/machine.rs"]
+mod machine;
+#[path = "test_util/network.rs"]
+mod network;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use laneway_replica::seams::Seams;
+use laneway_storage::vfs::{Crash, SimVfs, Vfs};
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
-use crate::{Node, NodeOptions, PeerNetOptions};
+pub use self::machine::simulated;
+use self::network::{Endpoint, Network};
+use crate::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError};
+
+/// The data directory on a simulated disk.
+const DATA_DIR: &str = "/data";
 
 /// Only a failing test waits this long.
 const DEADLINE: Duration = Duration::from_secs(90);
 
-/// A cluster's test mostly waits, so two run at a time. Many would starve each other, and elections would
-/// time out.
+/// A real cluster's test mostly waits, so two run at a time. Many would starve each other, and elections
+/// would time out.
 static TURNS: Semaphore = Semaphore::const_new(2);
 
 /// Options for a node that needs little disk space.
@@ -44,6 +58,11 @@ pub fn small(dir: &Path) -> NodeOptions {
     options
 }
 
+/// Lets time pass. Unlike `tokio::time::advance` it skips no timer, so heartbeats go on.
+pub async fn advance(millis: u64) {
+    sleep(Duration::from_millis(millis)).await;
+}
+
 /// Polls until `check` returns a value.
 pub async fn eventually<T>(mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
@@ -52,7 +71,7 @@ pub async fn eventually<T>(mut check: impl AsyncFnMut() -> Option<T>) -> T {
             return value;
         }
         assert!(Instant::now() < deadline, "the condition never held");
-        sleep(Duration::from_millis(20)).await;
+        advance(20).await;
     }
 }
 
@@ -64,13 +83,22 @@ pub async fn grow(node: &Node, target: u16) {
             Ok(status) if status.partitions == target => return,
             status => assert!(Instant::now() < deadline, "{status:?}"),
         }
-        sleep(Duration::from_millis(20)).await;
+        advance(20).await;
     }
+}
+
+/// A simulated disk with an empty data directory.
+pub fn empty_disk() -> SimVfs {
+    let disk = SimVfs::new();
+    // Disks must not share their nonces, or new data would pass for the old.
+    disk.seed_nonces(rand::random());
+    disk.create_dir_all(Path::new(DATA_DIR)).expect("the disk works");
+    disk
 }
 
 /// Loopback ports that are free now, and that this process has not used before. They are below the ephemeral
 /// range, so that no other socket takes one while its node is down.
-pub fn free_ports(count: usize) -> Vec<u16> {
+fn free_ports(count: usize) -> Vec<u16> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     // Keeps concurrent processes apart.
     let start = std::process::id() % 20_000 * 499;
@@ -81,38 +109,69 @@ pub fn free_ports(count: usize) -> Vec<u16> {
         .collect()
 }
 
-/// Nodes that talk over loopback. Methods take a node's index, which is its number minus one.
+/// One or more nodes on simulated disks and a simulated network, for `#[tokio::test(start_paused = true)]`.
+/// The clock moves only while every task waits, so a loop that polls must call [`advance`].
+///
+/// Methods take a node's index, which is its number minus one.
 #[derive(Debug)]
-pub struct Cluster {
-    _turn: SemaphorePermit<'static>,
+pub struct TestCluster {
     /// `None` for a node that is stopped.
     pub nodes: Vec<Option<Node>>,
+    /// Empty in a [real](Self::real) cluster.
+    pub disks: Vec<SimVfs>,
+    /// Empty in a simulated cluster.
     pub dirs: Vec<TempDir>,
     pub addresses: BTreeMap<u16, String>,
+    network: Arc<Network>,
+    epoch: Instant,
     tune: fn(&mut NodeOptions),
+    _turn: Option<SemaphorePermit<'static>>,
 }
 
-impl Cluster {
+impl TestCluster {
     /// Starts the nodes and waits until they are ready. `tune` edits each node's options.
     pub async fn start_of(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
-        let mut cluster = Self::unstarted(nodes, tune).await;
-        for at in 0..nodes {
-            cluster.start_node(at).await;
-        }
-        cluster.ready().await;
-        cluster
+        Self::new(nodes, tune).start_all().await
     }
 
-    /// Only creates the directories and picks the addresses.
-    pub async fn unstarted(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
+    /// Like [`Self::start_of`], for a [real](Self::real) cluster.
+    pub async fn start_real(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
+        Self::real(nodes, tune).await.start_all().await
+    }
+
+    /// A cluster whose nodes are not started yet.
+    pub fn new(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
+        let address = |node| (node, format!("127.0.0.1:{node}"));
+        Self {
+            nodes: vec![None; nodes],
+            disks: (0..nodes).map(|_| empty_disk()).collect(),
+            dirs: Vec::new(),
+            addresses: (1..).take(nodes).map(address).collect(),
+            network: Arc::default(),
+            epoch: Instant::now(),
+            tune,
+            _turn: None,
+        }
+    }
+
+    /// Like [`Self::new`], on real files, sockets and time: for tests of those, and of races between threads.
+    pub async fn real(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
         let address = |port| format!("127.0.0.1:{port}");
         Self {
-            _turn: TURNS.acquire().await.expect("it is never closed"),
-            nodes: vec![None; nodes],
+            _turn: TURNS.acquire().await.ok(),
+            disks: Vec::new(),
             dirs: (0..nodes).map(|_| TempDir::new().expect("a folder")).collect(),
             addresses: (1..).zip(free_ports(nodes).into_iter().map(address)).collect(),
-            tune,
+            ..Self::new(nodes, tune)
         }
+    }
+
+    async fn start_all(mut self) -> Self {
+        for at in 0..self.nodes.len() {
+            self.start_node(at).await;
+        }
+        self.ready().await;
+        self
     }
 
     pub fn options(&self, at: usize) -> NodeOptions {
@@ -123,7 +182,7 @@ impl Cluster {
         options.raft.heartbeat_ms = 100;
         options.raft.election_ms_min = 600;
         options.raft.election_ms_max = 1_200;
-        options.peers = Some(PeerNetOptions {
+        options.peers = (self.nodes.len() > 1).then(|| PeerNetOptions {
             listen: self.addresses[&options.node].clone(),
             addresses: self.addresses.clone(),
             fingerprint: 1,
@@ -134,7 +193,24 @@ impl Cluster {
     }
 
     pub fn dir(&self, at: usize) -> &Path {
-        self.dirs[at].path()
+        self.dirs
+            .get(at)
+            .map_or_else(|| Path::new(DATA_DIR), TempDir::path)
+    }
+
+    /// The file system that holds [`Self::dir`].
+    pub fn vfs(&self, at: usize) -> Arc<dyn Vfs> {
+        self.seams(at).vfs
+    }
+
+    fn seams(&self, at: usize) -> Seams {
+        self.disks.get(at).map_or_else(Seams::machine, |disk| Seams {
+            transport: Arc::new(Endpoint {
+                network: Arc::clone(&self.network),
+                node: at,
+            }),
+            ..simulated(disk, self.epoch)
+        })
     }
 
     pub fn node(&self, at: usize) -> &Node {
@@ -142,12 +218,53 @@ impl Cluster {
     }
 
     pub async fn start_node(&mut self, at: usize) {
-        let (node, _) = Node::start(self.options(at)).await.expect("the node starts");
-        self.nodes[at] = Some(node);
+        let started = self.try_start(at, self.options(at)).await;
+        self.nodes[at] = Some(started.expect("the node starts"));
+    }
+
+    /// Starts a node with these options, and leaves it to the caller.
+    pub async fn try_start(&self, at: usize, options: NodeOptions) -> Result<Node, StartError> {
+        let start = Node::start_on_with(options, NodeSettings::default(), self.seams(at));
+        Ok(Box::pin(start).await?.0)
     }
 
     pub async fn stop_node(&mut self, at: usize) {
         self.nodes[at].take().expect("it runs").shutdown().await;
+    }
+
+    /// Cuts a simulated node's power: it hands over no leadership, and loses what it has not synced.
+    pub async fn crash(&mut self, at: usize) {
+        self.node(at).sever();
+        self.disks[at].power_off();
+        self.stop_node(at).await;
+        self.disks[at].crash(Crash::Synced);
+    }
+
+    /// Holds back all traffic of these simulated nodes, and releases that of the others.
+    pub fn isolate(&self, nodes: &[usize]) {
+        assert!(self.dirs.is_empty(), "a real network cannot be cut");
+        self.network
+            .isolated
+            .send_replace(nodes.iter().copied().collect());
+    }
+
+    /// Waits until every running replica has applied its group's whole log, and no log has grown since the
+    /// last poll. On a paused clock, each background round that was due has begun by then.
+    pub async fn settle(&self) {
+        let mut before = BTreeSet::new();
+        eventually(async || {
+            let mut ends = BTreeSet::new();
+            for node in self.nodes.iter().flatten() {
+                for group in node.status().await.groups {
+                    ends.extend([group.last_index, group.applied_index].map(|end| (group.partition, end)));
+                }
+            }
+            let has_one_end_each = ends.iter().is_sorted_by(|a, b| a.0 < b.0);
+            let is_settled = has_one_end_each && ends == before;
+            before = ends;
+            is_settled.then_some(())
+        })
+        .await;
     }
 
     /// Waits until all running nodes are ready.
@@ -159,7 +276,7 @@ impl Cluster {
                     let statuses = join_all(self.nodes.iter().flatten().map(Node::status)).await;
                     panic!("{:?} {statuses:#?}", node.readiness());
                 }
-                sleep(Duration::from_millis(1)).await;
+                advance(5).await;
             }
         }
     }

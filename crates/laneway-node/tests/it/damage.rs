@@ -9,25 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::{Node, PopRequest, PopSource, PushReply, StartError};
-use laneway_storage::vfs::RealVfs;
+use laneway_storage::vfs::{RealVfs, SimVfs, Vfs};
 use laneway_storage::wal::{Wal, WalOpenError, WalOptions};
 use tokio::time::timeout;
 
 use crate::support::{
-    FILL_MESSAGES, SOON, backlog_file, filled, item, options, payloads, pop, pop_request, push,
+    FILL_MESSAGES, SOON, backlog_file, files, filled, item, options, payloads, pop, pop_request, push,
     refusal_without, start,
 };
-use crate::three::{Cluster, push_much};
-
-fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).expect("the folder is there").flatten();
-    let mut paths: Vec<_> = entries
-        .map(|entry| entry.path())
-        .filter(|path| path.to_string_lossy().ends_with(ending))
-        .collect();
-    paths.sort();
-    paths
-}
+use crate::test_util::{TestCluster, advance};
+use crate::three::push_much;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_whose_files_are_removed_does_not_go_on() {
@@ -43,7 +34,7 @@ async fn node_whose_files_are_removed_does_not_go_on() {
             if let Some(failure) = node.failure() {
                 return failure;
             }
-            tokio::task::yield_now().await;
+            advance(10).await;
         }
     });
     let failure = failure.await.unwrap();
@@ -60,7 +51,7 @@ async fn log_that_is_gone_is_missed() {
     drop(node);
     let (options, wal) = (options(dir.path()), dir.path().join("wal"));
 
-    let segments = files(&wal, ".wal");
+    let segments = files(&RealVfs, &wal, ".wal");
     let newest = vec![wal.join("newest")];
     let refusal = refusal_without(&segments[segments.len() - 1..], &options).await;
     assert!(
@@ -132,7 +123,8 @@ async fn first_start_that_was_cut_short_is_done_again() {
 async fn missing_manifest_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let small = filled(dir.path()).await;
-    let file = backlog_file(&dir.path().join("partitions")).expect("the node has made a backlog file");
+    let file =
+        backlog_file(&RealVfs, &dir.path().join("partitions")).expect("the node has made a backlog file");
     let manifest = file.with_file_name("manifest");
     let refusal = refusal_without(std::slice::from_ref(&manifest), &small).await;
     let text = refusal.to_string();
@@ -151,7 +143,8 @@ async fn missing_manifest_is_named() {
 async fn damaged_backlog_file_is_found_without_a_request_and_the_rest_is_served() {
     let dir = tempfile::tempdir().unwrap();
     let small = filled(dir.path()).await;
-    let file = backlog_file(&dir.path().join("partitions")).expect("the node has made a backlog file");
+    let file =
+        backlog_file(&RealVfs, &dir.path().join("partitions")).expect("the node has made a backlog file");
     let mut bytes = fs::read(&file).unwrap();
     // In a payload of the first block.
     bytes[2000] ^= 1;
@@ -161,7 +154,7 @@ async fn damaged_backlog_file_is_found_without_a_request_and_the_rest_is_served(
     let deadline = tokio::time::Instant::now() + SOON;
     while node.status().await.storage.damaged_files == 0 {
         assert!(tokio::time::Instant::now() < deadline, "the scrub finds it");
-        tokio::task::yield_now().await;
+        advance(10).await;
     }
     let readiness = node.readiness();
     assert!(readiness.ready, "nearly everything is served");
@@ -198,28 +191,27 @@ async fn damaged_backlog_file_is_found_without_a_request_and_the_rest_is_served(
 }
 
 /// A backlog file of that node, once it has one.
-async fn backlog_of(cluster: &Cluster, at: usize) -> PathBuf {
+async fn backlog_of(cluster: &TestCluster, at: usize) -> PathBuf {
     let deadline = tokio::time::Instant::now() + SOON;
     loop {
-        if let Some(file) = backlog_file(&cluster.dir(at).join("partitions")) {
+        if let Some(file) = backlog_file(&*cluster.vfs(at), &cluster.dir(at).join("partitions")) {
             return file;
         }
         assert!(tokio::time::Instant::now() < deadline, "it has a backlog file");
-        tokio::task::yield_now().await;
+        advance(10).await;
     }
 }
 
 /// Flips a bit in a payload of that node, which is stopped.
-async fn damage_backlog(cluster: &Cluster, at: usize) {
+async fn damage_backlog(cluster: &TestCluster, at: usize) {
     let file = backlog_of(cluster, at).await;
-    let mut bytes = fs::read(&file).expect("the file is read");
-    bytes[2000] ^= 1;
-    fs::write(&file, bytes).expect("the file is written");
+    let byte = cluster.disks[at].peek(&file, 2000).expect("the file is read");
+    cluster.disks[at].corrupt(&file, 2000, &[byte ^ 1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn damage_found_while_one_of_three_runs_is_mended_from_the_others() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     push_much(&cluster, "first").await;
     backlog_of(&cluster, 2).await;
     cluster.stop_node(2).await;
@@ -231,27 +223,27 @@ async fn damage_found_while_one_of_three_runs_is_mended_from_the_others() {
 }
 
 /// Flips a bit in the middle of what is in a file.
-fn flip(file: &Path) {
-    let mut bytes = fs::read(file).expect("the file is read");
+fn flip(disk: &SimVfs, file: &Path) {
+    let bytes = disk.read(file).expect("the file is read");
     let written = bytes
         .iter()
         .rposition(|byte| *byte != 0)
         .expect("it is not empty");
-    bytes[written / 2] ^= 1;
-    fs::write(file, bytes).expect("the file is written");
+    disk.corrupt(file, written / 2, &[bytes[written / 2] ^ 1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn queues_outlive_damage_on_two_of_five_nodes() {
-    let mut cluster = Cluster::start_of(5, |_| ()).await;
+    let mut cluster = TestCluster::start_of(5, |_| ()).await;
     push_much(&cluster, "first").await;
     let manifest = backlog_of(&cluster, 0).await.with_file_name("manifest");
     for at in 0..2 {
         cluster.voters_noted(at).await;
         cluster.stop_node(at).await;
     }
-    flip(&manifest);
-    flip(&files(&cluster.dir(1).join("wal"), ".wal")[0]);
+    flip(&cluster.disks[0], &manifest);
+    let segments = files(&cluster.disks[1], &cluster.dir(1).join("wal"), ".wal");
+    flip(&cluster.disks[1], &segments[0]);
     for at in 0..2 {
         cluster.start_node(at).await;
     }
@@ -267,9 +259,9 @@ async fn queues_outlive_damage_on_two_of_five_nodes() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn damage_of_one_node_does_not_reach_another_in_a_snapshot() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     push_much(&cluster, "first").await;
     backlog_of(&cluster, 0).await;
     cluster.stop_node(2).await;

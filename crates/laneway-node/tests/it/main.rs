@@ -1,4 +1,4 @@
-//! A whole node on a real disk, without HTTP.
+//! Whole nodes, without HTTP.
 
 mod auto_ack;
 mod basics;
@@ -22,4 +22,4 @@ mod three;
 mod unchanged;
 mod waiting;
 
-use laneway_node::{Node, NodeOptions, PeerNetOptions};
+use laneway_node::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError};

@@ -14,20 +14,13 @@ mod tasks;
 
 use laneway_node::Node;
 use laneway_node::messages::*;
-use tempfile::TempDir;
 
 use crate::support::{SOON, small};
-use crate::test_util::eventually;
+use crate::test_util::{TestCluster, eventually};
 
-async fn one_node() -> (Node, TempDir) {
-    let dir = tempfile::tempdir().expect("a folder");
-    (start_in(&dir).await, dir)
-}
-
-async fn start_in(dir: &TempDir) -> Node {
-    let mut options = small(dir.path());
-    options.partitions = 4;
-    Node::start(options).await.expect("the node starts").0
+async fn one_node() -> (Node, TestCluster) {
+    let cluster = TestCluster::start_of(1, |_| ()).await;
+    (cluster.node(0).clone(), cluster)
 }
 
 /// Repeats an idempotent request over elections and rate limits.

@@ -6,7 +6,7 @@ use laneway_node::{AckRequest, ClusterChange, Node, PushRequest, Readiness};
 use tokio::time::Instant;
 
 use crate::support::{SOON, ack_item, item, push};
-use crate::three::Cluster;
+use crate::test_util::{TestCluster, advance};
 
 /// Waits until the node has one reason, with all of `parts`.
 async fn until_it_says(node: &Node, parts: &[&str]) {
@@ -32,12 +32,12 @@ async fn until_one_reason(node: &Node, parts: &[&str], may_be_ready: bool) {
             return;
         }
         assert!(Instant::now() < deadline, "{readiness:?}");
-        tokio::task::yield_now().await;
+        advance(1).await;
     }
 }
 
 /// Waits until node 1 sees this trouble with node 3; none at all when it is empty.
-async fn until_seen(cluster: &Cluster, trouble: &str) {
+async fn until_seen(cluster: &TestCluster, trouble: &str) {
     let deadline = Instant::now() + SOON;
     loop {
         let node = cluster.node(0).cluster().await.nodes.remove(2);
@@ -47,12 +47,13 @@ async fn until_seen(cluster: &Cluster, trouble: &str) {
             return;
         }
         assert!(Instant::now() < deadline, "{node:?}");
+        advance(10).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn node_with_new_data_says_that_it_is_kept_out_for_a_while() {
-    let mut cluster = Cluster::start_with(|options| {
+    let mut cluster = TestCluster::start_with(|options| {
         let peers = options.peers.as_mut().expect("it has peers");
         peers.takeover_ms = 3_000;
     })
@@ -67,9 +68,9 @@ async fn node_with_new_data_says_that_it_is_kept_out_for_a_while() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn removed_node_says_so_and_refuses_at_once_until_it_is_back() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let remove = ClusterChange::RemoveNode(3);
     cluster.node(0).change_cluster(remove).await.unwrap();
     until_it_says(
@@ -103,13 +104,14 @@ async fn removed_node_says_so_and_refuses_at_once_until_it_is_back() {
             break;
         }
         assert!(Instant::now() < deadline, "{refused}");
+        advance(10).await;
     }
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn wiped_node_rejects_acks_instead_of_waiting_for_a_leader() {
-    let mut cluster = Cluster::start_with(|options| {
+    let mut cluster = TestCluster::start_with(|options| {
         options.peers.as_mut().expect("it has peers").takeover_ms = 600_000;
         options.limits.leader_wait_ms = 600_000;
     })

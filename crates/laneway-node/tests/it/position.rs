@@ -15,7 +15,7 @@ use laneway_storage::vfs::{RealVfs, Vfs};
 use tokio::time::Instant;
 
 use crate::support::{SOON, ack, ack_item, item, options, payloads, pop, push, start};
-use crate::three::Cluster;
+use crate::test_util::{TestCluster, advance};
 
 fn journaled(options: &mut NodeOptions) {
     options.storage.debug_journal_bytes_max = 64 * 1024 * 1024;
@@ -35,7 +35,7 @@ fn records(node: &Node, partition: u16) -> BTreeMap<u64, Record> {
 }
 
 /// Waits until the replica of every node has applied what stands at `position`.
-async fn applied_everywhere(cluster: &Cluster, position: Position) -> Vec<BTreeMap<u64, Record>> {
+async fn applied_everywhere(cluster: &TestCluster, position: Position) -> Vec<BTreeMap<u64, Record>> {
     let deadline = Instant::now() + SOON;
     loop {
         let all: Vec<_> = (0..3)
@@ -45,7 +45,7 @@ async fn applied_everywhere(cluster: &Cluster, position: Position) -> Vec<BTreeM
             return all;
         }
         assert!(Instant::now() < deadline, "{position} is not applied everywhere");
-        tokio::task::yield_now().await;
+        advance(10).await;
     }
 }
 
@@ -60,7 +60,7 @@ fn position<T>(request: impl Future<Output = T>) -> impl Future<Output = (T, Pos
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn positions_over_any_node_name_the_leader_s_entry_and_grow_in_real_time() {
-    let cluster = Cluster::start_with(journaled).await;
+    let cluster = TestCluster::start_real(3, journaled).await;
     let mut steps = Vec::new();
     for round in 0..9 {
         let items = vec![item("q", "a", &format!("t{round}"), &round.to_string())];
@@ -118,9 +118,9 @@ async fn positions_over_any_node_name_the_leader_s_entry_and_grow_in_real_time()
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn replicas_write_the_same_journal_and_again_after_a_restart() {
-    let mut cluster = Cluster::start_with(journaled).await;
+    let mut cluster = TestCluster::start_with(journaled).await;
     let push_one = async |node: &Node, id: u32| {
         let items = vec![item("q", "a", &id.to_string(), "1")];
         position(push(node, items)).await.1
@@ -151,9 +151,9 @@ async fn replicas_write_the_same_journal_and_again_after_a_restart() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn repeats_over_another_node_after_the_leader_stopped_get_the_same_answers() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let id = |name: &str| Some(RequestId(name.into()));
     let push_again = PushRequest {
         request_id: id("push"),
@@ -226,7 +226,7 @@ async fn repeats_over_another_node_after_the_leader_stopped_get_the_same_answers
 }
 
 /// The group that owns a lane, as node 1 sees it.
-async fn popped_partition(cluster: &Cluster, lane: LaneId) -> GroupStatus {
+async fn popped_partition(cluster: &TestCluster, lane: LaneId) -> GroupStatus {
     let groups = cluster.node(0).status().await.groups;
     let partitions = u16::try_from(groups.len() - 1).expect("few partitions");
     let owner = lane.slot().0 % partitions;

@@ -3,6 +3,7 @@
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
 use laneway_node::{AckOutcome, Node, PushReply, StartError};
+use laneway_storage::vfs::RealVfs;
 
 use crate::support::{
     FILL_MESSAGES, ack, ack_item, backlog_file, filled, item, options, payloads, pop, push, refusal_without,
@@ -45,7 +46,8 @@ async fn restart_finds_messages_leases_and_dedup_rows() {
 async fn checkpoints_purge_the_log_and_carry_the_state() {
     let dir = tempfile::tempdir().unwrap();
     let small = filled(dir.path()).await;
-    let file = backlog_file(&dir.path().join("partitions")).expect("the node has made a backlog file");
+    let file =
+        backlog_file(&RealVfs, &dir.path().join("partitions")).expect("the node has made a backlog file");
     let refusal = refusal_without(&[file], &small).await;
     assert!(refusal.to_string().contains("are missing from"), "{refusal}");
     let (node, _) = Node::start(small).await.unwrap();
@@ -85,9 +87,9 @@ async fn file_that_went_before_a_checkpoint_said_so_is_not_missed() {
     }
     assert!(node.delete_queue("q").await.unwrap());
     let partitions = dir.path().join("partitions");
-    assert!(backlog_file(&partitions).is_some());
+    assert!(backlog_file(&RealVfs, &partitions).is_some());
     // The messages are gone at once, their files as soon as maintenance comes by.
-    while backlog_file(&partitions).is_some() {
+    while backlog_file(&RealVfs, &partitions).is_some() {
         tokio::task::yield_now().await;
     }
     node.shutdown().await;

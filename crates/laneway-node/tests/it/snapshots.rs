@@ -1,7 +1,6 @@
 //! A node that was away too long, or lost all it had, comes back with everything.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
@@ -9,7 +8,7 @@ use laneway_node::{AckOutcome, ClusterChange, GroupDigest, Node, NodeOptions, Pu
 use tokio::time::{Duration, Instant};
 
 use crate::support::{ack, ack_item, item, payloads, pop, push};
-use crate::three::Cluster;
+use crate::test_util::{TestCluster, advance};
 
 /// Longest wait for a snapshot to arrive.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -53,12 +52,13 @@ async fn fill(node: &Node, rounds: std::ops::Range<usize>) {
                 Instant::now() < deadline,
                 "round {round}: {left:?} are not stored"
             );
+            advance(1).await;
         }
     }
 }
 
 /// Waits until these nodes have purged the start of their logs, which a fast `fill` outruns.
-async fn purged(cluster: &Cluster, nodes: [usize; 2]) {
+async fn purged(cluster: &TestCluster, nodes: [usize; 2]) {
     let deadline = Instant::now() + PATIENCE;
     for at in nodes {
         while cluster.node(at).status().await.storage.wal_bytes > 1 << 20 {
@@ -69,7 +69,7 @@ async fn purged(cluster: &Cluster, nodes: [usize; 2]) {
 }
 
 /// Waits until all replicas have applied the same, and it is the same.
-async fn alike(cluster: &Cluster) {
+async fn alike(cluster: &TestCluster) {
     let deadline = Instant::now() + PATIENCE;
     let mut seen: BTreeMap<(u16, u64), u64> = BTreeMap::new();
     loop {
@@ -95,7 +95,7 @@ async fn alike(cluster: &Cluster) {
             return;
         }
         assert!(Instant::now() < deadline, "{all:?}");
-        tokio::task::yield_now().await;
+        advance(10).await;
     }
 }
 
@@ -109,22 +109,24 @@ async fn applied(node: &Node) -> BTreeMap<u16, u64> {
 }
 
 /// Partitions of a node that live on a snapshot.
-fn received(dir: &Path) -> usize {
-    let partitions = std::fs::read_dir(dir.join("partitions")).expect("the node has partitions");
+fn received(cluster: &TestCluster, at: usize) -> usize {
+    let partitions = cluster.vfs(at).list(&cluster.dir(at).join("partitions"));
+    let has_snapshot = |name: &&String| cluster.has_file(at, &format!("partitions/{name}/current"));
     partitions
-        .flatten()
-        .filter(|partition| partition.path().join("current").exists())
+        .expect("the node has partitions")
+        .iter()
+        .filter(has_snapshot)
         .count()
 }
 
 /// Reads everything there is from a node that leads everything, and settles it.
-async fn serves_all(cluster: &Cluster, number: u16, rounds: usize) {
+async fn serves_all(cluster: &TestCluster, number: u16, rounds: usize) {
     let node = cluster.node(usize::from(number) - 1);
     let change = ClusterChange::TransferLeader(None, number);
     let deadline = Instant::now() + PATIENCE;
     while let Err(error) = node.change_cluster(change).await {
         assert!(Instant::now() < deadline, "{error}");
-        tokio::task::yield_now().await;
+        advance(10).await;
     }
     for (round, lane) in [(0, 0), (rounds / 2, 3), (rounds - 1, LANES - 1)] {
         let again = item("q", &format!("lane{lane}"), &format!("{round}/{lane}"), "1");
@@ -153,9 +155,9 @@ async fn serves_all(cluster: &Cluster, number: u16, rounds: usize) {
     assert!(payloads(&pop(node, "q").await).is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn follower_behind_the_purged_log_comes_back_by_snapshot() {
-    let mut cluster = Cluster::start_with(little_log).await;
+    let mut cluster = TestCluster::start_with(little_log).await;
     fill(cluster.node(0), 0..10).await;
     cluster.stop_node(2).await;
     cluster.ready().await;
@@ -173,7 +175,7 @@ async fn follower_behind_the_purged_log_comes_back_by_snapshot() {
     }
     fill(cluster.node(1), 120..130).await;
     alike(&cluster).await;
-    assert!(received(cluster.dir(2)) > 0, "something came as a snapshot");
+    assert!(received(&cluster, 2) > 0, "something came as a snapshot");
     serves_all(&cluster, 3, 130).await;
 
     // What it lives on now is as good a base as any other.
@@ -185,26 +187,18 @@ async fn follower_behind_the_purged_log_comes_back_by_snapshot() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn wiped_node_comes_back_with_everything() {
-    let mut cluster = Cluster::start_with(little_log).await;
+    let mut cluster = TestCluster::start_with(little_log).await;
     fill(cluster.node(0), 0..90).await;
-    cluster.stop_node(1).await;
+    cluster.wipe(1).await;
     cluster.ready().await;
-    for row in std::fs::read_dir(cluster.dir(1)).unwrap().flatten() {
-        let removed = if row.file_type().unwrap().is_dir() {
-            std::fs::remove_dir_all(row.path())
-        } else {
-            std::fs::remove_file(row.path())
-        };
-        removed.unwrap();
-    }
     fill(cluster.node(0), 90..100).await;
     purged(&cluster, [0, 2]).await;
     cluster.start_node(1).await;
     fill(cluster.node(2), 100..110).await;
     alike(&cluster).await;
-    assert!(received(cluster.dir(1)) > 0, "something came as a snapshot");
+    assert!(received(&cluster, 1) > 0, "something came as a snapshot");
     serves_all(&cluster, 2, 110).await;
     alike(&cluster).await;
     cluster.stop().await;

@@ -7,7 +7,7 @@ use laneway_core::command::Command;
 use laneway_core::ids::PartitionId;
 use laneway_node::NodeOptions;
 use laneway_storage::codec;
-use laneway_storage::vfs::RealVfs;
+use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::{Wal, WalOptions};
 
 pub(crate) struct StoppedLog(Wal);
@@ -22,13 +22,13 @@ pub(crate) fn without_checkpoints(options: &mut NodeOptions) {
 }
 
 impl StoppedLog {
-    pub(crate) fn open(options: &NodeOptions) -> Self {
+    pub(crate) fn open(vfs: Arc<dyn Vfs>, options: &NodeOptions) -> Self {
         let wal_options = WalOptions {
             segment_bytes: options.storage.wal_segment_bytes,
             segments_max: options.storage.wal_segments_max,
             tail_cache_bytes: 0,
         };
-        let opened = Wal::open(Arc::new(RealVfs), options.data_dir.join("wal"), wal_options);
+        let opened = Wal::open(vfs, options.data_dir.join("wal"), wal_options);
         Self(opened.expect("the log opens").0)
     }
 

@@ -13,7 +13,9 @@ use laneway_node::{
     AckItem, AckReply, AckRequest, ConfigureRequest, Node, NodeOptions, PopLanes, PopReply, PopRequest,
     PopSource, PushItem, PushReply, PushRequest, QUEUE_MODE_GROUP, StartError,
 };
+use laneway_storage::vfs::Vfs;
 
+use crate::test_util::advance;
 pub(crate) use crate::test_util::{options, small};
 
 pub(crate) async fn start(dir: &Path) -> Node {
@@ -125,20 +127,23 @@ pub(crate) async fn fill_backlog(node: &Node) {
             break;
         }
         assert!(tokio::time::Instant::now() < deadline, "{status:?}");
-        tokio::task::yield_now().await;
+        advance(10).await;
     }
 }
 
 /// A backlog file in the folder of any partition.
-pub(crate) fn backlog_file(partitions: &Path) -> Option<PathBuf> {
-    for partition in std::fs::read_dir(partitions).ok()?.flatten() {
-        for file in std::fs::read_dir(partition.path()).ok()?.flatten() {
-            if file.path().extension().is_some_and(|name| name == "backlog") {
-                return Some(file.path());
-            }
-        }
-    }
-    None
+pub(crate) fn backlog_file(vfs: &dyn Vfs, partitions: &Path) -> Option<PathBuf> {
+    let dirs = files(vfs, partitions, "");
+    dirs.iter().flat_map(|dir| files(vfs, dir, ".backlog")).next()
+}
+
+/// The paths in `dir` with this ending, sorted.
+pub(crate) fn files(vfs: &dyn Vfs, dir: &Path, ending: &str) -> Vec<PathBuf> {
+    let names = vfs.list(dir).unwrap_or_default().into_iter();
+    names
+        .filter(|name| name.ends_with(ending))
+        .map(|name| dir.join(name))
+        .collect()
 }
 
 /// Fills a new data directory as [`fill_backlog`] does and stops; gives the options that it was filled with.

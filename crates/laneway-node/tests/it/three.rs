@@ -1,4 +1,4 @@
-//! Three nodes, or more, in one process, over loopback.
+//! Three nodes, or more, in one process.
 
 #[cfg(test)]
 mod healing;
@@ -7,7 +7,7 @@ mod placement;
 #[cfg(test)]
 mod recovery;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -17,13 +17,13 @@ use laneway_core::settings::GroupStart;
 use laneway_node::{
     AckOutcome, ClusterChange, ClusterGroup, Node, NodeOptions, PopLanes, PushReply, PushRequest,
 };
+use laneway_storage::vfs::Vfs;
 use tokio::time::{Instant, sleep};
 
 use crate::support::{SOON, ack, ack_item, item, payloads, pop, pop_request, push};
-pub(crate) use crate::test_util::Cluster;
-use crate::test_util::free_ports;
+use crate::test_util::{TestCluster, advance, empty_disk, eventually};
 
-impl Cluster {
+impl TestCluster {
     pub(crate) async fn start() -> Self {
         Self::start_with(|_| ()).await
     }
@@ -36,7 +36,7 @@ impl Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn founding_goes_on_after_a_crash_while_the_identity_was_written() {
-    let mut cluster = Cluster::unstarted(3, |_| ()).await;
+    let mut cluster = TestCluster::real(3, |_| ()).await;
     for at in 0..3 {
         std::fs::write(cluster.dir(at).join("identity.tmp"), "laneway-ident").unwrap();
         cluster.start_node(at).await;
@@ -50,7 +50,7 @@ async fn founding_goes_on_after_a_crash_while_the_identity_was_written() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_takes_any_request() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start_real(3, |_| ()).await;
     let lanes = 12;
     for n in 0..lanes {
         let items = (0..3)
@@ -91,9 +91,9 @@ async fn any_node_takes_any_request() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn member_of_several_does_not_start_as_a_cluster_of_its_own() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     for at in 0..3 {
         cluster.stop_node(at).await;
     }
@@ -101,7 +101,7 @@ async fn member_of_several_does_not_start_as_a_cluster_of_its_own() {
         peers: None,
         ..cluster.options(0)
     };
-    let error = Node::start(alone).await.unwrap_err().to_string();
+    let error = cluster.try_start(0, alone).await.unwrap_err().to_string();
     assert!(error.contains("has members on other nodes ([2, 3])"), "{error}");
 }
 
@@ -117,12 +117,13 @@ async fn push_until_known(node: &Node, id: &str) {
             Ok(_) => return,
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
+        advance(10).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_of_three_go_on_and_the_third_catches_up() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     push(cluster.node(0), vec![item("q", "a", "1", "1")]).await;
     for stopped in 0..3 {
         cluster.stop_node(stopped).await;
@@ -141,9 +142,28 @@ async fn two_of_three_go_on_and_the_third_catches_up() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
+async fn isolated_leader_is_replaced_and_catches_up() {
+    let cluster = TestCluster::start().await;
+    let lead = ClusterChange::TransferLeader(None, 1);
+    cluster.node(0).change_cluster(lead).await.unwrap();
+    cluster.isolate(&[0]);
+    eventually(async || (!cluster.node(0).readiness().ready).then_some(())).await;
+    push_until_known(cluster.node(1), "1").await;
+    let state = async |at| {
+        let groups = cluster.node(at).digests().await.unwrap();
+        Vec::from_iter(groups.iter().map(|group| group.digest))
+    };
+    assert_ne!(state(0).await, state(1).await);
+    cluster.isolate(&[]);
+    cluster.settle().await;
+    assert_eq!(state(0).await, state(1).await);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_alone_refuses_and_changes_nothing() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     push(cluster.node(0), vec![item("q", "a", "1", "1")]).await;
     cluster.stop_node(1).await;
     cluster.stop_node(2).await;
@@ -166,10 +186,10 @@ async fn a_node_alone_refuses_and_changes_nothing() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pop_without_a_quorum_waits_for_leaders_once() {
     const LEADER_WAIT: Duration = Duration::from_secs(2);
-    let mut cluster = Cluster::start_with(|options| {
+    let mut cluster = TestCluster::start_with(|options| {
         options.limits.leader_wait_ms = u64::try_from(LEADER_WAIT.as_millis()).unwrap();
     })
     .await;
@@ -181,7 +201,7 @@ async fn pop_without_a_quorum_waits_for_leaders_once() {
     // Four partitions and the catalog.
     while cluster.node(0).readiness().reasons.len() < 5 {
         assert!(Instant::now() < lost, "{:?}", cluster.node(0).readiness());
-        tokio::task::yield_now().await;
+        advance(10).await;
     }
     for (group, wait) in [("_", None), ("new", None), ("_", Some(Duration::from_millis(1)))] {
         let mut request = pop_request("q");
@@ -203,7 +223,7 @@ async fn pop_without_a_quorum_waits_for_leaders_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parked_pop_of_any_node_gets_what_is_pushed_through_any_other() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start_real(3, |_| ()).await;
     for round in 0..6 {
         let (popping, pushing) = (round % 3, (round + 1 + round / 3) % 3);
         let queue = format!("q{round}");
@@ -223,9 +243,9 @@ async fn parked_pop_of_any_node_gets_what_is_pushed_through_any_other() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn backlog_on_this_node_does_not_starve_partitions_that_others_lead() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start().await;
     let node = cluster.node(0);
     push(
         node,
@@ -258,7 +278,7 @@ async fn backlog_on_this_node_does_not_starve_partitions_that_others_lead() {
 /// Leaders may know of the deletion before the node that takes the pop does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pop_gets_what_is_pushed_to_its_queue_when_that_is_made_anew_as_it_begins() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start_real(3, |_| ()).await;
     let once = async |place: u64| {
         let queue = format!("q{place}");
         let mut request = pop_request(&queue);
@@ -282,9 +302,9 @@ async fn pop_gets_what_is_pushed_to_its_queue_when_that_is_made_anew_as_it_begin
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lead_goes_where_it_is_sent_and_leases_live_on() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start().await;
     push(
         cluster.node(0),
         vec![item("q", "a", "1", "1"), item("q", "a", "2", "2")],
@@ -310,9 +330,9 @@ async fn lead_goes_where_it_is_sent_and_leases_live_on() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn node_is_removed_and_added_again_once_each() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start().await;
     push(cluster.node(0), vec![item("q", "a", "1", "1")]).await;
     let change = async |change| cluster.node(0).change_cluster(change).await;
     assert_eq!(
@@ -337,10 +357,10 @@ async fn node_is_removed_and_added_again_once_each() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn how_far_a_dead_node_is_nobody_knows() {
-    let mut cluster = Cluster::start().await;
-    let known = async |cluster: &Cluster| {
+    let mut cluster = TestCluster::start().await;
+    let known = async |cluster: &TestCluster| {
         let groups = cluster.node(0).cluster().await.groups;
         let third = groups
             .iter()
@@ -351,47 +371,41 @@ async fn how_far_a_dead_node_is_nobody_knows() {
     let deadline = Instant::now() + SOON;
     while known(&cluster).await != [true; 5] {
         assert!(Instant::now() < deadline);
+        advance(10).await;
     }
     cluster.stop_node(2).await;
     while known(&cluster).await != [false; 5] {
         assert!(Instant::now() < deadline);
+        advance(10).await;
     }
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn removal_that_would_lose_the_quorum_is_refused() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     cluster.stop_node(2).await;
     cluster.ready().await;
-    let deadline = Instant::now() + SOON;
-    let refused = loop {
-        let refused = cluster.node(0).change_cluster(ClusterChange::RemoveNode(2)).await;
-        let refused = refused.unwrap_err();
-        // Two nodes that are starved of processor time lose their leader for a moment.
-        if refused.code != "no_leader" || Instant::now() >= deadline {
-            break refused;
-        }
-    };
+    let refused = cluster.node(0).change_cluster(ClusterChange::RemoveNode(2)).await;
+    let refused = refused.unwrap_err();
     assert_eq!(refused.code, "conflict", "{refused}");
     cluster.stop().await;
 }
 
-impl Cluster {
+impl TestCluster {
     /// Stops a node and takes all its data away.
     pub(crate) async fn wipe(&mut self, at: usize) {
         self.stop_node(at).await;
-        for entry in std::fs::read_dir(self.dir(at))
-            .expect("the folder is there")
-            .flatten()
-        {
-            let path = entry.path();
-            if path.is_dir() {
-                std::fs::remove_dir_all(path).expect("the folder goes");
-            } else {
-                std::fs::remove_file(path).expect("the file goes");
-            }
-        }
+        let (vfs, dir) = (self.vfs(at), self.dir(at));
+        vfs.remove_dir_all(dir).expect("the folder goes");
+        vfs.create_dir_all(dir).expect("the folder is made");
+    }
+
+    /// Whether the node's data directory has this file.
+    pub(crate) fn has_file(&self, at: usize, name: &str) -> bool {
+        self.vfs(at)
+            .exists(&self.dir(at).join(name))
+            .expect("the disk works")
     }
 
     /// Waits until a node condemns its data for this reason; started again, it gets everything from the
@@ -403,7 +417,7 @@ impl Cluster {
                 break failure;
             }
             assert!(Instant::now() < deadline, "it goes on");
-            tokio::task::yield_now().await;
+            advance(10).await;
         };
         assert!(failure.contains(reason), "{failure}");
         self.stop_node(at).await;
@@ -419,21 +433,21 @@ impl Cluster {
         let noted = self.dir(at).join("voter-count");
         let all = self.nodes.len().to_string();
         let deadline = Instant::now() + SOON;
-        while !std::fs::read_to_string(&noted).is_ok_and(|voters| voters.trim() == all) {
+        while !self
+            .vfs(at)
+            .read(&noted)
+            .is_ok_and(|voters| voters.trim_ascii() == all.as_bytes())
+        {
             assert!(Instant::now() < deadline, "{all} voters are noted");
-            tokio::task::yield_now().await;
+            advance(10).await;
         }
         noted
     }
 
     /// How often the node has moved damaged data aside.
     pub(crate) fn moved_aside(&self, at: usize) -> usize {
-        let entries = std::fs::read_dir(self.dir(at))
-            .expect("the folder is there")
-            .flatten();
-        entries
-            .filter(|entry| entry.file_name().to_string_lossy().starts_with("damaged-"))
-            .count()
+        let names = self.vfs(at).list(self.dir(at)).expect("the folder is there");
+        names.iter().filter(|name| name.starts_with("damaged-")).count()
     }
 
     /// Waits until all nodes have the same state in every group, and every node votes in every group.
@@ -467,7 +481,7 @@ impl Cluster {
 }
 
 /// Pushes about 5 MB through every node in turn, to 20 lanes.
-pub(crate) async fn push_much(cluster: &Cluster, tag: &str) {
+pub(crate) async fn push_much(cluster: &TestCluster, tag: &str) {
     let filler = "x".repeat(4_000);
     for round in 0..60 {
         let payload = format!("\"{tag}-{round}-{filler}\"");
@@ -496,13 +510,14 @@ pub(crate) async fn push_much(cluster: &Cluster, tag: &str) {
                 }
                 refused => assert!(Instant::now() < deadline, "{refused:?}"),
             }
+            advance(10).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_node_comes_back_with_everything() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start_real(3, |_| ()).await;
     push_much(&cluster, "first").await;
     let popped = pop(cluster.node(0), "q").await;
     let lane = popped.lanes[0].lane;
@@ -550,7 +565,7 @@ async fn wiped_node_comes_back_with_everything() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_data_is_moved_aside_and_comes_from_the_others() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start_real(3, |_| ()).await;
     push_much(&cluster, "first").await;
     let noted = cluster.voters_noted(1).await;
     cluster.stop_node(1).await;
@@ -571,11 +586,11 @@ async fn damaged_data_is_moved_aside_and_comes_from_the_others() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn no_cluster_is_founded_over_damaged_data_of_the_last_one() {
-    let mut cluster = Cluster::unstarted(3, |_| ()).await;
+    let mut cluster = TestCluster::new(3, |_| ());
     let aside = cluster.dir(2).join("damaged-1");
-    std::fs::create_dir(&aside).unwrap();
+    cluster.disks[2].create_dir_all(&aside).unwrap();
     for at in 0..3 {
         cluster.start_node(at).await;
     }
@@ -583,43 +598,28 @@ async fn no_cluster_is_founded_over_damaged_data_of_the_last_one() {
     sleep(Duration::from_secs(4)).await;
     assert!(cluster.nodes.iter().flatten().all(|node| !node.readiness().ready));
     cluster.stop_node(2).await;
-    std::fs::remove_dir(&aside).unwrap();
+    cluster.disks[2].remove_dir_all(&aside).unwrap();
     cluster.start_node(2).await;
     cluster.ready().await;
     cluster.stop().await;
 }
 
-fn copy_all(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a folder is made");
-    for entry in std::fs::read_dir(from).expect("the folder is there").flatten() {
-        let (path, target) = (entry.path(), to.join(entry.file_name()));
-        if path.is_dir() {
-            copy_all(&path, &target);
-        } else {
-            std::fs::copy(path, target).expect("a file is copied");
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn data_that_was_put_back_to_an_earlier_time_is_condemned_and_replaced() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     push_much(&cluster, "first").await;
     cluster.agree().await;
     // It notes there that the others can give it everything back.
-    while !cluster.dir(2).join("voter-count").exists() {
-        tokio::task::yield_now().await;
-    }
+    cluster.voters_noted(2).await;
     cluster.stop_node(2).await;
-    let earlier = tempfile::tempdir().unwrap();
-    copy_all(cluster.dir(2), earlier.path());
+    let earlier = cluster.disks[2].fork();
     cluster.start_node(2).await;
     cluster.ready().await;
     push_much(&cluster, "second").await;
     cluster.agree().await;
     // The leaders of this term know what it confirmed; whoever is elected later does not.
-    cluster.wipe(2).await;
-    copy_all(earlier.path(), cluster.dir(2));
+    cluster.stop_node(2).await;
+    cluster.disks[2] = earlier;
     cluster.start_node(2).await;
     cluster.condemned_node_is_replaced(2, "rolled back").await;
     cluster.stop().await;

@@ -6,7 +6,7 @@ use laneway_core::catalog::{Patch, SettingsPatch};
 use laneway_node::{ClusterChange, ConfigureRequest, Node, RequestError};
 
 use crate::support::SOON;
-use crate::three::Cluster;
+use crate::test_util::TestCluster;
 
 async fn set_lease(node: &Node, seconds: u64) -> Result<(u64, u64), RequestError> {
     let request = ConfigureRequest {
@@ -21,9 +21,9 @@ async fn set_lease(node: &Node, seconds: u64) -> Result<(u64, u64), RequestError
     Ok((row.settings.lease_seconds, row.version.0))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn unchanged_configure_rests_on_a_confirmed_leader() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let lead = async {
         while cluster
             .node(0)

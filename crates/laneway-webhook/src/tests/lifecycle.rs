@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use laneway_node::internal::test_util::Cluster;
+use laneway_node::internal::test_util::TestCluster;
 use laneway_node::messages::ErrorCode;
 
 use super::broker::{Broker, SECRET, options, text, to};
@@ -83,7 +83,7 @@ async fn secret_is_stored_encrypted_and_a_wrong_master_key_costs_no_attempt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_node_takes_over_when_the_assigned_node_fails() {
-    let cluster = Cluster::unstarted(3, |options| {
+    let cluster = TestCluster::real(3, |options| {
         options.partitions = 2;
         (options.raft.election_ms_min, options.raft.election_ms_max) = (1_000, 2_000);
     })

@@ -11,15 +11,10 @@ use laneway_archive::{ArchiveSettings, Archiver, Chain, MemoryStore};
 use laneway_core::ids::Offset;
 use laneway_core::time::WallTime;
 use laneway_node::internal::follower::Target;
-use laneway_node::internal::test_util::{eventually, small};
-use laneway_node::{
-    Clock, FetchRead, FetchRequest, Node, NodeSettings, OpenWal, PushItem, PushRequest, WalDriver,
-};
-use laneway_storage::rows::VfsRowStore;
+use laneway_node::internal::test_util::{eventually, simulated, small};
+use laneway_node::{Clock, FetchRead, FetchRequest, Node, NodeSettings, PushItem, PushRequest};
 use laneway_storage::vfs::SimVfs;
-use laneway_storage::wal::{Wal, WalOpenError, WalRecovery};
 use laneway_wire::archive::PromoteRequest;
-use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -35,48 +30,12 @@ pub(super) fn process<T>(work: impl Future<Output = T>) -> T {
     runtime.block_on(Box::pin(work))
 }
 
-#[derive(Debug)]
-struct PausedClock(Instant);
-
-impl Clock for PausedClock {
-    fn monotonic_us(&self) -> u64 {
-        self.0.elapsed().as_micros().try_into().unwrap()
-    }
-
-    fn wall_us(&self) -> u64 {
-        1_800_000_000_000_000 + self.monotonic_us()
-    }
-}
-
-#[derive(Debug)]
-struct TaskDriver;
-
-impl WalDriver for TaskDriver {
-    fn open(&self, open: OpenWal<'_>) -> Result<(Wal, WalRecovery), WalOpenError> {
-        let queued = Arc::new(Notify::new());
-        let notify = Arc::clone(&queued);
-        let (wal, recovery) = open(Box::new(move || notify.notify_one()))?;
-        let driven = wal.clone();
-        tokio::spawn(async move {
-            loop {
-                queued.notified().await;
-                driven.step();
-            }
-        });
-        Ok((wal, recovery))
-    }
-}
-
 /// A node with two partitions on `disk`.
 pub(super) fn target(disk: &SimVfs) -> Target {
     let mut target = Target::new(small(Path::new("/data")), NodeSettings::default());
     target.options.partitions = 2;
     target.options.storage.wal_segment_bytes = 64 << 10;
-    let vfs = Arc::new(disk.clone());
-    target.seams.vfs = vfs.clone();
-    target.seams.rows = Arc::new(move |dir| Ok(Arc::new(VfsRowStore::open(vfs.clone(), dir)?)));
-    target.seams.clock = Arc::new(PausedClock(Instant::now()));
-    target.seams.wal_driver = Some(Arc::new(TaskDriver));
+    target.seams = simulated(disk, Instant::now());
     target
 }
 

@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::join_all;
 use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::internal::test_util::{Cluster, eventually};
+use laneway_node::internal::test_util::{TestCluster, eventually};
 use laneway_node::memory::{MemoryAccount, MemoryKind};
 use laneway_node::{ClusterChange, FeatureLevel, Node, NodeSettings};
 use serde_json::{Value, json};
@@ -278,7 +278,7 @@ async fn timers_fire_into_new_lanes_when_the_reserve_is_used_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_follower_stops_its_leader() {
-    let mut cluster = Cluster::unstarted(3, |options| options.partitions = 1).await;
+    let mut cluster = TestCluster::real(3, |options| options.partitions = 1).await;
     for at in 0..3 {
         let started = Node::start_with(cluster.options(at), settings(64 * TOTAL)).await;
         cluster.nodes[at] = Some(started.unwrap().0);

@@ -12,7 +12,7 @@ use laneway_storage::vfs::{SimVfs, Vfs};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::clock_guard::{CLOCK_FILE, ClockGuard};
-use crate::internal::test_util::{Cluster, eventually, one_partition};
+use crate::internal::test_util::{TestCluster, eventually, one_partition};
 use crate::messages::outgoing::Outgoing;
 use crate::messages::{MessageId, NewQueue, QueueRef, ReceiveRequest, WallTime};
 use crate::node::start::start_node;
@@ -238,7 +238,7 @@ async fn a_near_delivery_time_holds_after_a_long_shutdown_and_nothing_is_deleted
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_near_delivery_time_becomes_a_delay_only_if_a_majority_has_the_jump() {
-    let mut cluster = Cluster::unstarted(3, |options| options.partitions = 1).await;
+    let mut cluster = TestCluster::real(3, |options| options.partitions = 1).await;
     let clocks = [TODAY; 3].map(Calendar::at);
     for (at, clock) in clocks.iter().enumerate() {
         let node = start_with(cluster.options(at), NodeSettings::default(), Arc::clone(clock)).await;

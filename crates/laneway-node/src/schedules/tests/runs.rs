@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::super::runner::{Driver, Leadership};
 use super::*;
 use crate::internal::Annotations;
-use crate::internal::test_util::{Cluster, eventually, grow, options};
+use crate::internal::test_util::{TestCluster, eventually, grow, options};
 use crate::messages::{
     NewQueue, QueuePatch, QueueRef, QueueType, ReceiveRequest, SettleAction, SettleRequest,
 };
@@ -375,7 +375,7 @@ async fn failing_schedule_keeps_its_error_delays_no_other_and_catches_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_run_is_sent_once_through_a_split_and_failovers() {
-    let mut cluster = Cluster::start_of(3, |options| options.partitions = 2).await;
+    let mut cluster = TestCluster::start_real(3, |options| options.partitions = 2).await;
     let node = cluster.node(0);
     eventually(async || node.finalize_upgrade().await.ok()).await;
     create_queues(node).await;
@@ -456,7 +456,7 @@ async fn new_queue_gets_no_run_that_fell_due_while_the_put_was_slow() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_leader_that_stalled_repeats_no_run_in_the_old_queue() {
-    let cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
+    let cluster = TestCluster::start_real(3, |options| options.partitions = 1).await;
     let node = cluster.node(0);
     eventually(async || node.finalize_upgrade().await.ok()).await;
     create_queues(node).await;

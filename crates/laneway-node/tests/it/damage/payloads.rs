@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
 use laneway_node::internal::state::{Fetch, StateOp, StateRequest, StateResult};
 use laneway_node::{ClusterChange, Node, NodeOptions, StartError, TransactRequest};
+use laneway_storage::vfs::RealVfs;
 
-use super::files;
-use crate::support::{item, pop_request, refusal_without, small};
-use crate::test_util::eventually;
-use crate::three::{Cluster, push_much};
+use crate::support::{files, item, pop_request, refusal_without, small};
+use crate::test_util::{TestCluster, eventually};
+use crate::three::push_much;
 
 /// Values that are written at once.
 const BATCH: usize = 20;
@@ -60,7 +60,7 @@ async fn fill(node: &Node, watched: &Node, nth: impl Fn(usize) -> StateOp) {
 fn backlog_files(options: &NodeOptions) -> Vec<PathBuf> {
     let partitions = fs::read_dir(options.data_dir.join("partitions")).unwrap();
     let dirs = partitions.map(|entry| entry.unwrap().path());
-    dirs.flat_map(|dir| files(&dir, ".backlog")).collect()
+    dirs.flat_map(|dir| files(&RealVfs, &dir, ".backlog")).collect()
 }
 
 /// A node alone must refuse to start without the backlog files that `write` made, and start with them.
@@ -126,7 +126,7 @@ async fn deleted_file_of_a_pinned_value_is_noticed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_without_its_file_of_kv_values_copies_from_its_peers() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start_real(3, |_| ()).await;
     fill(cluster.node(0), cluster.node(2), |n| put(&n.to_string())).await;
     cluster.voters_noted(2).await;
     cluster.stop_node(2).await;
@@ -144,7 +144,7 @@ async fn replica_without_its_file_of_kv_values_copies_from_its_peers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_cannot_read_its_payloads_hands_over() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start_real(3, |_| ()).await;
     push_much(&cluster, "first").await;
     super::backlog_of(&cluster, 0).await;
     let lead = ClusterChange::TransferLeader(None, 1);

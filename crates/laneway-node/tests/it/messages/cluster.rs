@@ -5,11 +5,9 @@ use std::cell::RefCell;
 use futures_util::future::join_all;
 
 use super::*;
-use crate::three::Cluster;
 
-async fn crash_and_restart(cluster: &mut Cluster, at: usize) {
-    cluster.node(at).sever();
-    cluster.stop_node(at).await;
+async fn crash_and_restart(cluster: &mut TestCluster, at: usize) {
+    cluster.crash(at).await;
     cluster.start_node(at).await;
     eventually(async || cluster.node(at).readiness().ready.then_some(())).await;
 }
@@ -17,7 +15,7 @@ async fn crash_and_restart(cluster: &mut Cluster, at: usize) {
 /// Runs 16 consumers until the queue has nothing to deliver, while each node crashes once. Returns all
 /// deliveries in order.
 async fn consume_with_crashes(
-    cluster: &mut Cluster,
+    cluster: &mut TestCluster,
     queue: &Client,
     action: fn(u32) -> SettleAction,
 ) -> Vec<Message> {
@@ -61,9 +59,9 @@ fn assert_group_order(messages: &[Message]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn poison_messages_reach_the_dead_letter_queue_once_each() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Standard, 3).await;
     for batch in 0..40 {
         q.send((batch * 25..batch * 25 + 25).map(numbered)).await;
@@ -85,9 +83,9 @@ async fn poison_messages_reach_the_dead_letter_queue_once_each() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fifo_order_holds_and_a_stuck_group_blocks_no_other() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let q = Client::create(cluster.node(0), "q", QueueType::Fifo, QueuePatch::default()).await;
     for batch in 0..12 {
         q.send((batch * 100..batch * 100 + 100).map(|n| grouped(n, 100)))
@@ -103,9 +101,9 @@ async fn fifo_order_holds_and_a_stuck_group_blocks_no_other() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn redrive_across_partitions_moves_each_message_once_over_failovers() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Fifo, 1).await;
     let other = Client::create(cluster.node(1), "other", QueueType::Fifo, QueuePatch::default()).await;
     for batch in 0..6 {
@@ -145,7 +143,7 @@ async fn redrive_across_partitions_moves_each_message_once_over_failovers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_sees_every_acknowledged_request() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start_real(3, |_| ()).await;
     for round in 0..6 {
         let node = |ahead: usize| cluster.node((round + ahead) % 3);
         let q = Client::create(node(0), "q", QueueType::Standard, QueuePatch::default()).await;
@@ -182,9 +180,9 @@ async fn every_node_sees_every_acknowledged_request() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn redrive_crosses_partitions_that_share_no_node() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start().await;
     cluster.set_replicas(1).await;
     let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Fifo, 1).await;
     let other = Client::create(cluster.node(1), "other", QueueType::Fifo, QueuePatch::default()).await;

@@ -4,11 +4,10 @@ use laneway_core::ids::Slot;
 use laneway_node::internal::{Controls, Limit, Rate, Unique};
 
 use super::*;
-use crate::three::Cluster;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn replacement_does_not_wait_for_the_backoff_of_its_predecessor() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let q = Client::create(&node, "q", QueueType::Standard, QueuePatch::default()).await;
     let replace = async |number| {
         let unique = Some(Unique {
@@ -44,7 +43,7 @@ async fn try_receive(q: &Client) -> Vec<ReceivedMessage> {
 }
 
 /// A FIFO queue with a backlog in every partition, each of which has one replica.
-async fn limited_queue(cluster: &Cluster, limit: Limit) -> Client {
+async fn limited_queue(cluster: &TestCluster, limit: Limit) -> Client {
     cluster.set_replicas(1).await;
     let mut settings = QueuePatch::default();
     settings.set_limits(limit, None);
@@ -56,7 +55,7 @@ async fn limited_queue(cluster: &Cluster, limit: Limit) -> Client {
 /// Stops the node that dispatches the queue. Returns its index, a client of another node, and whether a slot
 /// was lost.
 async fn stop_dispatcher(
-    cluster: &mut Cluster,
+    cluster: &mut TestCluster,
     q: &Client,
 ) -> (usize, Client, impl Fn(Slot) -> bool + use<>) {
     let slots = cluster.node(0).routing().slots;
@@ -65,8 +64,7 @@ async fn stop_dispatcher(
         let groups = cluster.node(at).status().await.groups;
         let hosted: Vec<_> = groups.iter().map(|group| group.partition).collect();
         if hosted.contains(&home) {
-            cluster.node(at).sever();
-            cluster.stop_node(at).await;
+            cluster.crash(at).await;
             let is_lost = move |slot: Slot| hosted.contains(&slots[usize::from(slot.0)]);
             return (at, q.via(cluster.node((at + 1) % 3)), is_lost);
         }
@@ -74,9 +72,9 @@ async fn stop_dispatcher(
     panic!("no node has partition {home}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn healthy_partitions_deliver_their_share_of_max_in_flight() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let limit = Limit {
         rate: None,
         in_flight_max: Some(8),
@@ -116,9 +114,9 @@ async fn healthy_partitions_deliver_their_share_of_max_in_flight() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn healthy_partitions_deliver_at_the_rate() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let limit = Limit {
         rate: Some(Rate::new(5, 1)),
         in_flight_max: None,

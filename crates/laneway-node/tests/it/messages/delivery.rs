@@ -7,9 +7,9 @@ async fn standard(node: &Node) -> Client {
     Client::create(node, "q", QueueType::Standard, QueuePatch::default()).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_items_fail_alone_and_lane_queues_are_separate() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let q = standard(&node).await;
     let tagged = |name| NewMessage {
         attributes: vec![Attribute::text(name, "é\0")],
@@ -50,9 +50,9 @@ async fn invalid_items_fail_alone_and_lane_queues_are_separate() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dedup_follows_its_scope_and_outlives_a_purge() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     for (name, scope, stored) in [("group", DedupScope::Group, 2), ("queue", DedupScope::Queue, 1)] {
         let settings = QueuePatch {
             dedup_scope: Some(scope),
@@ -83,15 +83,15 @@ async fn dedup_follows_its_scope_and_outlives_a_purge() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idempotency_keys_replay_after_a_restart() {
-    let (node, dir) = one_node().await;
+    let (node, cluster) = one_node().await;
     let q = Client::create(&node, "q", QueueType::Fifo, QueuePatch::default()).await;
     let batch: Vec<_> = (0..12).map(|n| grouped(n, 6)).collect();
     let sent = q.api.send(&q.queue, batch.clone(), Some("k")).await.unwrap();
     let received = q.api.receive(&q.queue, up_to(2), Some("k")).await.unwrap();
     node.shutdown().await;
-    let node = start_in(&dir).await;
+    let node = cluster.try_start(0, cluster.options(0)).await.unwrap();
     let q = q.via(&node);
     assert_eq!(
         retry(async || q.api.send(&q.queue, batch.clone(), Some("k")).await).await,
@@ -111,9 +111,9 @@ async fn idempotency_keys_replay_after_a_restart() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_poll_wakes_on_a_delay_an_expiry_a_resume_and_a_deletion() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let q = standard(&node).await;
     let request = ReceiveRequest {
         wait_seconds: Some(60),
@@ -154,9 +154,9 @@ async fn long_poll_wakes_on_a_delay_an_expiry_a_resume_and_a_deletion() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn undelivered_messages_are_not_counted() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let q = standard(&node).await;
     q.send((0..5).map(|n| padded(n, 1_000))).await;
     let cut = q
@@ -197,9 +197,9 @@ async fn undelivered_messages_are_not_counted() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn peek_pages_in_sent_order_while_messages_leave() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
     for batch in 0..10 {
         q.send((batch * 3..batch * 3 + 3).map(numbered)).await;
@@ -224,9 +224,9 @@ async fn peek_pages_in_sent_order_while_messages_leave() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stuck_message_keeps_only_its_own_payload() {
-    let (node, dir) = one_node().await;
+    let (node, cluster) = one_node().await;
     let settings = QueuePatch {
         visibility_seconds: Some(600),
         ..QueuePatch::default()
@@ -253,7 +253,7 @@ async fn stuck_message_keeps_only_its_own_payload() {
     })
     .await;
     node.shutdown().await;
-    let node = start_in(&dir).await;
+    let node = cluster.try_start(0, cluster.options(0)).await.unwrap();
     let q = q.via(&node);
     q.settle(&stuck, |_| SettleAction::Release).await;
     assert_eq!(q.peek_all(5, None).await.len(), 1);

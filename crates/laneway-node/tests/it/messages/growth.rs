@@ -54,9 +54,9 @@ async fn receipts_and_idempotency_keys_outlive_splits() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_redrive_moves_each_message_once_across_splits() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
     for first in (0..100).step_by(5) {
         q.send((first..first + 5).map(numbered)).await;

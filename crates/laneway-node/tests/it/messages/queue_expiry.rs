@@ -7,7 +7,6 @@ use laneway_node::internal::Setting;
 use tokio::time::timeout;
 
 use super::*;
-use crate::three::Cluster;
 
 fn expires_after(seconds: u32) -> QueuePatch {
     let mut patch = QueuePatch::default();
@@ -50,9 +49,9 @@ fn the_setting_keeps_its_stored_form_and_needs_level_5() {
     assert_eq!(Vec::from_iter(patch.metadata), [stored]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_an_unused_queue_expires() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let plain = Client::create(&node, "plain", QueueType::Standard, QueuePatch::default()).await;
     let dlq = create(&node, "dlq", 1).await;
     let redrive = QueuePatch {
@@ -87,9 +86,9 @@ async fn only_an_unused_queue_expires() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn use_at_any_node_counts_and_nothing_expires_while_a_node_is_down() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let mut used = Vec::new();
     for at in 0..3 {
         let queue = create(cluster.node(at), &format!("used-{at}"), 1).await;
@@ -102,8 +101,7 @@ async fn use_at_any_node_counts_and_nothing_expires_while_a_node_is_down() {
     }
 
     // For all that the others know, this node still serves its queue.
-    cluster.node(2).sever();
-    cluster.stop_node(2).await;
+    cluster.crash(2).await;
     let deletion = timeout(Duration::from_secs(5), await_deletion(&used[2]));
     assert!(deletion.await.is_err());
     cluster.start_node(2).await;

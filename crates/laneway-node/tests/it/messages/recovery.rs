@@ -1,11 +1,13 @@
 //! Redrives whose partitions a recovery took back in time.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use laneway_core::command::Command;
 use laneway_core::ids::{PartitionId, Slot};
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_node::backup::Recovery;
+use laneway_storage::vfs::RealVfs;
 
 use super::*;
 use crate::growth::grow;
@@ -65,7 +67,7 @@ async fn redrive_ends_after_its_sources_went_back_in_time() {
     dlq.await_redrive(id, |redrive| redrive.counts.moved >= 240).await;
     node.shutdown().await;
 
-    let log = StoppedLog::open(&options);
+    let log = StoppedLog::open(Arc::new(RealVfs), &options);
     for partition in BEHIND.map(PartitionId) {
         log.go_back(log.find(partition, is_hold));
     }

@@ -4,9 +4,9 @@ use laneway_node::triage::{Action, Filter};
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_last_receive_dead_letters_and_redrive_restores() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Fifo, 1).await;
     let message = NewMessage {
         dedup_id: Some("d".into()),
@@ -49,9 +49,9 @@ async fn expired_last_receive_dead_letters_and_redrive_restores() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shared_dead_letter_queue_returns_large_messages_and_keeps_orphans() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let (a, dlq) = Client::with_dlq(&node, "a", QueueType::Standard, 1).await;
     let (b, _) = Client::with_dlq(&node, "b", QueueType::Standard, 1).await;
     a.send((0..20).map(|n| padded(n, 262_140))).await;
@@ -100,9 +100,9 @@ async fn shared_dead_letter_queue_returns_large_messages_and_keeps_orphans() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_redrive_leaves_the_rest_in_place() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
     let sent = q.send((0..100).map(numbered)).await;
     q.drain(nack).await;
@@ -129,9 +129,9 @@ async fn cancelled_redrive_leaves_the_rest_in_place() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bulk_discard_goes_on_past_the_read_limit_of_a_search() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Fifo, 1).await;
     let patch = QueuePatch {
         message_bytes_max: Some(4 << 20),

@@ -13,7 +13,6 @@ use laneway_node::triage;
 use super::*;
 use crate::growth::grow;
 use crate::support;
-use crate::three::Cluster;
 
 async fn start_task(node: &Node, queue: &str, action: Action, rate: u32) -> Task {
     let scope = Scope {
@@ -220,9 +219,9 @@ async fn a_page_of_a_discard_costs_the_same_at_ten_times_the_size_in_a_message_q
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_task_replays_each_letter_once_and_in_order_through_splits_and_failovers() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Fifo, 1).await;
     fail(&q, (0..300).map(|number| grouped(number, 20)), 100).await;
     let task = start_task(cluster.node(0), "dlq", Action::Replay, 20).await;
@@ -230,8 +229,7 @@ async fn a_task_replays_each_letter_once_and_in_order_through_splits_and_failove
     grow(cluster.node(0), 6).await;
     // One of them is the coordinator.
     for at in 0..3 {
-        cluster.node(at).sever();
-        cluster.stop_node(at).await;
+        cluster.crash(at).await;
         cluster.start_node(at).await;
         eventually(async || cluster.node(at).readiness().ready.then_some(())).await;
     }
@@ -244,9 +242,9 @@ async fn a_task_replays_each_letter_once_and_in_order_through_splits_and_failove
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_message_that_fails_again_is_not_replayed_again() {
-    let (node, _dir) = one_node().await;
+    let (node, _) = one_node().await;
     let (q, _) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
     fail(&q, (0..20).map(numbered), 20).await;
     let task = start_task(&node, "dlq", Action::Replay, 10).await;
@@ -261,9 +259,9 @@ async fn a_message_that_fails_again_is_not_replayed_again() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn tasks_and_redrives_name_a_partition_that_is_down_and_can_be_cancelled() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     cluster.set_replicas(1).await;
     let node = cluster.node(0).clone();
     let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Fifo, 1).await;
@@ -285,8 +283,7 @@ async fn tasks_and_redrives_name_a_partition_that_is_down_and_can_be_cancelled()
     };
     let id = dlq.start_redrive(slow).await.id;
     let cancelled = start_task(&node, "dlq", Action::Discard, 1).await;
-    cluster.node(2).sever();
-    cluster.stop_node(2).await;
+    cluster.crash(2).await;
 
     await_task(&node, &cancelled, |task| {
         task.failure.as_ref().is_some_and(names_it)

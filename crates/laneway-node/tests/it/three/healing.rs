@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::PartitionId;
-use laneway_node::internal::with_partial_reads;
-use laneway_node::{PlacementChange, backup};
+use laneway_node::PlacementChange;
+use laneway_node::internal::{restore_on, with_partial_reads};
 
 use super::placement::{push_to_lane, until};
 use super::*;
@@ -39,20 +39,21 @@ async fn voters_where(node: &Node, wanted: impl Fn(&[Vec<u16>]) -> bool) -> Vec<
 /// Of the child's three voters, only `running` runs, and `missed` was down during the split. The parent has
 /// moved from `missed` to `rebuilt`.
 struct MissedSplit {
-    cluster: Cluster,
+    cluster: TestCluster,
     running: u16,
     missed: u16,
     rebuilt: u16,
 }
 
 async fn miss_a_split() -> MissedSplit {
-    let mut cluster = Cluster::start_of(5, |options| options.partitions = 1).await;
+    let mut cluster = TestCluster::start_of(5, |options| options.partitions = 1).await;
     cluster.change_placement(configure(Some(3), None)).await;
     let voters = voters_where(cluster.node(0), |voters| voters[0].len() == 3).await;
     let [running, lost, missed] = voters[0][..].try_into().unwrap();
     for spare in (1..=5).filter(|node| !voters[0].contains(node)) {
         // A file in the place of its directory keeps the child from moving.
-        std::fs::write(cluster.dir(at(spare)).join("partitions/0001"), "").unwrap();
+        let child = cluster.dir(at(spare)).join("partitions/0001");
+        cluster.vfs(at(spare)).create(&child).unwrap();
     }
     cluster.stop_node(at(missed)).await;
     let node = cluster.node(at(running));
@@ -102,7 +103,7 @@ impl MissedSplit {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn voter_that_missed_a_split_helps_to_elect_a_leader() {
     let mut split = miss_a_split().await;
     split.cluster.start_node(at(split.missed)).await;
@@ -111,7 +112,7 @@ async fn voter_that_missed_a_split_helps_to_elect_a_leader() {
     split.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn missed_child_gets_a_leader_while_its_parent_has_no_quorum() {
     let mut split = miss_a_split().await;
     split.cluster.stop_node(at(split.rebuilt)).await;
@@ -120,9 +121,9 @@ async fn missed_child_gets_a_leader_while_its_parent_has_no_quorum() {
     split.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn listing_does_not_wait_for_the_voters_of_a_replica_that_moved_away() {
-    let mut cluster = Cluster::start_with(|options| options.limits.leader_wait_ms = 600_000).await;
+    let mut cluster = TestCluster::start_with(|options| options.limits.leader_wait_ms = 600_000).await;
     push_to_lane(cluster.node(0), 0).await;
     cluster.stop_node(0).await;
     let node = cluster.node(1);
@@ -139,10 +140,9 @@ async fn listing_does_not_wait_for_the_voters_of_a_replica_that_moved_away() {
 
 /// Three stopped nodes, of which the given ones hold a backup of a cluster that grew from four partitions to
 /// eight.
-async fn restored_on(nodes: &[u16]) -> Cluster {
-    let cluster = Cluster::unstarted(3, |_| ()).await;
-    let dir = tempfile::tempdir().unwrap();
-    let (source, _) = Node::start(small(dir.path())).await.unwrap();
+async fn restored_on(nodes: &[u16]) -> TestCluster {
+    let cluster = TestCluster::new(3, |_| ());
+    let source = TestCluster::start_of(1, |_| ()).await.node(0).clone();
     join_all((0..LANES).map(|lane| push_to_lane(&source, lane))).await;
     grow(&source, 8).await;
     let (mut backup, mut bytes) = (until(async || source.backup().await).await, Vec::new());
@@ -151,18 +151,21 @@ async fn restored_on(nodes: &[u16]) -> Cluster {
     }
     source.shutdown().await;
     for node in nodes {
-        backup::restore(&bytes[..], &cluster.options(at(*node))).unwrap();
+        restore_on(
+            cluster.vfs(at(*node)),
+            &bytes[..],
+            &cluster.options(at(*node)),
+            || Ok(()),
+        )
+        .unwrap();
     }
     cluster
 }
 
-impl Cluster {
+impl TestCluster {
     async fn start_together(&mut self) {
-        let started = join_all((0..3).map(|at| tokio::spawn(Node::start(self.options(at))))).await;
-        self.nodes = started
-            .into_iter()
-            .map(|node| Some(node.unwrap().unwrap().0))
-            .collect();
+        let started = join_all((0..3).map(|at| self.try_start(at, self.options(at)))).await;
+        self.nodes = started.into_iter().map(|node| Some(node.unwrap())).collect();
     }
 
     /// Checks that all three nodes vote in every group, and that the first `lanes` lanes have their message.
@@ -186,7 +189,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn restored_grown_cluster_heals_after_a_restart_while_it_adds_a_node() {
     let mut cluster = restored_on(&[1]).await;
     cluster.start_together().await;
@@ -208,14 +211,14 @@ async fn restored_grown_cluster_heals_after_a_restart_while_it_adds_a_node() {
     cluster.assert_whole(LANES).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn same_backup_restored_on_every_node_gives_one_cluster() {
     let mut cluster = restored_on(&[1, 2, 3]).await;
     cluster.start_together().await;
     cluster.assert_whole(LANES).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn restored_node_serves_alone_and_later_copies_join_it() {
     let mut cluster = restored_on(&[1, 2, 3]).await;
     cluster.start_node(2).await;
@@ -225,7 +228,7 @@ async fn restored_node_serves_alone_and_later_copies_join_it() {
     cluster.assert_whole(LANES + 1).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn restored_nodes_that_both_served_refuse_until_one_is_emptied() {
     let mut cluster = restored_on(&[1, 2]).await;
     cluster.start_node(0).await;
@@ -247,19 +250,19 @@ async fn restored_nodes_that_both_served_refuse_until_one_is_emptied() {
         let error = node.pop(pop_request("q")).await.unwrap_err();
         assert!(error.message.contains("separate clusters"), "{error}");
     }
-    cluster.stop_node(1).await;
-    cluster.dirs[1] = tempfile::tempdir().unwrap();
+    cluster.wipe(1).await;
     cluster.start_node(1).await;
     cluster.start_node(2).await;
     cluster.assert_whole(LANES + 1).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn interrupted_discard_of_restored_data_is_finished_at_the_next_start() {
     let mut cluster = restored_on(&[1, 2]).await;
-    let dir = cluster.dir(1);
-    std::fs::rename(dir.join("restored"), dir.join("restored-discard")).unwrap();
-    std::fs::remove_file(dir.join("identity")).unwrap();
+    let (disk, dir) = (cluster.vfs(1), cluster.dir(1));
+    disk.rename(&dir.join("restored"), &dir.join("restored-discard"))
+        .unwrap();
+    disk.remove(&dir.join("identity")).unwrap();
     cluster.start_together().await;
     cluster.assert_whole(LANES).await;
 }

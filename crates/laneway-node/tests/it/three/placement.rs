@@ -15,7 +15,7 @@ pub(super) async fn until<T, E: std::fmt::Debug>(mut check: impl AsyncFnMut() ->
     }
 }
 
-impl Cluster {
+impl TestCluster {
     pub(super) async fn change_placement(&self, change: PlacementChange) {
         until(async || self.node(0).change_placement(change.clone(), false).await).await;
     }
@@ -51,11 +51,10 @@ impl Cluster {
 
     /// Starts an empty node at a new address. It knows only node 1, and no other node's options list it.
     async fn start_stranger(&mut self, number: u16) -> String {
-        let (at, address) = (usize::from(number - 1), format!("127.0.0.1:{}", free_ports(1)[0]));
+        let (at, address) = (usize::from(number - 1), format!("127.0.0.2:{number}"));
         self.nodes.resize(self.nodes.len().max(at + 1), None);
-        self.dirs
-            .resize_with(self.nodes.len(), || tempfile::tempdir().unwrap());
-        self.dirs[at] = tempfile::tempdir().unwrap();
+        self.disks.resize_with(self.nodes.len(), empty_disk);
+        self.disks[at] = empty_disk();
         let known = [(1, self.addresses[&1].clone()), (number, address.clone())];
         let all = std::mem::replace(&mut self.addresses, known.into());
         self.start_node(at).await;
@@ -79,9 +78,9 @@ pub(super) async fn push_to_lane(node: &Node, lane: usize) {
     until(async || node.push(request()).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_join_are_replaced_and_die_without_restarting_the_others() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     cluster.set_replicas(3).await;
     join_all((0..32).map(|lane| push_to_lane(cluster.node(0), lane))).await;
 
@@ -99,7 +98,7 @@ async fn nodes_join_are_replaced_and_die_without_restarting_the_others() {
     cluster.stop_node(1).await;
     let nowhere = PlacementChange::ReplaceNode {
         node: 2,
-        peer: format!("127.0.0.1:{}", free_ports(1)[0]),
+        peer: "127.0.0.3:2".to_owned(),
     };
     cluster.change_placement(nowhere).await;
     until(async || {
@@ -147,9 +146,9 @@ async fn nodes_join_are_replaced_and_die_without_restarting_the_others() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn long_polls_and_totals_cover_partitions_on_other_nodes() {
-    let cluster = Cluster::start().await;
+    let cluster = TestCluster::start().await;
     cluster.set_replicas(1).await;
     for lane in 0..12 {
         let node = cluster.node(lane % 3);

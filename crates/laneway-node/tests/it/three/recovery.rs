@@ -49,7 +49,7 @@ fn sources(report: &RecoveryReport) -> Vec<(PartitionId, RecoverySource)> {
     groups.map(|group| (group.partition, group.source)).collect()
 }
 
-impl Cluster {
+impl TestCluster {
     /// Waits until the survivors agree that the nodes are gone.
     async fn dry_run(&self, lost: &[u16]) -> RecoveryReport {
         until(async || self.node(0).recover_cluster(lost, true).await).await
@@ -68,31 +68,18 @@ impl Cluster {
         join_all(lost.iter().map(Node::shutdown)).await;
     }
 
-    /// Waits until every replica has its leader's whole log.
-    async fn caught_up(&self) {
-        until(async || {
-            let groups = self.node(0).cluster().await.groups;
-            let is_level = |group: &ClusterGroup| {
-                let ends: BTreeSet<_> = group.members.iter().map(|member| member.matched).collect();
-                ends.len() == 1 && !ends.contains(&None)
-            };
-            groups.iter().all(is_level).then_some(()).ok_or(groups)
-        })
-        .await;
-    }
-
     async fn voters_everywhere(&self, count: usize) {
         self.settled(|now| now.groups.iter().all(|group| group.voters.len() == count))
             .await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_of_four_are_lost_and_only_their_groups_are_recovered() {
-    let mut cluster = Cluster::start_of(4, |_| ()).await;
+    let mut cluster = TestCluster::start_of(4, |_| ()).await;
     cluster.set_replicas(3).await;
     push_lanes(cluster.node(0), "q", 0..32).await;
-    cluster.caught_up().await;
+    cluster.settle().await;
     let before = cluster.node(0).placement().await;
     let is_lost = |voters: &[u16]| voters.contains(&3) && voters.contains(&4);
     let expected = before.groups.iter().filter(|group| is_lost(&group.voters));
@@ -114,7 +101,7 @@ async fn two_of_four_are_lost_and_only_their_groups_are_recovered() {
             "{error}"
         );
     }
-    assert!(!cluster.dir(0).join("fenced").exists());
+    assert!(!cluster.has_file(0, "fenced"));
 
     // Two operators at once, and each gives up now and then.
     let operator = async |at: usize| {
@@ -146,14 +133,14 @@ async fn two_of_four_are_lost_and_only_their_groups_are_recovered() {
         cluster.start_node(at).await;
     }
     cluster.voters_everywhere(3).await;
-    until(async || cluster.dir(3).join("fenced").exists().then_some(()).ok_or(())).await;
+    until(async || cluster.has_file(3, "fenced").then_some(()).ok_or(())).await;
     assert_eq!(drain(cluster.node(3), "q", 0..64).await.len(), 64);
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn partition_without_a_replica_comes_back_empty() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = TestCluster::start().await;
     cluster.set_replicas(1).await;
     push_lanes(cluster.node(0), "q", 0..32).await;
     let before = cluster.node(0).placement().await;
@@ -172,12 +159,12 @@ async fn partition_without_a_replica_comes_back_empty() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn survivor_that_missed_a_split_repeats_it() {
-    let mut cluster = Cluster::start_of(4, |_| ()).await;
+    let mut cluster = TestCluster::start_of(4, |_| ()).await;
     cluster.set_replicas(3).await;
     push_lanes(cluster.node(0), "q", 0..32).await;
-    cluster.caught_up().await;
+    cluster.settle().await;
     cluster.stop_node(0).await;
     until(async || cluster.node(1).growth().grow(8, false).await).await;
     grow(cluster.node(1), 8).await;
@@ -195,9 +182,9 @@ async fn survivor_that_missed_a_split_repeats_it() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn catalog_and_parent_that_are_behind_the_other_partitions_catch_up() {
-    let mut cluster = Cluster::start_with(without_checkpoints).await;
+    let mut cluster = TestCluster::start_with(without_checkpoints).await;
     // A late checkpoint of this start would pass for that of the next.
     until(async || {
         let groups = cluster.node(0).status().await.groups;
@@ -207,10 +194,10 @@ async fn catalog_and_parent_that_are_behind_the_other_partitions_catch_up() {
     .await;
     cluster.node(0).growth().grow(4, true).await.unwrap();
     push_lanes(cluster.node(0), "old", 0..32).await;
-    cluster.caught_up().await;
+    cluster.settle().await;
     let before = cluster.node(0).status().await.groups;
     cluster.stop_node(0).await;
-    let log = StoppedLog::open(&cluster.options(0));
+    let log = StoppedLog::open(cluster.vfs(0), &cluster.options(0));
     let mut marks = [PartitionId::CATALOG, PartitionId(0)].map(|group| log.mark(group));
     drop(log);
     cluster.start_node(0).await;
@@ -230,7 +217,7 @@ async fn catalog_and_parent_that_are_behind_the_other_partitions_catch_up() {
     cluster.ready().await;
     push_lanes(cluster.node(0), "new", 0..32).await;
     grow(cluster.node(0), 5).await;
-    cluster.caught_up().await;
+    cluster.settle().await;
     until(async || {
         (cluster.node(0).status().await.groups.len() == 6)
             .then_some(())
@@ -238,7 +225,7 @@ async fn catalog_and_parent_that_are_behind_the_other_partitions_catch_up() {
     })
     .await;
     cluster.lose(&[1, 2, 3]).await;
-    let log = StoppedLog::open(&cluster.options(0));
+    let log = StoppedLog::open(cluster.vfs(0), &cluster.options(0));
     marks.into_iter().for_each(|mark| log.go_back(mark));
     drop(log);
     cluster.start_node(0).await;
@@ -254,7 +241,7 @@ async fn catalog_and_parent_that_are_behind_the_other_partitions_catch_up() {
     assert_eq!(drain(cluster.node(0), "old", 0..32).await.len(), 32);
 
     for at in [1, 2] {
-        cluster.dirs[at] = tempfile::tempdir().unwrap();
+        cluster.disks[at] = empty_disk();
         cluster.start_node(at).await;
     }
     cluster.voters_everywhere(3).await;
