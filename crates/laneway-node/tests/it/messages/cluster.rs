@@ -7,7 +7,13 @@ use futures_util::future::join_all;
 use super::*;
 
 async fn crash_and_restart(cluster: &mut TestCluster, at: usize) {
-    cluster.crash(at).await;
+    if cluster.disks.is_empty() {
+        // A real disk cannot lose power.
+        cluster.node(at).sever();
+        cluster.stop_node(at).await;
+    } else {
+        cluster.crash(at).await;
+    }
     cluster.start_node(at).await;
     eventually(async || cluster.node(at).readiness().ready.then_some(())).await;
 }
@@ -59,9 +65,9 @@ fn assert_group_order(messages: &[Message]) {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn poison_messages_reach_the_dead_letter_queue_once_each() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start_real(3, |_| ()).await;
     let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Standard, 3).await;
     for batch in 0..40 {
         q.send((batch * 25..batch * 25 + 25).map(numbered)).await;
