@@ -310,7 +310,7 @@ impl Node {
         ))
     }
 
-    /// For tests of the log's cache.
+    /// For a runtime whose idle workers write the log.
     #[doc(hidden)]
     pub fn wal(&self) -> &Wal {
         &self.inner.replicas.wal
