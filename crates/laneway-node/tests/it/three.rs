@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
 use laneway_core::settings::GroupStart;
+use laneway_node::internal::Avoid;
 use laneway_node::{
     AckOutcome, ClusterChange, ClusterGroup, Node, NodeOptions, PopLanes, PushReply, PushRequest,
 };
@@ -45,6 +46,19 @@ async fn founding_goes_on_after_a_crash_while_the_identity_was_written() {
     }
     cluster.ready().await;
     push(cluster.node(0), vec![item("q", "a", "1", "1")]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_node_that_is_cut_off_turns_clients_away() {
+    let cluster = TestCluster::start().await;
+    let advice = || [0, 1, 2].map(|at| cluster.node(at).avoid());
+    cluster.isolate(&[0]);
+    eventually(async || (advice() == [Some(Avoid::NoQuorum), None, None]).then_some(())).await;
+    cluster.isolate(&[]);
+    // Its other connections may still be stalled when its pings work again.
+    eventually(async || (advice()[0] == Some(Avoid::LeaderUnreachable)).then_some(())).await;
+    eventually(async || (advice() == [None; 3]).then_some(())).await;
     cluster.stop().await;
 }
 
