@@ -7,11 +7,12 @@ use bytes::Bytes;
 use laneway_raft::{PeerCallError, Peers, node_number};
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
+use tokio::task::JoinSet;
 
 use super::Cluster;
 use crate::routing::Verb;
 use crate::routing::hints::Led;
-use crate::routing::liveness::{Health, SILENT_AFTER};
+use crate::routing::liveness::{Health, RECOVERY_TIME, SILENT_AFTER};
 
 /// The pause between two pings of a peer that responds.
 pub(super) const PING_INTERVAL: Duration = Duration::from_millis(300);
@@ -32,6 +33,7 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     cluster.placement.mark_alive(peer);
     let clock = &cluster.replicas.clock;
     let mut unanswered = 0;
+    let mut recovery = JoinSet::new();
     loop {
         let asked = clock.monotonic_us();
         let answered = send(&peers, peer).await;
@@ -49,6 +51,10 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
         };
         clock.heard(peer, pong.wall_us, asked);
         cluster.router.liveness.heard(peer, pong.health);
+        drop(recovery.try_join_next());
+        if recovery.is_empty() && cluster.router.liveness.is_recovering(peer) {
+            recovery.spawn(confirm_recovery(Arc::clone(&cluster), peers.clone(), peer));
+        }
         cluster.clock_guard.on_peer_time(pong.wall_us).await;
         cluster.placement.mark_alive(peer);
         cluster.router.record_hints(peer, &led, &pong.led);
@@ -59,9 +65,19 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     }
 }
 
+/// Pings over the connection that carries requests. It may be stalled, so the other pings do not wait for it.
+async fn confirm_recovery(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
+    if peers.call(peer, RECOVERY_TIME, request()).await.is_ok() {
+        cluster.router.liveness.mark_recovered(peer);
+    }
+}
+
+fn request() -> Vec<Bytes> {
+    vec![Bytes::from_static(&[Pong::NUMBER])]
+}
+
 async fn send(peers: &Peers, peer: u16) -> Result<Bytes, PeerCallError> {
-    let question = vec![Bytes::from_static(&[Pong::NUMBER])];
-    peers.call_small(peer, SILENT_AFTER, question).await
+    peers.call_small(peer, SILENT_AFTER, request()).await
 }
 
 /// The answer to a ping: `health u8 ‖ wall clock in µs, u64 LE ‖ encoded layout revision and led partitions`.

@@ -220,6 +220,7 @@ verbs! {
         216: crate::inspect::history::ReadHistory => inspector.send_history,
         217: state::running::IsRunning => state.serve_is_running,
         219: crate::inspect::throughput::ReadTraffic => inspector.send_traffic,
+        249: waiting::lost::RelayLost => waiters.relay_lost,
         250: messages::queue_expiry::ListUsedQueues => messages.send_used_queues,
     }
 }

@@ -14,7 +14,7 @@ use crate::routing::membership::Membership;
 pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(1_500);
 
 /// After an outage, TCP's backoff can stall a peer's other connections for this long after its pings work.
-const RECOVERY_TIME: Duration = Duration::from_secs(4);
+pub(crate) const RECOVERY_TIME: Duration = Duration::from_secs(4);
 
 /// A node's report on itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +97,11 @@ impl Liveness {
             .is_some_and(|(at, _)| at.elapsed() >= SILENT_AFTER)
     }
 
-    /// Whether the peer counted as down a moment ago.
+    pub(crate) fn mark_recovered(&self, peer: u16) {
+        self.returned.lock().remove(&peer);
+    }
+
+    /// Whether the peer counted as down a moment ago, and the connection for requests has yet to respond.
     pub(crate) fn is_recovering(&self, peer: u16) -> bool {
         let returned = self.returned.lock();
         returned.get(&peer).is_some_and(|at| at.elapsed() < RECOVERY_TIME)

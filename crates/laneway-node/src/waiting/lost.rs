@@ -18,15 +18,18 @@ use laneway_core::partition::PartitionMachine;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Ask;
+use laneway_storage::codec;
 use parking_lot::Mutex;
+use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Waiters;
 use crate::api::RequestError;
-use crate::routing::AtLeader;
 use crate::routing::join::join_all;
+use crate::routing::liveness::SILENT_AFTER;
+use crate::routing::{AtLeader, Verb};
 
 /// A receipt's nonce has a lease's number above these bits, which hold the message's index in its batch.
 const INDEX_BITS: u32 = 7;
@@ -156,10 +159,7 @@ impl Waiters {
     async fn search_once(self: Arc<Self>, queue: QueueId) -> bool {
         let leases = self.lost.0.lock()[&queue].keys().copied().collect();
         let request = ReleaseLost { queue, leases };
-        // A partition without a leader must not hold up the next search of the others.
-        let ask = |route| self.router.at_route_by(Instant::now(), route, request.clone());
-        let calls: Vec<_> = self.router.slots().routes().map(ask).collect();
-        let is_complete = join_all(calls).await.iter().all(Result::is_ok);
+        let is_complete = self.ask_leaders(&request).await || self.ask_through_peer(&request).await;
 
         let mut queues = self.lost.0.lock();
         let searches = queues.get_mut(&queue).expect("only this task removes its queue");
@@ -173,7 +173,44 @@ impl Waiters {
         }
         !is_done
     }
+
+    /// Returns whether all of them have responded.
+    async fn ask_leaders(&self, request: &ReleaseLost) -> bool {
+        // A partition without a leader must not hold up the next search of the others.
+        let ask = |route| self.router.at_route_by(Instant::now(), route, request.clone());
+        let calls: Vec<_> = self.router.slots().routes().map(ask).collect();
+        join_all(calls).await.iter().all(Result::is_ok)
+    }
+
+    /// The broken link that lost the response also keeps this node from that leader.
+    async fn ask_through_peer(&self, request: &ReleaseLost) -> bool {
+        let Some(peers) = &self.router.peers else {
+            return false;
+        };
+        let responding = peers.nodes().filter(|peer| self.router.liveness.answers(*peer));
+        let Some(peer) = responding.choose(&mut rand::rng()) else {
+            return false;
+        };
+        let body = vec![
+            Bytes::from_static(&[RelayLost::NUMBER]),
+            codec::encode(request).into(),
+        ];
+        peers.call(peer, SILENT_AFTER, body).await.is_ok()
+    }
+
+    pub(crate) async fn relay_lost(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
+        let request: ReleaseLost = codec::decode(body).map_err(|error| error.to_string())?;
+        if self.ask_leaders(&request).await {
+            Ok(Vec::new())
+        } else {
+            Err("a partition is unavailable".to_owned())
+        }
+    }
 }
+
+/// Asks a node to send a [`ReleaseLost`] to every partition. Needs feature level 6.
+#[derive(Debug)]
+pub(crate) struct RelayLost;
 
 async fn search_queue(waiters: Weak<Waiters>, queue: QueueId) {
     while let Some(waiters) = waiters.upgrade()

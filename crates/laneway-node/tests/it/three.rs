@@ -56,8 +56,6 @@ async fn only_a_node_that_is_cut_off_turns_clients_away() {
     cluster.isolate(&[0]);
     eventually(async || (advice() == [Some(Avoid::NoQuorum), None, None]).then_some(())).await;
     cluster.isolate(&[]);
-    // Its other connections may still be stalled when its pings work again.
-    eventually(async || (advice()[0] == Some(Avoid::LeaderUnreachable)).then_some(())).await;
     eventually(async || (advice() == [None; 3]).then_some(())).await;
     cluster.stop().await;
 }
