@@ -16,7 +16,7 @@ use laneway_node::Node;
 use laneway_node::messages::*;
 
 use crate::support::{SOON, small};
-use crate::test_util::{TestCluster, eventually};
+use crate::test_util::{TestCluster, advance, eventually};
 
 async fn one_node() -> (Node, TestCluster) {
     let cluster = TestCluster::start_of(1, |_| ()).await;
@@ -84,6 +84,8 @@ impl Client {
 
     async fn send(&self, messages: impl IntoIterator<Item = NewMessage>) -> Vec<SentMessage> {
         let (messages, key): (Vec<_>, _) = (messages.into_iter().collect(), fresh_key());
+        // Sends sort by their time, and on a paused clock two could have the same.
+        advance(1).await;
         retry(async || {
             self.api
                 .send(&self.queue, messages.clone(), Some(&key))
