@@ -41,7 +41,7 @@ pub use crate::waiting::workers::{Consumer, Worker, as_worker};
 
 /// The runtime of a serving node.
 pub mod runtime {
-    pub use crate::runtime::{Governing, Governor, build};
+    pub use crate::runtime::{build, release_memory_after_loads};
 }
 
 /// What the archive needs from a serving node.

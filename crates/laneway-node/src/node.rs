@@ -310,7 +310,7 @@ impl Node {
         ))
     }
 
-    /// For a runtime whose idle workers write the log.
+    /// For tests of the log's cache.
     #[doc(hidden)]
     pub fn wal(&self) -> &Wal {
         &self.inner.replicas.wal

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_node::access::MasterKey;
 use laneway_node::dev::Link;
-use laneway_node::internal::runtime::{self, Governor};
+use laneway_node::internal::runtime;
 use laneway_node::{Node, NodeOptions, StartError};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -71,8 +71,8 @@ enum Until {
 fn run_until(mut setup: Setup, until: Until, listening: &dyn Fn(SocketAddr)) -> Result<()> {
     let webhook_requests = fit_sockets(&mut setup);
     crate::memory::fit_defaults(&mut setup);
-    let (runtime, governor) = runtime::build().context("cannot start the runtime")?;
-    let serving = serve_with_tracing(setup, &governor, webhook_requests, until, listening);
+    let runtime = runtime::build().context("cannot start the runtime")?;
+    let serving = serve_with_tracing(setup, webhook_requests, until, listening);
     runtime.block_on(serving)
 }
 
@@ -105,7 +105,6 @@ fn fit_sockets(setup: &mut Setup) -> usize {
 
 async fn serve_with_tracing(
     mut setup: Setup,
-    governor: &Governor,
     webhook_requests: usize,
     until: Until,
     listening: &dyn Fn(SocketAddr),
@@ -113,7 +112,7 @@ async fn serve_with_tracing(
     let start = |options| Exporter::start(options, setup.config.node.node);
     let exporter = setup.tracing.as_ref().map(start).transpose()?;
     setup.node.spans = exporter.clone().map(|exporter| exporter as _);
-    let served = Box::pin(serve(setup, governor, webhook_requests, until, listening)).await;
+    let served = Box::pin(serve(setup, webhook_requests, until, listening)).await;
     if let Some(exporter) = exporter {
         exporter.shutdown().await;
     }
@@ -132,7 +131,6 @@ fn watch_for(until: Until) -> Result<Signals> {
 
 async fn serve(
     mut setup: Setup,
-    governor: &Governor,
     webhook_requests: usize,
     until: Until,
     listening: &dyn Fn(SocketAddr),
@@ -175,7 +173,7 @@ async fn serve(
     }
     // Before any client is served or webhook is called, because a standby may have been promoted meanwhile.
     let archiver = start_archiver(chain, &setup, &node).await;
-    let governing = governor.start(node.wal().clone());
+    tokio::spawn(runtime::release_memory_after_loads());
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let deliveries = Deliveries::start(&mut setup, &node, address, webhook_requests);
     let stop_tyo = tyo.start(node.clone(), setup.config.http.shutdown_timeout);
@@ -188,7 +186,6 @@ async fn serve(
     info!(%address, authentication, tls = %setup.tls, "listening");
     listening(address);
     let failure = until_stopped(&node, &mut signals, &mut hangups, &mut reloader).await;
-    drop(governing);
     let _ = stop.send(());
     // A failed node could not store the results of its deliveries.
     let deliveries = failure.is_none().then_some(deliveries);

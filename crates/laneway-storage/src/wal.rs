@@ -15,7 +15,6 @@ mod buffer;
 mod error;
 mod format;
 mod fuzz;
-mod inline;
 mod inspect;
 mod log;
 mod newest;
@@ -35,8 +34,8 @@ use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -168,8 +167,6 @@ struct Handle {
     shared: Arc<Shared>,
     /// The writer of a log without threads, which [`Wal::step`] drives.
     undriven: Mutex<Option<WalWriter>>,
-    /// The writer of a log with threads. The writer thread owns it.
-    threaded: OnceLock<Weak<Mutex<WalWriter>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -199,11 +196,7 @@ impl Wal {
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.to_owned()).spawn(run)
         };
-        let writer = Arc::new(Mutex::new(writer));
-        drop(wal.handle.threaded.set(Arc::downgrade(&writer)));
-        let for_writer = Arc::clone(&shared);
-        let write = move || WalWriter::run(&writer, &for_writer);
-        let mut threads = vec![spawn("wal-writer", Box::new(write)).map_err(io)?];
+        let mut threads = vec![spawn("wal-writer", Box::new(move || writer.run())).map_err(io)?];
         threads.push(spawn("wal-pool", Box::new(move || shared.pool.run())).map_err(io)?);
         *wal.handle.threads.lock() = threads;
         Ok((wal, recovery))
@@ -220,7 +213,6 @@ impl Wal {
         let handle = Arc::new(Handle {
             shared,
             undriven: Mutex::default(),
-            threaded: OnceLock::new(),
             threads: Mutex::default(),
         });
         Ok((Self { handle }, writer, recovery))

@@ -56,8 +56,6 @@ impl Item {
 #[derive(Default)]
 pub(crate) struct Queue {
     pub(crate) items: Vec<Item>,
-    /// Bytes of the entries queued since the writer last took the items.
-    pub(crate) bytes: usize,
     /// Each partition's latest committed position, if it is not written yet.
     pub(crate) committed: BTreeMap<PartitionId, Bytes>,
     pub(crate) next_sequence: u64,
@@ -79,9 +77,6 @@ impl Queue {
     }
 
     pub(crate) fn push(&mut self, op: Op, done: Done) {
-        if let Op::Append { entries, .. } = &op {
-            self.bytes += entries.iter().map(|entry| entry.body.len()).sum::<usize>();
-        }
         self.items.push(Item {
             sequence: self.next_sequence,
             op,

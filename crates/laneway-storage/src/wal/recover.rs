@@ -92,7 +92,6 @@ pub(crate) fn open(
         queue: Mutex::new(Queue::default()),
         wake: Condvar::new(),
         on_queued: OnceLock::new(),
-        takes_write: OnceLock::new(),
         log: RwLock::new(LogState::new(options.tail_cache_bytes)),
         latest: Mutex::default(),
         log_limit: LogLimit::default(),

@@ -16,7 +16,6 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWri
 
 use super::buffer::SegmentBuffer;
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind};
-use super::inline::{INLINE_BYTES_MAX, TakesWrite};
 use super::log::{LogState, ReadPart, Row, Segment, entry_of};
 use super::newest::Newest;
 use super::pool::{Pool, Spare};
@@ -46,7 +45,6 @@ pub(crate) struct Shared {
     pub(crate) wake: Condvar,
     /// Signals new work if the log has no writer thread.
     pub(crate) on_queued: OnceLock<OnQueued>,
-    pub(super) takes_write: OnceLock<TakesWrite>,
     pub(crate) log: RwLock<LogState>,
     /// Each partition's latest vote and committed position, whether written or not.
     pub(crate) latest: Mutex<BTreeMap<PartitionId, RecoveredPartition>>,
@@ -104,9 +102,7 @@ impl Shared {
         match made {
             Ok(op) => {
                 queue.push(op, done);
-                let is_taken = || self.takes_write.get().is_some_and(|takes_write| takes_write());
-                let wakes_writer = queue.writer_waits && (queue.bytes > INLINE_BYTES_MAX || !is_taken());
-                queue.writer_waits &= !wakes_writer;
+                let wakes_writer = std::mem::take(&mut queue.writer_waits);
                 drop(queue);
                 if wakes_writer {
                     self.wake.notify_one();
@@ -143,7 +139,6 @@ impl Shared {
         if queue.items.is_empty() && !queue.closing {
             return (Vec::new(), BTreeMap::new());
         }
-        queue.bytes = 0;
         (
             std::mem::take(&mut queue.items),
             std::mem::take(&mut queue.committed),

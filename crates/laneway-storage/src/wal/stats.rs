@@ -63,11 +63,6 @@ impl Counters {
         self.fsyncs.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn syncs(&self) -> (u64, Duration) {
-        let total = Duration::from_micros(self.sum_us.load(Ordering::Relaxed));
-        (self.fsyncs.load(Ordering::Relaxed), total)
-    }
-
     /// Fills in the fields that come from counters, and leaves the others at their defaults.
     pub(crate) fn stats(&self) -> WalStats {
         let bounds = LATENCY_BOUNDS_US.iter().copied().chain([u64::MAX]);

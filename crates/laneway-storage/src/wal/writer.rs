@@ -84,13 +84,12 @@ impl WalWriter {
         }
     }
 
-    /// The writer thread's loop, until the log closes or fails. [`super::Wal::write_inline`] also writes.
-    pub(crate) fn run(writer: &parking_lot::Mutex<Self>, shared: &Shared) {
-        let step = || writer.lock().step();
-        while step() != WalStep::Failed {
-            if !shared.wait() {
+    /// The writer thread's loop, until the log closes or fails.
+    pub(crate) fn run(mut self) {
+        while self.step() != WalStep::Failed {
+            if !self.shared.wait() {
                 // The log is closing: write the remaining committed positions.
-                step();
+                self.step();
                 return;
             }
         }
