@@ -1,15 +1,18 @@
 //! Membership and leadership of the groups, and changes to them.
 
 pub(crate) mod advice;
+mod balancer;
 mod bootstrap;
 mod catch_up;
 mod change;
 pub(crate) mod clock_guard;
 pub(crate) mod corruption;
 mod disk_latency;
+pub(crate) mod load;
 mod maintenance;
 mod member_check;
 pub(crate) mod operation;
+pub(crate) mod overrides;
 pub(crate) mod pending_nodes;
 mod ping;
 pub(crate) mod placement;
@@ -30,6 +33,7 @@ use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::{GENERATION_MAX, node_number};
 use laneway_replica::Replicas;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -42,6 +46,7 @@ use crate::background::{Runner, Task};
 use crate::cluster::catch_up::CatchUp;
 use crate::cluster::clock_guard::ClockGuard;
 use crate::options::PeerNetOptions;
+use crate::routing::fanout::batched;
 use crate::routing::{AtLeader, Router};
 
 pub(crate) use bootstrap::Founded;
@@ -74,6 +79,8 @@ pub(crate) struct Cluster {
     disk_latency: DiskLatency,
     advice: advice::Cache,
     placement: placement::State,
+    /// The latest rates of the replicas here.
+    loads: Mutex<BTreeMap<PartitionId, load::PartitionLoad>>,
     last_totals: totals::LastTotals,
     recovery: recovery::Token,
     /// The partition count when this node first passed its own probe.
@@ -102,6 +109,7 @@ impl Cluster {
             disk_latency: DiskLatency::default(),
             advice: advice::Cache::default(),
             placement: placement::State::default(),
+            loads: Mutex::default(),
             last_totals: totals::LastTotals::default(),
             recovery: recovery::Token::default(),
             partitions_when_ready: OnceLock::new(),
@@ -116,6 +124,7 @@ impl Cluster {
     /// Starts the background tasks.
     pub(crate) fn spawn_tasks(self: &Arc<Self>, runner: &Runner) {
         runner.spawn(Task::ClockGuard, &self.clock_guard, ClockGuard::run);
+        runner.spawn(Task::Load, self, |it| async move { it.measure_load().await });
         let Some(peers) = &self.router.peers else {
             return;
         };
@@ -139,6 +148,9 @@ impl Cluster {
             catch_up::watch(&cluster).await
         });
         self.spawn_placement_tasks(runner, peers);
+        runner.on_catalog_leader(Task::LeaderBalance, &self.replicas, self, |cluster, samples| {
+            Box::pin(cluster.balance(samples))
+        });
         let records = runner.clone();
         runner.spawn(Task::Fencing, &with_peers, move |(cluster, peers)| {
             recovery::fence::watch(cluster, peers, records.clone())
@@ -149,7 +161,7 @@ impl Cluster {
     /// The cluster as this node and the reachable leaders see it. Works without a quorum.
     pub(crate) async fn cluster(&self) -> ClusterStatus {
         let described = self.router.group_ids().map(|group| self.describe(group));
-        let mut groups = join_all(described).await;
+        let mut groups = batched(join_all(described)).await;
         self.add_running_replicas(&mut groups).await;
         let identity = self.router.local.identity();
         let mut nodes: BTreeMap<u16, ClusterNode> = BTreeMap::new();
@@ -340,13 +352,22 @@ impl Cluster {
         })
     }
 
+    fn check_group(&self, group: PartitionId) -> Result<(), RequestError> {
+        if self.router.group_ids().any(|id| id == group) {
+            return Ok(());
+        }
+        let message = format!("there is no partition {group}: see laneway ctl cluster status");
+        Err(RequestError::of(
+            ErrorClass::NotFound,
+            ErrorCode::NotFound,
+            message,
+        ))
+    }
+
     fn check_change(&self, change: ClusterChange, node: u16) -> Result<(), RequestError> {
         let refused = |class, code, message| Err(RequestError::of(class, code, message));
-        if let ClusterChange::TransferLeader(Some(group), _) = change
-            && !self.router.group_ids().any(|id| id == group)
-        {
-            let message = format!("there is no partition {group}: see laneway ctl cluster status");
-            return refused(ErrorClass::NotFound, ErrorCode::NotFound, message);
+        if let ClusterChange::TransferLeader(Some(group), _) = change {
+            self.check_group(group)?;
         }
         if matches!(change, ClusterChange::AddNode(_)) && !self.addresses.contains_key(&node) {
             let message = if self.router.peers.is_some() {

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::registry::{Registry, Write};
+use crate::routing::fanout::batched;
 use crate::routing::join::try_join_all;
 use crate::routing::{Confirm, Router};
 
@@ -127,7 +128,7 @@ impl Growth {
 
     async fn check_quorums(&self, growth: slots::Growth) -> Result<(), RequestError> {
         let confirm = |id| self.router.at_group(PartitionId(id), Confirm);
-        let confirmed = try_join_all((0..growth.count).map(confirm)).await;
+        let confirmed = batched(try_join_all((0..growth.count).map(confirm))).await;
         confirmed.map(drop).map_err(|error| RequestError {
             message: format!("growing needs a quorum in every partition: {error}"),
             ..error

@@ -10,11 +10,13 @@
 //! | some slots | [`Router::at_route`] inside [`Router::routed`] | the closure reruns on the new table |
 //! | a Raft group as such | [`Router::at_group`] | it acts on whichever slots the group has |
 //!
+//! Reads of all slots, and any inside [`fanout::batched`], share one call to each leading node.
 //! A read inside [`partial::with_partial_reads`] leaves out the groups that are down.
 
 pub(crate) mod call;
 pub(crate) mod catalog;
 mod errors;
+pub(crate) mod fanout;
 pub(crate) mod features;
 pub(crate) mod hints;
 pub(crate) mod join;

@@ -43,7 +43,7 @@ impl Scrape {
         let mut counts_known = cluster.unserved.is_empty();
         // An empty list means either that there are no queues or that a leader did not respond.
         if counts_known && metrics.queues.is_empty() {
-            match tokio::time::timeout(LEADER_TIMEOUT, node.queue_gauges()).await {
+            match tokio::time::timeout(LEADER_TIMEOUT, node.unconfirmed_queue_gauges()).await {
                 Ok(Ok(queues)) => metrics.queues = queues,
                 _ => counts_known = false,
             }
@@ -80,6 +80,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     super::placement::metrics(&mut page, &placement);
     super::deployment::series(&mut page, &gateway);
     super::archive::series(&mut page, gateway.node.archive());
+    super::load::metrics(&mut page, &gateway.node);
     series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
     super::topics::totals(&mut page, &gateway);

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::{Cluster, LEADER_TIMEOUT};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
+use crate::routing::fanout::batched;
 use crate::routing::join::join_all;
 
 /// Pushed, delivered, settled, dead-lettered, expired leases.
@@ -58,7 +59,7 @@ impl Cluster {
             };
             Some((id, counters.ok()?))
         };
-        let read = join_all(self.router.partition_ids().map(read)).await;
+        let read = batched(join_all(self.router.partition_ids().map(read))).await;
         let mut last = self.last_totals.lock();
         for (id, counters) in read.into_iter().flatten() {
             let known = last.entry(id).or_default();

@@ -18,6 +18,7 @@ use crate::api::RequestError;
 use crate::api::triage::{self, LetterId};
 use crate::lanes::dead_letters::Audience;
 use crate::messages::DEFAULT_PROJECT;
+use crate::routing::fanout::batched;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError};
 
@@ -123,7 +124,7 @@ impl DeadLetters {
             }
             Ok::<_, RouteError>(parts)
         };
-        let parts = router.routed(|table| try_join_all(table.routes().map(in_partition)));
+        let parts = router.routed(|table| batched(try_join_all(table.routes().map(in_partition))));
         let mut all = Counted::default();
         for part in parts.await?.into_iter().flatten() {
             all.add(part.count, part.newest, part.cutoffs.into_values());

@@ -146,6 +146,12 @@ impl Leader<'_> {
             (now.wall, queues.into_iter().map(sample).collect::<Vec<_>>())
         });
         let (now, samples) = sampled.await?;
+        if samples
+            .iter()
+            .all(|(stuck_lanes, heads)| *stuck_lanes == 0 && heads.is_empty())
+        {
+            return Ok(vec![Unsettled::default(); samples.len()]);
+        }
         self.on_disk(move |store| {
             let mut all = Vec::with_capacity(samples.len());
             for (stuck_lanes, heads) in samples {
@@ -184,6 +190,11 @@ impl Leader<'_> {
                 (now.wall, samples.collect::<Vec<_>>())
             });
             let (now, samples) = sampled.await?;
+            // A partition without messages needs no blocking thread.
+            if samples.iter().all(|(_, heads)| heads.is_empty()) {
+                all.extend(samples.into_iter().map(|(counts, _)| counts));
+                continue;
+            }
             let aged = self.on_disk(move |store| {
                 let sent = |(at, age)| sent_at(store, at, age);
                 let aged = samples.into_iter().map(|(counts, heads)| {

@@ -13,6 +13,7 @@ use super::peek_scan::Scan;
 use super::send_order::{DELAY_US_MAX, SKEW_US_MAX};
 use super::{MessageId, Messages, WallTime};
 use crate::api::RequestError;
+use crate::routing::fanout::batched;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError, RouteTable};
 
@@ -70,7 +71,12 @@ impl Messages {
                         .map(|route| self.search(route, queue, id, times.clone())),
                 )
             };
-            if let Some(position) = self.router.routed(search).await?.into_iter().flatten().next() {
+            if let Some(position) = batched(self.router.routed(search))
+                .await?
+                .into_iter()
+                .flatten()
+                .next()
+            {
                 return Ok(Some(position));
             }
         }

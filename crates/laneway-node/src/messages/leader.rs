@@ -36,7 +36,7 @@ impl<'a> Leader<'a> {
         })
     }
 
-    /// Waits until the partition has the catalog version that the gateway saw.
+    /// Waits until the partition has the catalog version that the gateway saw, which can take a log entry.
     pub(super) async fn at_version(
         replicas: &'a Replicas,
         id: PartitionId,
@@ -46,14 +46,38 @@ impl<'a> Leader<'a> {
         if *partition.catalog_version.borrow() < version.0 {
             let mut seen = partition.catalog_version.subscribe();
             let wait = Duration::from_millis(replicas.limits.leader_wait_ms);
-            if tokio::time::timeout(wait, seen.wait_for(|seen| *seen >= version.0))
-                .await
-                .is_err()
-            {
-                return Err(partition.not_taken_up());
+            let mut leadership = partition.leadership.subscribe();
+            partition.request_catalog(version.0);
+            tokio::select! {
+                biased;
+                _ = seen.wait_for(|seen| *seen >= version.0) => {}
+                // The next leader does not know of this request.
+                _ = leadership.wait_for(|known| !known.is_self) => return Err(partition.not_taken_up()),
+                () = tokio::time::sleep(wait) => return Err(partition.not_taken_up()),
             }
         }
         Self::new(replicas, partition)
+    }
+
+    /// [`Self::at_version`] for a read, which need not wait for a queue's first version: a partition that
+    /// lacks it has no messages of the queue.
+    pub(super) async fn for_read(
+        replicas: &'a Replicas,
+        id: PartitionId,
+        queue: QueueId,
+        version: CatalogVersion,
+    ) -> Result<Self, RequestError> {
+        let needed = if version.0 == queue.0 {
+            CatalogVersion(0)
+        } else {
+            version
+        };
+        Self::at_version(replicas, id, needed).await
+    }
+
+    /// Whether the partition has yet to copy the queue's creation.
+    pub(super) fn is_new(&self, queue: QueueId) -> bool {
+        *self.partition.catalog_version.borrow() < queue.0
     }
 
     /// Reads the tables and the current time, without confirming leadership.
@@ -68,6 +92,8 @@ impl<'a> Leader<'a> {
 
     /// Makes later queries reflect every acknowledged request and every deadline that has passed.
     pub(crate) async fn sync(&self) -> Result<(), RequestError> {
+        // This comes first, so that the reads of one envelope share their confirmation.
+        self.partition.read_index().await?;
         if self
             .query(|tables, now| {
                 tables
@@ -76,14 +102,14 @@ impl<'a> Leader<'a> {
             })
             .await?
         {
-            // If the tick fails, the read index decides whether the read can go on.
+            // If the tick fails, the read still reflects every acknowledged request.
             drop(
                 self.partition
                     .ask(Ask::Command(Command::Tick, Bytes::new()), 0)
                     .await,
             );
         }
-        self.partition.read_index().await.map(drop)
+        Ok(())
     }
 
     pub(crate) async fn propose(

@@ -293,7 +293,7 @@ impl Node {
 
     /// Gauges of every queue, for metrics. Errors: `Unavailable` when a partition has no leader.
     pub fn queue_gauges(&self) -> BoxFuture<'_, Result<Vec<QueueMetrics>, RequestError>> {
-        Box::pin(self.inner.lanes.queue_gauges())
+        Box::pin(self.inner.lanes.queue_gauges(true))
     }
 
     /// One queue with its lanes; `None` when there is no such queue.

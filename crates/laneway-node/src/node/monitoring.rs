@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 
 use super::Node;
-use crate::api::RequestError;
+use crate::api::{QueueMetrics, RequestError};
 use crate::memory::MemoryAccount;
 use crate::quotas::usage::QuotaUsage;
 
@@ -26,6 +26,12 @@ impl Node {
     #[doc(hidden)]
     pub fn knows_all_totals(&self) -> bool {
         self.inner.cluster.knows_all_totals()
+    }
+
+    /// Like [`Self::queue_gauges`], but the leaders do not confirm with a quorum that they still lead.
+    #[doc(hidden)]
+    pub fn unconfirmed_queue_gauges(&self) -> BoxFuture<'_, Result<Vec<QueueMetrics>, RequestError>> {
+        Box::pin(self.inner.lanes.queue_gauges(false))
     }
 
     /// The quotas of every project. Lanes and bytes may be a minute old. Empty below feature level 3.

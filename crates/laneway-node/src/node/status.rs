@@ -203,7 +203,7 @@ impl Node {
         metrics.dead_lettered = totals.dead_lettered;
         metrics.expired_leases = totals.expired_leases;
         // Monitoring must have an answer above all when a partition has none.
-        let gauges = tokio::time::timeout(GAUGES_WAIT, self.queue_gauges()).await;
+        let gauges = tokio::time::timeout(GAUGES_WAIT, self.unconfirmed_queue_gauges()).await;
         metrics.queues = gauges.ok().and_then(Result::ok).unwrap_or_default();
         metrics
     }

@@ -14,7 +14,7 @@ use laneway_replica::partition::PushAsk;
 use super::Inner;
 use crate::routing::call::{Handler, PeerCall, serve};
 use crate::routing::wire::WireError;
-use crate::routing::{GroupVerb, Verb};
+use crate::routing::{GroupVerb, Verb, fanout};
 use crate::{
     access, backup, cluster, dead_letters, encryption, growth, lanes, messages, registry, relay, routing,
     state, waiting,
@@ -30,6 +30,13 @@ fn refuse(error: WireError) -> Response<'static> {
     Box::pin(std::future::ready(Err(error.to_string())))
 }
 
+fn serve_envelope(node: &Inner, envelope: Bytes) -> Response<'_> {
+    Box::pin(fanout::serve(envelope, move |request| {
+        let call = handler(node, *request.first()?).filter(|call| !call.writes())?;
+        Some(serve(&node.replicas, call, request))
+    }))
+}
+
 macro_rules! verbs {
     (
         at_leader { $($number:literal: $request:ty => $host:ident,)* }
@@ -38,10 +45,18 @@ macro_rules! verbs {
         $(impl Verb for $request { const NUMBER: u8 = $number; })*
         $(impl Verb for $frame { const NUMBER: u8 = $node_number; })*
 
+        fn handler(node: &Inner, verb: u8) -> Option<Box<dyn PeerCall + '_>> {
+            match verb {
+                $($number => Some(Box::new(Handler::<_, $request>::new(&*node.$host))),)*
+                _ => None,
+            }
+        }
+
         #[deny(unreachable_patterns, reason = "two verbs must not share a number")]
         fn dispatch(node: &Inner, from: u16, body: Bytes) -> Response<'_> {
-            let call: Box<dyn PeerCall + '_> = match body.first().copied() {
-                $(Some($number) => Box::new(Handler::<_, $request>::new(&*node.$host)),)*
+            let call = match body.first().copied() {
+                Some(verb @ ($($number)|*)) => handler(node, verb).expect("both come from one table"),
+                Some(fanout::VERB) => return serve_envelope(node, body.slice(1..)),
                 $(Some($node_number) => return Box::pin(async move { node.$owner.$handler(from, &body[1..]).await }),)*
                 Some(ESCAPE) => return refuse(WireError::Verb(ESCAPE)),
                 other => return refuse(other.map_or(WireError::Short, WireError::Verb)),
@@ -51,7 +66,7 @@ macro_rules! verbs {
     };
 }
 
-// Numbers are never reused.
+// Numbers are never reused. 92 is the envelope that carries many reads.
 verbs! {
     at_leader {
         1: PushAsk => replicas,
@@ -120,6 +135,7 @@ verbs! {
         82: dead_letters::failures::DescribeFailure => dead_letters,
         83: dead_letters::failures::Subject => dead_letters,
         89: lanes::rates::leader::UseBurstTokens => lanes,
+        93: lanes::reports::queues::UnconfirmedSums => replicas,
         100: lanes::reports::backlog::MeasureBacklog => replicas,
         101: dead_letters::search::SearchLetters<laneway_core::ids::QueueId> => dead_letters,
         102: dead_letters::lanes::ReadLetter => dead_letters,
@@ -144,6 +160,7 @@ verbs! {
         132: cluster::placement::ChangeLayout => cluster,
         133: cluster::placement::IsRemoved => replicas,
         134: cluster::totals::ReadTotals => replicas,
+        144: messages::sticky::room::MeasureRoom => router,
         150: routing::slots::PartitionCount => replicas,
         151: growth::SplitPartition => replicas,
         152: growth::Obstacle => growth,
@@ -210,12 +227,14 @@ verbs! {
         142: cluster::placement::NodeReport => cluster.send_report,
         143: cluster::placement::OpenReplica => cluster.open_replica,
         153: growth::DiskCheck => growth.serve_disk_check,
+        154: messages::deferred::ConfirmDeletion => messages.confirm_deletion,
         161: routing::features::PinLevel => router.serve_pin,
         162: messages::controls::held_clock::ReadHeldClock => messages.send_held_clock,
         172: backup::source::Fetch => router.serve_backup,
         175: backup::log::ReadLog => router.serve_log,
         191: cluster::recovery::Request => cluster.serve_recovery,
         203: cluster::requests::ListBackups => cluster.serve_backups,
+        204: cluster::load::NodeLoad => cluster.send_load,
         211: cluster::replica_views::ReplicaView => cluster.send_replica_views,
         216: crate::inspect::history::ReadHistory => inspector.send_history,
         217: state::running::IsRunning => state.serve_is_running,

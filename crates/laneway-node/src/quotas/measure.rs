@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::DEFAULT_PROJECT;
 use crate::api::RequestError;
 use crate::hash::name_hash;
+use crate::routing::fanout::batched;
 use crate::routing::{AtLeader, Route, RouteTable, Router};
 
 /// Queues and lanes visited in one turn of a partition's actor.
@@ -235,7 +236,7 @@ pub(super) async fn count_new(router: &Router, lanes: &[LaneKey]) -> Result<u64,
                 .map(|(route, lanes)| router.at_route(route, CountNewLanes(lanes))),
         )
     };
-    Ok(router.routed(ask).await?.iter().sum())
+    Ok(batched(router.routed(ask)).await?.iter().sum())
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::{Either, FutureExt};
 use laneway_core::ids::PartitionId;
 use laneway_raft::{Group, Leadership, PeerCallError, node_number};
 use laneway_replica::caller::{WhoseOutcome, outcome_unknown};
@@ -388,7 +389,11 @@ impl Router {
         let outcome_wait_ms = if writes { limits.outcome_wait_ms } else { 0 };
         let within = Duration::from_millis(limits.leader_wait_ms + outcome_wait_ms);
         let request = call.encode(target.partition(), target.version());
-        let mut sent = pin!(peers.call(node, within, request));
+        let outbox = if writes { None } else { self.outbox_for(&request) };
+        let mut sent = pin!(match outbox {
+            Some(outbox) => Either::Left(outbox.call(peers, node, within, request).boxed()),
+            None => Either::Right(peers.call(node, within, request)),
+        });
         let term = view.current_leadership().term;
         // Nearly all responses come before it is worth watching the leader.
         let response = match tokio::time::timeout(WATCH_AFTER, &mut sent).await {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_core::catalog::{CatalogCommand, GroupCommand};
-use laneway_core::ids::PartitionId;
+use laneway_core::catalog::{CatalogChange, CatalogCommand, GroupCommand};
+use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_core::internal::{Growth, RowKind};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
@@ -14,6 +14,7 @@ use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::fanout::batched;
 use super::{AtLeader, Router};
 use crate::api::RequestError;
 use crate::background::report_request_error;
@@ -87,7 +88,7 @@ impl Router {
             .map(|group| timeout(REPORT_EVERY, report(group)))
             .collect();
         // The next round repeats a report that failed.
-        let replies = join_all(reports).await;
+        let replies = batched(join_all(reports)).await;
         for error in replies.into_iter().flatten().filter_map(Result::err) {
             report_request_error(error.class, error);
         }
@@ -182,6 +183,11 @@ pub(super) async fn admit_copies(
     }
     let partitions = replicas.partitions();
     let mut bytes = growth.bytes() * partitions.len() as u64;
+    if matches!((command, growth), (CatalogCommand::Messages(_), Growth::New(_))) {
+        // Nothing is charged for deferred copies yet, so a new queue must leave room for them.
+        let all = growth.with_bytes(bytes + growth.bytes() * deferred_copies(replicas));
+        drop(replicas.memory().admit(MemoryKind::Partitions, all)?);
+    }
     if let Some(queue) = grouped {
         let mut looks = Vec::with_capacity(partitions.len());
         for partition in &partitions {
@@ -193,6 +199,18 @@ pub(super) async fn admit_copies(
     replicas
         .memory()
         .admit(MemoryKind::Partitions, growth.with_bytes(bytes))
+}
+
+/// How many copies of new queues this node's partitions have deferred.
+fn deferred_copies(replicas: &Replicas) -> u64 {
+    let due = CatalogVersion(replicas.catalog.progress().due);
+    let mut created = replicas.catalog.machine().changes_since(due);
+    created.retain(|change| matches!(change, CatalogChange::PutMessageQueue(_)));
+    let lacking = replicas.partitions().into_iter().map(|partition| {
+        let copied = *partition.catalog_version.borrow();
+        created.len() - created.partition_point(|change| change.version().0 <= copied)
+    });
+    lacking.sum::<usize>() as u64
 }
 
 /// Frees `room` once this node's partitions have applied the catalog up to `version`, and so have charged

@@ -13,6 +13,7 @@ use laneway_core::ids::PartitionId;
 use laneway_raft::node_number;
 use tokio::time::Instant;
 
+use super::fanout::batched;
 use super::{Route, RouteError, Router};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 
@@ -87,7 +88,9 @@ impl Router {
         read: impl Fn(Route) -> F,
     ) -> Result<Vec<T>, RequestError> {
         let ask = |route| self.unless_route_down(route, read(route));
-        let responses = self.routed(|table| try_join_all(table.routes().map(ask))).await?;
+        let responses = self
+            .routed(|table| batched(try_join_all(table.routes().map(ask))))
+            .await?;
         let responses: Vec<_> = responses.into_iter().flatten().collect();
         if !responses.is_empty() {
             return Ok(responses);

@@ -12,6 +12,7 @@ use laneway_replica::caller::WhoseOutcome;
 use serde::{Deserialize, Serialize};
 
 use super::call::{Call, TypedCall};
+use super::fanout::batched;
 use super::join::join_all;
 use super::{AtLeader, Route, RouteError, RouteTable, Router, Target};
 use crate::api::{ErrorClass, RequestError};
@@ -78,7 +79,8 @@ impl Router {
             if !writes && super::partial::is_allowed() {
                 return Box::pin(self.read_available(&ask)).await;
             }
-            self.routed(|table| try_join_all(table.routes().map(&ask))).await
+            self.routed(|table| batched(try_join_all(table.routes().map(&ask))))
+                .await
         })
     }
 
@@ -120,7 +122,7 @@ impl Router {
                 .map(|route| self.unless_rerouted(work(*route)))
                 .collect();
             let mut split = Vec::new();
-            for (result, route) in join_all(calls).await.into_iter().zip(pending) {
+            for (result, route) in batched(join_all(calls)).await.into_iter().zip(pending) {
                 match result {
                     Some(result) => results.push(result),
                     None => split.push(route.partition()),

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{LaneCounts, LaneScan, LaneView, QueueCounts, Visit};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 use laneway_raft::run_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running, Stores};
@@ -39,7 +41,7 @@ impl Lanes {
             .filter(|row| row.is_shown())
             .cloned()
             .collect();
-        let sums = self.sums(true).await?;
+        let sums = add_up(self.router.ask_all(Sums { with_bytes: true }).await?);
         let info = |row: QueueRow| {
             let sum = sums.get(&row.id).copied().unwrap_or_default();
             queue_info(row, sum, Vec::new())
@@ -47,17 +49,10 @@ impl Lanes {
         Ok(rows.into_iter().map(info).collect())
     }
 
-    async fn sums(&self, with_bytes: bool) -> Result<BTreeMap<QueueId, Sum>, RequestError> {
-        let mut sums: BTreeMap<QueueId, Sum> = BTreeMap::new();
-        let parts = self.router.ask_all(Sums { with_bytes }).await?;
-        for (queue, part) in parts.into_iter().flat_map(At::noted) {
-            add(sums.entry(queue).or_default(), part);
-        }
-        Ok(sums)
-    }
-
     /// Gauges of every queue, for metrics. Errors: `Unavailable` when a partition has no leader.
-    pub(crate) async fn queue_gauges(&self) -> Result<Vec<QueueMetrics>, RequestError> {
+    ///
+    /// Unless it is `linearizable`, the leaders do not confirm with a quorum that they still lead.
+    pub(crate) async fn queue_gauges(&self, linearizable: bool) -> Result<Vec<QueueMetrics>, RequestError> {
         let rows: Vec<QueueRow> = self
             .replicas
             .catalog
@@ -66,7 +61,13 @@ impl Lanes {
             .filter(|row| row.is_shown())
             .cloned()
             .collect();
-        let sums = self.sums(false).await?;
+        let sums = if linearizable || self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
+            add_up(self.router.ask_all(Sums { with_bytes: false }).await?)
+        } else if rows.is_empty() {
+            BTreeMap::new()
+        } else {
+            add_up(self.router.ask_all(UnconfirmedSums).await?)
+        };
         let gauge = |row: QueueRow| {
             let counts = sums.get(&row.id).copied().unwrap_or_default().counts;
             QueueMetrics {
@@ -96,6 +97,14 @@ impl Lanes {
         lanes.sort_by_key(|lane| lane.lane);
         Ok(Some(queue_info(row, sum, lanes)))
     }
+}
+
+fn add_up(parts: Vec<At<Vec<(QueueId, Sum)>>>) -> BTreeMap<QueueId, Sum> {
+    let mut sums = BTreeMap::new();
+    for (queue, part) in parts.into_iter().flat_map(At::noted) {
+        add(sums.entry(queue).or_default(), part);
+    }
+    sums
 }
 
 async fn with_stamps(
@@ -137,6 +146,35 @@ impl AtLeader for Sums {
         };
         let scanned = partition.scan_lanes(LaneScan::new(None), sums).await?;
         Ok(scanned.map(|scanned| scanned.sums.into_iter().collect()))
+    }
+}
+
+/// [`Sums`] without bytes, and without a quorum's confirmation. Needs feature level 6.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UnconfirmedSums;
+
+impl AtLeader for UnconfirmedSums {
+    const WRITES: bool = false;
+    type Answer = At<Vec<(QueueId, Sum)>>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        // A new leader may not have applied its predecessor's entries yet.
+        if !partition.serving.load(Ordering::Acquire) {
+            partition.read_index().await?;
+        }
+        let sums = |running: &Running| {
+            let sum = |queue| Sum {
+                counts: running.machine.queue_counts(queue),
+                ..Sum::default()
+            };
+            running
+                .machine
+                .queue_ids()
+                .map(|queue| (queue, sum(queue)))
+                .collect()
+        };
+        partition.look_at(sums).await
     }
 }
 

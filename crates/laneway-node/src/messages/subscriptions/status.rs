@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use crate::api::RequestError;
 use crate::messages::{Messages, Queue, ResourceId, WallTime};
 use crate::routing::AtLeader;
+use crate::routing::fanout::batched;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -119,7 +120,7 @@ impl Messages {
                 .at_group_with(self, Instant::now(), partition, ReadStatuses(ids));
             calls.push(timeout(PEER_TIMEOUT, call));
         }
-        let responses = join_all(calls).await;
+        let responses = batched(join_all(calls)).await;
         responses.into_iter().flatten().flatten().flatten().collect()
     }
 }

@@ -149,5 +149,10 @@ async fn unknown_verbs_are_refused() {
         let refused = dispatch(&node.inner, 2, Bytes::from(vec![verb, 0, 0])).await;
         assert_eq!(refused, Err(WireError::Verb(verb).to_string()));
     }
+    for verb in [0, PushAsk::NUMBER, fanout::VERB] {
+        let envelope = Bytes::from(vec![fanout::VERB, 1, 0, 0, 0, verb]);
+        let refused = dispatch(&node.inner, 2, envelope).await;
+        assert_eq!(refused.unwrap_err(), "an envelope may hold only reads");
+    }
     node.shutdown().await;
 }
