@@ -88,6 +88,7 @@ struct Inner {
     /// The timer task holds the Raft core, so it must end with the last handle.
     timer_task: tokio::task::AbortHandle,
     timers: Arc<Timers>,
+    peers: Option<Peers>,
 }
 
 impl Drop for Inner {
@@ -239,6 +240,8 @@ impl Group {
             log.checkpoint = known.clone();
             let timers = Timers::new(options, peers.as_ref());
             log.appended = timers.appended.clone();
+            log.hard_state = Arc::clone(&timers.hard_state);
+            log.hard_state.record_vote(vote);
             let network = PeerNetwork {
                 partition: options.partition,
                 peers: peers.clone(),
@@ -274,7 +277,7 @@ impl Group {
         let GroupOptions {
             partition, node_id, ..
         } = timers.options;
-        let registration = peers.map(|peers| {
+        let registration = peers.as_ref().map(|peers| {
             let receiver = |store| Receiver::new(partition, store, peers.clone(), fsm.clone());
             let receiver = snapshots.clone().map(receiver);
             peers.register(partition, raft.clone(), receiver, Arc::clone(&timers))
@@ -284,7 +287,7 @@ impl Group {
         let (proposals, inbox) = mpsc::unbounded_channel();
         let proposer = Proposer::new(raft.clone(), fsm.clone(), leadership.clone());
         let (reads, read_requests) = mpsc::unbounded_channel();
-        let reader = Reader::new(raft.clone(), leadership.clone());
+        let reader = Reader::new(raft.clone(), leadership.clone(), timers.quorum_timeout());
 
         // Only the first failure is reported, and none after a shutdown.
         let report = || {
@@ -323,6 +326,7 @@ impl Group {
             registration: Mutex::new(registration),
             timer_task,
             timers,
+            peers,
         };
         Self {
             inner: Arc::new(inner),
@@ -388,8 +392,11 @@ impl Group {
     /// Raft's ReadIndex: confirms leadership with a quorum, and waits until everything committed before the
     /// call is applied here. Returns the applied index. A read of the state machine is then linearizable.
     ///
-    /// Callers that arrive during a confirmation share the next one. Cancel safe.
+    /// Concurrent calls share their requests to the followers, also across groups. Cancel safe.
     pub async fn read_index(&self) -> Result<u64, ReadIndexError> {
+        if let Some(applied) = self.shared_read().await {
+            return Ok(applied);
+        }
         let (reply, response) = oneshot::channel();
         self.inner
             .reads
@@ -419,20 +426,7 @@ impl Group {
     #[doc(hidden)]
     #[must_use]
     pub fn has_lost_quorum(&self, limit: Duration) -> bool {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let mut voters = metrics
-            .membership_config
-            .membership()
-            .get_joint_config()
-            .iter()
-            .flatten();
-        let first = voters.next();
-        voters.any(|voter| Some(voter) != first)
-            && metrics.last_quorum_acked.is_some_and(|at| {
-                let since_ack = at.elapsed();
-                since_ack > limit && self.inner.timers.since_quorum(metrics.vote, since_ack) > limit
-            })
+        self.inner.timers.has_lost_quorum(&self.inner.raft, limit)
     }
 
     #[must_use]

@@ -3,6 +3,7 @@
 //! Appends and truncations go through [`Unsynced`], which keeps entries while the disk is full. A vote is
 //! saved only once it and all earlier entries are durable. `format.rs` defines the stored bytes.
 
+mod hard_state;
 mod unsynced;
 
 use std::fmt::Debug;
@@ -20,6 +21,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
+pub(crate) use self::hard_state::HardState;
 pub(crate) use self::unsynced::{Durable, Unsynced};
 use crate::machine::KnownCheckpoint;
 use crate::types::{Entry, EntryBody, LogId, Payload, Types, Vote};
@@ -39,6 +41,7 @@ pub(crate) struct LogStore {
     purged: watch::Sender<Option<u64>>,
     /// Publishes the index of each append's last entry, for [`crate::network::Pacing`].
     pub(crate) appended: runtime::watch::Sender<Option<u64>>,
+    pub(crate) hard_state: Arc<HardState>,
     /// No purge may pass this checkpoint.
     pub(crate) checkpoint: watch::Receiver<KnownCheckpoint>,
 }
@@ -74,6 +77,7 @@ impl LogStore {
                 committed,
                 purged,
                 appended: runtime::watch::Sender::default(),
+                hard_state: Arc::default(),
                 checkpoint: watch::Sender::default().subscribe(),
             },
             receiver,
@@ -109,6 +113,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let saved = *self.reader.vote.lock();
         assert!(Some(*vote) >= saved, "vote {vote} goes back behind {saved:?}");
+        self.hard_state.record_vote(Some(*vote));
         let (done, synced) = oneshot::channel();
         let LogReader { wal, partition, .. } = &self.reader;
         failpoint::hit("vote-before-save");
@@ -134,6 +139,7 @@ impl RaftLogStorage<Types> for LogStore {
                 .wal
                 .save_committed(self.reader.partition, format::encode_committed(id));
         }
+        self.hard_state.record_commit(committed);
         self.committed = committed;
         Ok(())
     }

@@ -112,10 +112,16 @@ impl PeerLink {
         NetworkError::new(&io::Error::other(error)).into()
     }
 
+    /// A follower can apply an entry before this leader does. A read here must not miss it after that.
+    fn encode_append(&self, request: Request) -> Vec<Bytes> {
+        self.timers.hard_state.record_commit(request.leader_commit);
+        peer::encode_append(request)
+    }
+
     /// Sends an append without entries: a heartbeat, or the probe that starts a replication stream.
     async fn append_empty(&self, request: AppendEntriesRequest<Types>, within: Duration) -> Appended {
         let (term, prev) = (request.vote.leader_id.term, request.prev_log_id);
-        let body = peer::encode_append(request);
+        let body = self.encode_append(request);
         // openraft sends no further heartbeat until this returns, however long that takes. So repeat this
         // one, lest a follower on a slow link start an election, and give up after `within`.
         let mut calls = FuturesUnordered::new();
@@ -231,6 +237,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, Failure> {
+        self.timers.record_transfer(*request.from_leader());
         let body = vec![peer::encode_transfer(&request)];
         self.call(option.hard_ttl(), Verb::TransferLeader, body).await?;
         Ok(Ok(()))

@@ -10,6 +10,7 @@ mod admission;
 mod book;
 mod check;
 mod client;
+mod confirm;
 mod connect;
 mod fence;
 mod foreign;
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::io;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -154,10 +156,13 @@ struct Inner {
     service: Arc<dyn PeerService>,
     log_limit: LogLimit,
     matched: Matched,
+    confirmations: confirm::Batches,
     cadence: Arc<Cadence>,
     stopping: Stopping,
     /// See [`Peers::failure`].
     failure: OnceLock<String>,
+    /// See [`Peers::requests_sent`].
+    requests: Arc<AtomicU64>,
 }
 
 impl Peers {
@@ -198,9 +203,11 @@ impl Peers {
             service,
             log_limit: LogLimit::default(),
             matched: Matched::default(),
+            confirmations: confirm::Batches::default(),
             cadence: Arc::default(),
             stopping: Stopping::default(),
             failure: OnceLock::new(),
+            requests: Arc::default(),
         });
         inner.set_addresses(&options.addresses);
         inner.spawn_loop("peer listener", accept(Arc::clone(&inner), listener));
@@ -213,6 +220,12 @@ impl Peers {
     #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.inner.failure.get().map(String::as_str)
+    }
+
+    /// The calls and appends that this node has sent to all its peers.
+    #[doc(hidden)]
+    pub fn requests_sent(&self) -> u64 {
+        self.inner.requests.load(Ordering::Relaxed)
     }
 
     /// Numbers of all peers.

@@ -28,7 +28,7 @@ use self::leader::CommitWatch;
 use self::quiet::Keepalives;
 use self::status::Status;
 use crate::group::{GroupOptions, Raft};
-use crate::log_store::Unsynced;
+use crate::log_store::{HardState, Unsynced};
 use crate::network::{Cadence, Pacing};
 use crate::peer::Peers;
 use crate::runtime;
@@ -40,12 +40,13 @@ pub(crate) struct Timers {
     /// See [`Peers::set_vote_floor`].
     floor: Option<LogId>,
     state: Mutex<State>,
+    pub(crate) hard_state: Arc<HardState>,
     /// This field and the next two are for `network/pacing.rs`, which delays appends that may wait.
     pub(crate) pacing: Pacing,
     /// The index of the entry that was last appended to the log, if known.
     pub(crate) appended: runtime::watch::Sender<Option<u64>>,
     pub(crate) cadence: Arc<Cadence>,
-    /// Whether the group is idle and its timers are paused; see [`quiet`].
+    /// Whether keepalives have paused the timers; see [`quiet`].
     quiet: watch::Sender<bool>,
 }
 
@@ -55,6 +56,8 @@ struct State {
     /// Peers whose last append failed.
     failing: BTreeSet<u64>,
     keepalives: Keepalives,
+    /// The vote under which this replica last began to transfer its leadership.
+    handed_over: Option<Vote>,
 }
 
 impl Timers {
@@ -66,11 +69,13 @@ impl Timers {
             deferred_until: Instant::now(),
             failing: BTreeSet::new(),
             keepalives: Keepalives::default(),
+            handed_over: None,
         });
         Arc::new(Self {
             options,
             floor,
             state,
+            hard_state: Arc::default(),
             pacing: Pacing::default(),
             appended: runtime::watch::Sender::default(),
             cadence: peers.map(Peers::cadence).unwrap_or_default(),
@@ -129,12 +134,13 @@ impl Timers {
         }
     }
 
-    /// Rejects a vote or pre-vote while this follower hears its leader. `None` lets openraft decide, on
+    /// Applies our lease to a vote or pre-vote, in place of openraft's. `None` lets openraft decide, on
     /// `request` as this leaves it.
-    pub(crate) async fn reject_during_lease(
+    pub(crate) async fn apply_lease(
         &self,
         raft: &Raft,
         request: &mut VoteRequest<Types>,
+        is_pre_vote: bool,
     ) -> Result<Option<VoteResponse<Types>>, Fatal<Types>> {
         if let Some(rejection) = self.reject_below_floor(raft, request).await? {
             return Ok(Some(rejection));
@@ -150,6 +156,18 @@ impl Timers {
         }
         if Instant::now() < self.lease_end(&status) {
             return Ok(Some(VoteResponse::new(status.vote, status.last_log_id, false)));
+        }
+        // On a leader, openraft's lease never ends. Only a transfer overrides it, and a pre-vote is none.
+        if self.is_cut_off(raft) {
+            if is_pre_vote {
+                let would_grant = request.vote >= status.vote && request.last_log_id >= status.last_log_id;
+                return Ok(Some(VoteResponse::new(
+                    status.vote,
+                    status.last_log_id,
+                    would_grant,
+                )));
+            }
+            request.leadership_transfer_from = Some(status.vote);
         }
         end_openraft_lease(raft, status.vote).await?;
         Ok(None)
@@ -184,7 +202,6 @@ impl Timers {
                 commits = CommitWatch::new();
             } else if status.is_leader {
                 raft.trigger().heartbeat().await?;
-                self.update_pacing(&raft);
                 // Stepping down writes a vote, which would block the core until the disk has space.
                 let disk_full = log.upgrade().is_some_and(|log| log.waits_for_room());
                 if !status.is_only_voter && !disk_full && commits.is_stuck(&self, &raft, &status) {

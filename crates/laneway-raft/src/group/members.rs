@@ -165,7 +165,9 @@ impl Group {
             if let Some(leader) = self.leader_when_removed() {
                 return Err(ChangeError::NotLeader { leader });
             }
-            self.inner.timers.renew_lease(&self.inner.raft).await;
+            if self.inner.timers.is_cut_off(&self.inner.raft) {
+                return Err(ChangeError::NotLeader { leader: None });
+            }
             match self.inner.raft.change_membership(change, demote).await {
                 Ok(_) => Ok(()),
                 Err(error) => Err(change_error(error)),

@@ -16,6 +16,10 @@ pub const ELECTION_MS_MAX: u64 = 300;
 /// leader's newest acknowledgment can be two of them old, and followers sync before they respond.
 const LATENCY_ALLOWANCE: u64 = 3;
 
+/// Twenty years. openraft takes its longest election timeout as the leader's lease, and would reject writes
+/// after that long with only keepalives. `Timers` keeps the lease instead.
+const OPENRAFT_LEASE_MS: u64 = 20 * 365 * 24 * 3_600_000;
+
 /// Options of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupOptions {
@@ -65,8 +69,7 @@ impl GroupOptions {
             reason: error.to_string(),
         })?;
         // Only the configured values are validated, because `Timers` runs on those. openraft gets longer
-        // ones. It uses them only as the timeouts of a heartbeat and a vote, and as the time for which a
-        // leader accepts writes without hearing from a quorum.
+        // ones. It uses them only as the timeouts of a heartbeat and a vote.
         let allowance = self.election_ms_max.saturating_mul(LATENCY_ALLOWANCE);
         Ok(Config {
             enable_tick: false,
@@ -76,7 +79,9 @@ impl GroupOptions {
             heartbeat_min_interval: Some(self.heartbeat_ms.min(self.election_ms_min - self.heartbeat_ms) / 2),
             heartbeat_interval: allowance.saturating_add(self.heartbeat_ms),
             election_timeout_min: allowance.saturating_add(self.election_ms_min),
-            election_timeout_max: allowance.saturating_add(self.election_ms_max),
+            election_timeout_max: allowance
+                .saturating_add(self.election_ms_max)
+                .max(OPENRAFT_LEASE_MS),
             ..config
         })
     }

@@ -80,11 +80,10 @@ impl Proposer {
         let mut pauses: usize = 0;
         while let Some(next) = inbox.recv().await {
             match next {
-                ProposerMsg::Proposal(proposal) if pauses > 0 => self.reject(proposal.proposal),
-                ProposerMsg::Proposal(proposal) => {
-                    timers.renew_lease(&self.raft).await;
-                    self.propose(proposal).await;
+                ProposerMsg::Proposal(proposal) if pauses > 0 || timers.is_cut_off(&self.raft) => {
+                    self.reject(proposal.proposal);
                 }
+                ProposerMsg::Proposal(proposal) => self.propose(proposal).await,
                 ProposerMsg::Pause(reply) => {
                     pauses += 1;
                     // If the caller has gone, dropping its guard has queued a `Resume`.

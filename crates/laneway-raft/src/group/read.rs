@@ -1,28 +1,94 @@
-//! The task that serves linearizable reads (Raft's ReadIndex).
+//! Linearizable reads (Raft's ReadIndex).
 //!
 //! A quorum confirms that this replica still leads, and the read then waits until all that was committed
-//! before is applied here. Concurrent reads share one confirmation.
+//! before is applied here. A steady leader does that in the caller's task, and shares the confirmation with
+//! the node's other groups (`peer/confirm.rs`). In every other case the [`Reader`] task asks openraft.
 
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 use openraft::ReadPolicy;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::raft::linearizable_read::Linearizer;
+use openraft::raft::linearizable_read::{Linearizer, LinearizerOption};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::Raft;
 use super::error::ReadIndexError;
+use super::{Group, Inner, Raft};
 use crate::fsm::Leadership;
+use crate::polling::timeout_unless_ready;
 use crate::types::Types;
 
 type Reply = oneshot::Sender<Result<u64, ReadIndexError>>;
 
+impl Group {
+    /// Returns the applied index, or `None` if openraft must decide. Boxed, to keep callers' futures small.
+    pub(super) fn shared_read(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async {
+            let mut leadership = self.inner.leadership.clone();
+            let limit = self.inner.timers.quorum_timeout() / 2;
+            tokio::select! {
+                biased;
+                _ = leadership.wait_for(|now| !now.is_self) => None,
+                applied = timeout_unless_ready(limit, self.read_as_steady_leader()) => applied.ok().flatten(),
+            }
+        })
+    }
+
+    async fn read_as_steady_leader(&self) -> Option<u64> {
+        let Inner {
+            raft,
+            timers,
+            peers,
+            partition,
+            ..
+        } = &*self.inner;
+        let mut metrics = raft.metrics();
+        let (committed, membership, followers) = {
+            let now = metrics.borrow_watched();
+            let steady = timers.steady_leader(&now)?;
+            let followers: Vec<u64> = steady.voters.iter().copied().filter(|id| *id != now.id).collect();
+            (steady.committed, *now.membership_config.log_id(), followers)
+        };
+        let index = timers.hard_state.commit_index().max(committed.index);
+        let leader = committed.leader_id;
+        if followers.is_empty() {
+            // Nothing else here may have to wait, and a loop of reads must not starve other tasks.
+            tokio::task::coop::consume_budget().await;
+        } else if !peers
+            .as_ref()?
+            .confirm_leader(*partition, leader, &followers)
+            .await
+        {
+            return None;
+        }
+        loop {
+            {
+                let now = metrics.borrow_and_update();
+                if let Some(applied) = now.last_applied.filter(|applied| applied.index >= index) {
+                    // The voters came from metrics that may have trailed `index`. These do not.
+                    return (*now.membership_config.log_id() == membership).then_some(applied.index);
+                }
+            }
+            metrics.changed().await.ok()?;
+        }
+    }
+}
+
+/// Reads through openraft. Concurrent reads of the group share one confirmation.
 pub(super) struct Reader {
     raft: Raft,
     leadership: watch::Receiver<Leadership>,
+    quorum_timeout: Duration,
 }
 
 impl Reader {
-    pub(super) fn new(raft: Raft, leadership: watch::Receiver<Leadership>) -> Self {
-        Self { raft, leadership }
+    pub(super) fn new(raft: Raft, leadership: watch::Receiver<Leadership>, quorum_timeout: Duration) -> Self {
+        Self {
+            raft,
+            leadership,
+            quorum_timeout,
+        }
     }
 
     /// Runs until the last handle of the group is dropped.
@@ -42,7 +108,8 @@ impl Reader {
     }
 
     async fn read_index(&mut self) -> Result<u64, ReadIndexError> {
-        let linearizer = match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(self.quorum_timeout);
+        let linearizer = match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => linearizer,
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 return Err(ReadIndexError::NotLeader {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::pacing::Paced;
 use super::{Appended, PeerLink, failure};
-use crate::peer::{self, ClientStream, PeerCallError, decode_appended, transfer_time};
+use crate::peer::{ClientStream, PeerCallError, decode_appended, transfer_time};
 use crate::types::{LogId, Types};
 
 /// The most appends of one group to one peer that may await a response.
@@ -113,7 +113,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
     fn send(&mut self, request: AppendEntriesRequest<Types>) {
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
-        let body = peer::encode_append(request);
+        let body = self.link.encode_append(request);
         let bytes = self.sink.unsent_bytes() + body.iter().map(Bytes::len).sum::<usize>();
         let timeout = APPEND_TIMEOUT.saturating_add(transfer_time(bytes));
         if self.in_flight.is_empty() {

@@ -52,6 +52,7 @@ fn describe(Received { kind, mut body, .. }: Received) -> String {
             Ok(Verb::SnapshotState) => format!("{:?}", message::decode_snapshot_query(&body)),
             Ok(Verb::SnapshotChunk) => format!("{:?}", message::decode_snapshot_part(&body)),
             Ok(Verb::Keepalive) => super::keepalive::decode(&body).count().to_string(),
+            Ok(Verb::Confirm) => super::confirm::decode(&body).count().to_string(),
             Ok(Verb::Node) => "node".to_owned(),
             Err(error) => error.to_string(),
         },

@@ -57,6 +57,8 @@ pub(super) struct Client {
     unsent_bytes: Arc<AtomicUsize>,
     /// The number of the next call or stream.
     next: AtomicU64,
+    /// Counts the requests of all this node's connections.
+    requests: Arc<AtomicU64>,
     pending: Mutex<Pending>,
 }
 
@@ -115,6 +117,7 @@ impl Client {
         raft_id: u64,
         node: u16,
         body_bytes_max: usize,
+        requests: Arc<AtomicU64>,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<(Frame, Unsent)>) {
         let (frames, to_write) = mpsc::unbounded_channel();
         let client = Self {
@@ -124,6 +127,7 @@ impl Client {
             frames,
             unsent_bytes: Arc::default(),
             next: AtomicU64::new(1),
+            requests,
             pending: Mutex::default(),
         };
         (Arc::new(client), to_write)
@@ -193,6 +197,9 @@ impl Client {
                 number,
                 body,
             });
+        }
+        if kind != Kind::End {
+            self.requests.fetch_add(1, Ordering::Relaxed);
         }
         self.unsent_bytes.fetch_add(bytes, Ordering::Relaxed);
         let unsent = Unsent {

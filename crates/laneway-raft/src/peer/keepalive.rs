@@ -1,4 +1,4 @@
-//! Replaces the heartbeats of idle groups with one call per peer and interval, the *keepalive*.
+//! Replaces the heartbeats of all groups with one call per peer and interval, the *keepalive*.
 //!
 //! A group that relies on it is called *quiet* (`timers/quiet.rs`). For each group, the request has
 //! `partition u16 ‖ term u64 ‖ commit index u64`, and the response has one byte, which is 1 if the follower
@@ -15,10 +15,6 @@ use tokio::time::{Instant, sleep};
 use super::{Inner, Peers, Verb};
 use crate::group::HEARTBEAT_MS;
 use crate::timers::Timers;
-
-/// Groups go quiet only on a node with more groups than this, because a quiet group's next write takes an
-/// extra round trip.
-const ACTIVE_GROUPS_MAX: usize = 32;
 
 const ITEM_BYTES: usize = 18;
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,10 +41,10 @@ pub(super) async fn run(inner: Arc<Inner>) {
 /// Sends the keepalives that are due, and returns the heartbeat interval.
 fn poll_groups(inner: &Arc<Inner>) -> Duration {
     let groups = inner.groups.read();
-    let (allowed, now) = (groups.len() > ACTIVE_GROUPS_MAX, Instant::now());
+    let now = Instant::now();
     let mut due = BTreeMap::<u64, Keepalive>::new();
     for (partition, replica) in &*groups {
-        let Some((last, followers)) = replica.timers.poll_quiet(&replica.raft, allowed, now) else {
+        let Some((last, followers)) = replica.timers.poll_quiet(&replica.raft, now) else {
             continue;
         };
         for follower in followers {
@@ -81,9 +77,7 @@ async fn send(peers: Peers, follower: u64, Keepalive { body, groups }: Keepalive
         vec![body.into()],
     );
     for (timers, accepted) in groups.iter().zip(call.await.unwrap_or_default()) {
-        if accepted == 1 {
-            timers.keepalive_accepted(follower, sent);
-        }
+        timers.record_keepalive(follower, sent, accepted == 1);
     }
 }
 

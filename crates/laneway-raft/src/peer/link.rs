@@ -164,7 +164,8 @@ impl Link {
             Ok(Err(reason)) => return end(reason),
             Err(_) => return end(Reason::TimedOut),
         };
-        let (client, frames) = Client::new(welcome.raft_id, self.node, self.class.body_bytes_max());
+        let requests = Arc::clone(&inner.requests);
+        let (client, frames) = Client::new(welcome.raft_id, self.node, self.class.body_bytes_max(), requests);
         *self.state.lock() = State::Up(Arc::clone(&client));
         if self.class == Class::Control {
             inner.peer_up(self, self.node, &welcome);

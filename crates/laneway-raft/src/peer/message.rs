@@ -33,8 +33,10 @@ pub(crate) enum Verb {
     SnapshotState = 7,
     /// Asks the leader for a chunk of a snapshot's file.
     SnapshotChunk = 8,
-    /// Replaces the heartbeats of idle groups; see `keepalive.rs`.
+    /// Replaces the heartbeats of many groups; see `keepalive.rs`.
     Keepalive = 9,
+    /// Confirms the leaders of many groups; see `confirm.rs`. Since feature level 6.
+    Confirm = 10,
 }
 
 impl Verb {
@@ -49,6 +51,7 @@ impl Verb {
             7 => Self::SnapshotState,
             8 => Self::SnapshotChunk,
             9 => Self::Keepalive,
+            10 => Self::Confirm,
             _ => return None,
         })
     }
@@ -72,7 +75,7 @@ impl Verb {
     /// This verb's byte, then `rest`.
     pub(crate) fn body(self, rest: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
         // A static byte saves an allocation per call.
-        const BYTES: [u8; 10] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
+        const BYTES: [u8; 11] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10];
         let verb = Bytes::from_static(std::slice::from_ref(&BYTES[self as usize]));
         std::iter::once(verb).chain(rest).collect()
     }
@@ -298,7 +301,7 @@ pub(crate) fn decode_vote(body: &[u8]) -> Result<VoteRequest<Types>, MessageErro
     let row: VoteRequestRow = codec::decode(body)?;
     let vote = row.vote.vote();
     // The row does not name the leader that handed over, but its term is the one before the candidate's.
-    // `Timers::reject_during_lease` fills in the node.
+    // `Timers::apply_lease` fills in the node.
     let former_leader = Vote::new_committed(vote.leader_id.term.saturating_sub(1), NO_NODE);
     Ok(VoteRequest {
         vote,
@@ -636,6 +639,7 @@ mod tests {
             Verb::SnapshotState,
             Verb::SnapshotChunk,
             Verb::Keepalive,
+            Verb::Confirm,
         ]) {
             let mut body = joined(&verb.body([Bytes::from_static(b"rest")]));
             assert_eq!(body[0], byte);

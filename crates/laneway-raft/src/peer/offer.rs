@@ -102,6 +102,13 @@ impl Peers {
             .offer
             .send_modify(|offer| offer.levels.min = offer.levels.min.max(level.0));
     }
+
+    /// Whether only peers that support `level` may connect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn requires_level(&self, level: FeatureLevel) -> bool {
+        self.inner.offer().levels.min >= level.0
+    }
 }
 
 impl Inner {

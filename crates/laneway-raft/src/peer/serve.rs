@@ -285,7 +285,8 @@ impl Connection {
         // Tasks start in any order. Polling once here keeps arrival order, so that a forwarded pop
         // is queued after the acks that were sent before it.
         let is_ordered = verb == Verb::Node && request_bytes <= ORDERED_CALL_BYTES_MAX;
-        if !is_ordered || call.as_mut().now_or_never().is_none() {
+        let is_immediate = matches!(verb, Verb::Keepalive | Verb::Confirm);
+        if !(is_ordered || is_immediate) || call.as_mut().now_or_never().is_none() {
             tokio::spawn(call);
         }
         Ok(())
@@ -376,6 +377,9 @@ async fn handle_call(
     if verb == Verb::Keepalive {
         return Ok(vec![super::keepalive::respond(inner, node, &body)]);
     }
+    if verb == Verb::Confirm {
+        return Ok(vec![super::confirm::respond(inner, &body)]);
+    }
     let replica = inner.group(partition).ok_or_else(|| group_not_open(partition))?;
     // Both calls are boxed, so that the task of a forwarded request stays small.
     if verb.is_snapshot() {
@@ -395,10 +399,11 @@ async fn raft_call(replica: &LocalReplica, verb: Verb, body: Bytes) -> Result<Ve
     let response = match verb {
         Verb::Vote | Verb::PreVote => {
             let mut request = message::decode_vote(&body).map_err(malformed)?;
-            let voted = match timers.reject_during_lease(raft, &mut request).await {
+            let is_pre_vote = verb == Verb::PreVote;
+            let voted = match timers.apply_lease(raft, &mut request, is_pre_vote).await {
                 Err(fatal) => return Err(fatal.to_string()),
-                Ok(Some(rejection)) => Ok(rejection),
-                Ok(None) if verb == Verb::PreVote => raft.pre_vote(request).await,
+                Ok(Some(response)) => Ok(response),
+                Ok(None) if is_pre_vote => raft.pre_vote(request).await,
                 Ok(None) => raft.vote(request).await.inspect(|voted| {
                     if voted.vote_granted {
                         timers.expect_leader();
@@ -426,7 +431,12 @@ async fn raft_call(replica: &LocalReplica, verb: Verb, body: Bytes) -> Result<Ve
                 Err(fatal) => Err(fatal.to_string()),
             };
         }
-        Verb::Node | Verb::Keepalive | Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk => {
+        Verb::Node
+        | Verb::Keepalive
+        | Verb::Confirm
+        | Verb::SnapshotOffer
+        | Verb::SnapshotState
+        | Verb::SnapshotChunk => {
             unreachable!("answered above")
         }
     };

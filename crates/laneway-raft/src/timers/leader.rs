@@ -1,20 +1,21 @@
-//! The checks that a leader's timer makes at each heartbeat.
+//! What a leader checks about itself: whether it is steady, has a quorum, and can commit.
 //!
 //! A leader that cannot commit steps down, because its heartbeats keep the others from replacing it. It also
 //! tells `network/pacing.rs` who the voters are.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::raft::VoteRequest;
+use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::Instant;
 
 use super::{Status, Timers};
 use crate::group::Raft;
-use crate::types::{NO_NODE, Types, Vote};
+use crate::types::{LogId, NO_NODE, Types, Vote};
 
 /// Election timeouts without progress before a leader steps down. Followers acknowledge entries only after a
 /// sync, so this must outlast a burst of large writes.
@@ -22,6 +23,16 @@ const STUCK_TIMEOUTS: u32 = 16;
 
 /// Election timeouts that a former leader waits before it campaigns, because its longer log would win again.
 const YIELD_TIMEOUTS: u32 = 4;
+
+/// Election timeouts without a quorum after which a leader rejects writes and lets others be elected.
+const QUORUM_TIMEOUTS: u32 = 4;
+
+/// A leader that has committed an entry of its own, and is neither changing the members nor handing over.
+pub(crate) struct SteadyLeader<'a> {
+    /// Includes the leader.
+    pub(crate) voters: &'a BTreeSet<u64>,
+    pub(crate) committed: LogId,
+}
 
 /// Tracks the progress of a leader's commit index.
 pub(super) struct CommitWatch {
@@ -66,11 +77,56 @@ impl CommitWatch {
 }
 
 impl Timers {
-    /// Without voters, pacing delays no append. That is so during a membership change, and for the catalog,
-    /// which every node reads from its own replica.
-    pub(super) fn update_pacing(&self, raft: &Raft) {
+    /// Only a steady leader uses keepalives and shared reads. All other cases are left to openraft.
+    pub(crate) fn steady_leader<'a>(&self, metrics: &'a RaftMetrics<Types>) -> Option<SteadyLeader<'a>> {
+        let [voters] = metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .as_slice()
+        else {
+            return None;
+        };
+        let committed = metrics.local_committed?;
+        let is_steady = metrics.state == ServerState::Leader
+            && metrics.running_state.is_ok()
+            && committed.leader_id.node_id == metrics.id
+            && self.hard_state.votes_for(committed.leader_id)
+            && metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
+            && voters.contains(&metrics.id)
+            && self.state.lock().handed_over != Some(metrics.vote);
+        is_steady.then_some(SteadyLeader { voters, committed })
+    }
+
+    /// Ends the keepalives under `vote`, so that the others elect a leader if the transfer fails.
+    pub(crate) fn record_transfer(&self, vote: Vote) {
+        self.state.lock().handed_over = Some(vote);
+    }
+
+    pub(crate) fn quorum_timeout(&self) -> Duration {
+        self.lease() * QUORUM_TIMEOUTS
+    }
+
+    /// Whether this replica leads, needs other voters, and has not heard from a quorum for `limit`.
+    pub(crate) fn has_lost_quorum(&self, raft: &Raft, limit: Duration) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
+        let sets = metrics.membership_config.membership().get_joint_config();
+        sets.iter().flatten().any(|voter| *voter != metrics.id)
+            && metrics.last_quorum_acked.is_some_and(|at| {
+                let since_ack = at.elapsed();
+                since_ack > limit && self.since_quorum(metrics.vote, since_ack) > limit
+            })
+    }
+
+    /// Replaces openraft's check of its leader lease, which does not see keepalives.
+    pub(crate) fn is_cut_off(&self, raft: &Raft) -> bool {
+        self.has_lost_quorum(raft, self.quorum_timeout())
+    }
+
+    /// Without voters, pacing delays no append. That is so during a membership change, and for the catalog,
+    /// which every node reads from its own replica.
+    pub(super) fn update_pacing(&self, metrics: &RaftMetrics<Types>) {
         match metrics
             .membership_config
             .membership()

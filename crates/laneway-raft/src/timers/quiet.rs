@@ -1,88 +1,115 @@
-//! Lets an idle group go *quiet*, so that a node with many groups spends little on heartbeats.
+//! Lets a group go *quiet*, so that heartbeats cost the same for any number of groups.
 //!
-//! A group is idle if every replica has all entries and no new one comes. Its timers then pause, and one
-//! *keepalive* call per pair of nodes (`peer/keepalive.rs`) replaces the heartbeats of all such groups. The
-//! timers resume with a new entry, or when keepalives stay away for one lease.
+//! One *keepalive* call per pair of nodes (`peer/keepalive.rs`) lists the groups that the caller leads, and
+//! their timers pause on both sides. A leader resumes its heartbeats while no quorum accepts keepalives, a
+//! follower keeps rejecting them, or a commit is overdue. A follower that is down changes nothing, because a
+//! heartbeat would not reach it either. A follower resumes when keepalives stay away for one lease.
 //!
 //! Keepalives never reach openraft. They only hold off elections, and count for no commit or read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant as _, ServerState};
+use openraft::{RaftMetrics, ServerState};
 use tokio::time::Instant;
 
 use super::Timers;
 use crate::group::Raft;
-use crate::types::{LogId, Vote};
-
-/// Heartbeats without a new entry before a group goes quiet.
-const IDLE_HEARTBEATS: u32 = 20;
+use crate::types::{LogId, Types, Vote};
 
 #[derive(Default)]
 pub(super) struct Keepalives {
-    /// On a leader: the entry that every replica has, and since when.
-    idle: Option<(LogId, Instant)>,
+    /// The index of the log's last entry at the previous poll.
+    last_index: Option<u64>,
     /// On a leader: when the last keepalive that each follower accepted was sent.
     accepted: BTreeMap<u64, Instant>,
-    /// The last keepalive under this vote: received from the leader, or accepted by all followers.
+    /// On a leader: until when it sends heartbeats for a follower that rejects keepalives.
+    heartbeats_until: Option<Instant>,
+    /// The last keepalive under this vote: received from the leader, or accepted by a quorum.
     contact: Option<(Vote, Instant)>,
 }
 
+impl Keepalives {
+    /// The latest time since which a quorum has accepted keepalives. The leader counts as of `now`.
+    fn quorum_accepted(&self, voters: &BTreeSet<u64>, now: Instant) -> Option<Instant> {
+        let times = || {
+            voters
+                .iter()
+                .filter_map(|id| self.accepted.get(id).copied())
+                .chain([now])
+        };
+        let has_quorum = |at: &Instant| times().filter(|other| other >= at).count() * 2 > voters.len();
+        times().filter(has_quorum).max()
+    }
+}
+
 impl Timers {
-    /// Pauses or resumes the timers. Call it once per heartbeat interval, with whether groups that this node
-    /// leads are `allowed` to go quiet. On an idle leader, returns its last entry and the followers to keep
-    /// alive.
-    pub(crate) fn poll_quiet(&self, raft: &Raft, allowed: bool, now: Instant) -> Option<(LogId, Vec<u64>)> {
+    /// Pauses or resumes the timers. Call it once per heartbeat interval. If a keepalive is due, returns the
+    /// last committed entry and the followers.
+    pub(crate) fn poll_quiet(&self, raft: &Raft, now: Instant) -> Option<(LogId, Vec<u64>)> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let state = &mut self.state.lock().keepalives;
-        let replicas = || metrics.replication.iter().flatten();
-        let last = metrics.local_committed.filter(|last| {
-            allowed
-                && metrics.state == ServerState::Leader
-                && metrics.last_log_index == Some(last.index)
-                && replicas().all(|(_, matched)| *matched == Some(*last))
-        });
-        if state.idle.map(|(id, _)| id) != last {
-            state.idle = last.map(|id| (id, now));
-            state.accepted.clear();
+        let is_leader = metrics.state == ServerState::Leader;
+        if is_leader {
+            self.update_pacing(&metrics);
         }
-        let idle = state
-            .idle
-            .filter(|(_, since)| now >= *since + self.heartbeat() * IDLE_HEARTBEATS);
-        let followers = || replicas().map(|(id, _)| *id).filter(|id| *id != metrics.id);
-        // `None` sorts first, so this matches only once every follower has accepted a keepalive.
-        if let Some(Some(at)) = followers().map(|id| state.accepted.get(&id)).min() {
-            state.contact = Some((metrics.vote, *at));
+        let steady = self.steady_leader(&metrics);
+        let state = &mut self.state.lock().keepalives;
+        // Keepalives must not protect a leader that cannot commit. Its timer checks whether it is stuck.
+        let overdue = std::mem::replace(&mut state.last_index, metrics.last_log_index);
+        let steady = steady.filter(|steady| Some(steady.committed.index) >= overdue);
+        if let Some(steady) = &steady {
+            if let Some(at) = state.quorum_accepted(steady.voters, now) {
+                state.contact = Some((metrics.vote, at));
+            }
+        } else {
+            state.accepted.clear();
         }
         let in_contact = state
             .contact
             .is_some_and(|(vote, at)| vote == metrics.vote && now < at + self.lease());
-        let is_quiet = in_contact && (idle.is_some() || metrics.state != ServerState::Leader);
+        // openraft accepts no write until a quorum has responded to it once.
+        let needs_heartbeats =
+            steady.is_none() || metrics.last_quorum_acked.is_none() || state.heartbeats_until > Some(now);
+        let is_quiet = in_contact && !(is_leader && needs_heartbeats);
         self.quiet
             .send_if_modified(|quiet| std::mem::replace(quiet, is_quiet) != is_quiet);
-        idle.map(|(last, _)| (last, followers().collect()))
+        steady.map(|steady| (steady.committed, followers(&metrics)))
     }
 
-    /// A follower accepts a keepalive only if a heartbeat would tell it nothing new.
+    /// Any keepalive from its leader renews a follower's lease. The follower accepts it only if a heartbeat
+    /// would tell it nothing new.
     pub(crate) fn accept_keepalive(&self, raft: &Raft, node: u16, term: u64, index: u64) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.vote.leader_id;
-        let accepted = metrics.running_state.is_ok()
+        let is_from_leader = metrics.running_state.is_ok()
             && metrics.vote.committed
-            && (leader.term, crate::node_number(leader.node_id)) == (term, node)
-            && metrics.local_committed.is_some_and(|id| id.index == index);
-        if accepted {
+            && (leader.term, crate::node_number(leader.node_id)) == (term, node);
+        if is_from_leader {
             self.state.lock().keepalives.contact = Some((metrics.vote, Instant::now()));
         }
-        accepted
+        is_from_leader
+            && metrics.last_leader_contact.is_some()
+            && metrics.local_committed.is_some_and(|id| id.index >= index)
     }
 
-    pub(crate) fn keepalive_accepted(&self, follower: u64, sent: Instant) {
-        self.state.lock().keepalives.accepted.insert(follower, sent);
+    /// Records a follower's response to the keepalive that was `sent` then.
+    pub(crate) fn record_keepalive(&self, follower: u64, sent: Instant, is_accepted: bool) {
+        let state = &mut self.state.lock().keepalives;
+        // This spans one poll, with room for jitter.
+        let interval = self.heartbeat() * 3 / 2;
+        if is_accepted {
+            state.accepted.insert(follower, sent);
+        } else if state
+            .accepted
+            .get(&follower)
+            .is_none_or(|at| *at + interval < sent)
+        {
+            // A single rejection is ignored, because a keepalive can overtake the news of a commit.
+            state.heartbeats_until = Some(Instant::now() + interval);
+        }
     }
 
     pub(super) fn last_keepalive(&self, vote: Vote) -> Option<Instant> {
@@ -99,19 +126,10 @@ impl Timers {
         self.last_keepalive(vote)
             .map_or(since_ack, |at| at.elapsed().min(since_ack))
     }
+}
 
-    /// Call before a write. openraft rejects writes unless a quorum has responded lately, so a quiet leader
-    /// contacts one first.
-    pub(crate) async fn renew_lease(&self, raft: &Raft) {
-        let contact = self.state.lock().keepalives.contact;
-        // openraft's lease is four of ours (`group/options.rs`). An older keepalive cannot be why it ran out.
-        if contact.is_none_or(|(_, at)| at.elapsed() > self.lease() * 4) {
-            return;
-        }
-        let acked = raft.metrics().borrow_watched().last_quorum_acked;
-        if acked.is_some_and(|at| at.elapsed() > self.lease() * 2) {
-            // Half of it is gone. A read makes openraft contact a quorum. If that fails, so does the write.
-            let _ = Box::pin(raft.get_read_linearizer(openraft::ReadPolicy::ReadIndex)).await;
-        }
-    }
+/// The other voters, and the learners.
+fn followers(metrics: &RaftMetrics<Types>) -> Vec<u64> {
+    let members = metrics.replication.iter().flatten().map(|(id, _)| *id);
+    members.filter(|id| *id != metrics.id).collect()
 }

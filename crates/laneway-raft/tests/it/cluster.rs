@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_raft::{
-    AppliedState, GENERATION_TAKEOVER, NodeIntroduction, PeerCallError, PeerOptions, PeerService, Peers,
-    TcpTransport, node_id,
+    AppliedState, FeatureLevel, GENERATION_TAKEOVER, NodeIntroduction, PeerCallError, PeerOptions,
+    PeerService, Peers, TcpTransport, node_id,
 };
 use laneway_storage::wal::{Wal, WalRecovery};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -99,7 +99,8 @@ pub(crate) fn free_ports(count: usize) -> Vec<u16> {
 }
 
 pub(crate) async fn start_peers(options: PeerOptions) -> Peers {
-    Peers::start(Arc::new(TcpTransport), options, Arc::new(Echo))
+    let levels = FeatureLevel::LATEST..=FeatureLevel::LATEST;
+    Peers::start_with_levels(Arc::new(TcpTransport), options, Arc::new(Echo), levels)
         .await
         .expect("the port is free")
 }

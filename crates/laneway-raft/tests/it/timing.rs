@@ -1,15 +1,17 @@
 //! Default timeouts on slow, blocked and fast links. Time is paused, so durations do not depend on the
 //! machine.
 
+mod shared_read;
 mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_raft::{AppliedState, ChangeError, Peers};
+use laneway_raft::{AppliedState, ChangeError, FeatureLevel, Peers};
 use laneway_storage::vfs::SimVfs;
 use laneway_storage::wal::{Wal, WalOptions, WalRecovery};
 use tokio::sync::Notify;
@@ -58,11 +60,16 @@ async fn start_node(links: &Arc<Links>, node: u16) -> (Replica, Peers, Wal) {
 impl Cluster {
     /// Three voters, led by node 1.
     async fn start(one_way: Duration) -> Self {
+        Self::start_at(FeatureLevel::LATEST, one_way).await
+    }
+
+    async fn start_at(level: FeatureLevel, one_way: Duration) -> Self {
         let links = Arc::new(Links::default());
         links.set_delay(move |_, _, _| one_way);
         let mut nodes = BTreeMap::new();
         for node in 1..=3 {
             nodes.insert(node, start_node(&links, node).await);
+            nodes[&node].1.require_level(level);
         }
         let cluster = Self { links, nodes };
         sleep(ms(2_000)).await;
@@ -84,6 +91,17 @@ impl Cluster {
     fn block(&self, blocked: fn(u16, u16, usize) -> bool) {
         self.links
             .set_delay(move |from, to, bytes| if blocked(from, to, bytes) { BLOCKED } else { ms(0) });
+    }
+
+    /// Lifts all delays, and counts the bytes that node 1 sends to node 2 from now on.
+    fn count_bytes(&self) -> impl Fn() -> usize + use<> {
+        let sent = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&sent);
+        self.links.set_delay(move |from, to, bytes| {
+            counter.fetch_add(if (from, to) == (1, 2) { bytes } else { 0 }, Relaxed);
+            ms(0)
+        });
+        move || sent.load(Relaxed)
     }
 
     /// Waits for node 2 or 3 to lead.

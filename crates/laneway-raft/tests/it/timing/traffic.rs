@@ -1,15 +1,10 @@
 //! Busy groups batch what no commit waits for, and idle ones go quiet.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-
-use laneway_raft::AppliedState;
-use laneway_storage::wal::WalRecovery;
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, ms};
 use crate::cluster::raft_id;
-use crate::harness::{Replica, bodies, body};
+use crate::harness::{bodies, body};
 
 /// After 200 commits in a row, with node 3 as the slower follower.
 async fn busy() -> (Cluster, u64) {
@@ -70,40 +65,79 @@ async fn overlapping_entries_each_commit_in_one_round_trip() {
     assert!(proposed.elapsed() < ms(50), "{:?}", proposed.elapsed());
 }
 
-/// Node 1 holds enough other groups for its idle ones to go quiet.
-async fn quiet() -> (Cluster, Vec<Replica>) {
+/// Only keepalives have been sent for longer than a leader may go without a quorum.
+async fn quiet() -> Cluster {
     let cluster = Cluster::start(ms(0)).await;
-    let (_, peers, wal) = &cluster.nodes[&1];
-    let (mut others, mut recovery) = (Vec::new(), WalRecovery::default());
-    for partition in 1..=32 {
-        let replica = Replica::open_among(
-            partition,
-            raft_id(1),
-            wal,
-            &mut recovery,
-            AppliedState::default(),
-            peers.clone(),
-        );
-        others.push(replica.await.unwrap());
+    sleep(ms(6_000)).await;
+    cluster
+}
+
+async fn assert_only_keepalives(cluster: &Cluster) {
+    let sent = cluster.count_bytes();
+    sleep(ms(1_000)).await;
+    // A keepalive for one group is a frame of 43 bytes.
+    assert!([9 * 43, 10 * 43].contains(&sent()), "{}", sent());
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_is_quiet_right_after_a_write_and_with_a_replica_down() {
+    let cluster = quiet().await;
+    let term = cluster.node(1).term().await;
+    for number in 0..2 {
+        cluster.node(1).apply(term, number..number + 1).await;
+        cluster
+            .node(2)
+            .machine
+            .wait(|seen| seen.bodies().contains(&body(number)))
+            .await;
+        assert_only_keepalives(&cluster).await;
+        cluster.nodes[&3].1.shutdown();
     }
-    sleep(ms(9_000)).await;
-    (cluster, others)
+    cluster.check_serves(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_to_a_quiet_group_takes_one_round_trip() {
+    let cluster = quiet().await;
+    cluster.links.set_delay(|_, _, _| ms(20));
+    let proposed = Instant::now();
+    cluster.node(1).apply(cluster.node(1).term().await, 0..1).await;
+    assert!(proposed.elapsed() < ms(50), "{:?}", proposed.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn quiet_leader_that_is_cut_off_rejects_writes() {
+    let cluster = quiet().await;
+    let leader = cluster.node(1);
+    let term = leader.term().await;
+    cluster.block(|from, to, _| from == 1 || to == 1);
+    sleep(ms(1_300)).await;
+    leader.group.propose(term, 7, body(7));
+    let seen = leader.machine.wait(|seen| !seen.failed.is_empty()).await;
+    assert_eq!(seen.failed, [(7, true)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn quiet_leader_votes_for_another_when_its_transfer_fails() {
+    let cluster = quiet().await;
+    cluster.block(|from, to, _| from == 3 || to == 3);
+    let begun = Instant::now();
+    cluster
+        .node(1)
+        .group
+        .transfer_leader(raft_id(3))
+        .await
+        .unwrap_err();
+    assert_eq!(cluster.successor().await, 2);
+    assert!(begun.elapsed() < ms(1_600), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn quiet_group_sends_only_keepalives_and_still_serves() {
-    let (cluster, _others) = quiet().await;
+    let cluster = quiet().await;
     let group = &cluster.node(1).group;
     let before = group.leadership();
-    let sent = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&sent);
-    cluster.links.set_delay(move |_, to, bytes| {
-        counter.fetch_add(if to == 2 { bytes } else { 0 }, Relaxed);
-        ms(0)
-    });
-    sleep(ms(1_000)).await;
-    // A keepalive for one group is a frame of 43 bytes.
-    assert!((9 * 43..=11 * 43).contains(&sent.load(Relaxed)), "{sent:?}");
+    assert_only_keepalives(&cluster).await;
     assert!(group.metrics().since_quorum.unwrap() < ms(300));
     cluster.check_serves(1).await;
     sleep(ms(5_000)).await;
@@ -113,7 +147,7 @@ async fn quiet_group_sends_only_keepalives_and_still_serves() {
 
 #[tokio::test(start_paused = true)]
 async fn quiet_group_replaces_a_hung_leader_as_fast_as_an_active_one() {
-    let (cluster, _others) = quiet().await;
+    let cluster = quiet().await;
     let hung = Instant::now();
     cluster.block(|from, to, _| from == 1 || to == 1);
     let successor = cluster.successor().await;
@@ -124,14 +158,14 @@ async fn quiet_group_replaces_a_hung_leader_as_fast_as_an_active_one() {
 
 #[tokio::test(start_paused = true)]
 async fn quiet_leader_survives_a_cut_link_and_can_hand_over() {
-    let (cluster, _others) = quiet().await;
+    let cluster = quiet().await;
     let group = &cluster.node(1).group;
     let before = group.leadership();
     cluster.block(|from, to, _| (from, to) == (1, 3));
     sleep(ms(3_000)).await;
     assert_eq!(group.leadership(), before);
 
-    let (cluster, _others) = quiet().await;
+    let cluster = quiet().await;
     cluster.node(1).group.transfer_leader(raft_id(2)).await.unwrap();
     cluster.check_serves(2).await;
 }
