@@ -80,6 +80,10 @@ pub(crate) struct TimeKeeper {
     leader: Option<LeaderClock>,
     /// The skew of the last leader that this replica followed.
     skew: Option<Skew>,
+    /// This node's monotonic time when the last entry of that leader arrived.
+    heard: u64,
+    /// This replica's clock when it last stopped leading.
+    former: Option<LeaderClock>,
 }
 
 /// A leader's stamps minus this node's monotonic clock, in µs. Delays lower it, so the largest is kept.
@@ -145,6 +149,7 @@ impl TimeKeeper {
     /// entry: it would seem that no time has passed since.
     pub(crate) fn observe(&mut self, clock: &dyn Clock, term: u64, stamps: Stamps) {
         let mono = clock.monotonic_us();
+        self.heard = mono;
         let now = Skew {
             term,
             lease: i128::from(stamps.lease.0) - i128::from(mono),
@@ -180,8 +185,13 @@ impl TimeKeeper {
         let continued = |skew: i128| u64::try_from(skew + i128::from(mono)).unwrap_or(0);
         let recent = self
             .skew
-            .filter(|skew| mono.saturating_sub(skew.at) < SKEW_WINDOW_US);
-        let lease = recent.map_or(0, |skew| continued(skew.lease));
+            .filter(|_| mono.saturating_sub(self.heard) < SKEW_WINDOW_US);
+        // A leader that is elected again has no skew from its own entries, but knows the age of the last.
+        let former = self.former.take().filter(|former| former.last == last);
+        let lease = match former.map(|former| mono.saturating_sub(former.last_mono)) {
+            Some(age) if age < SKEW_WINDOW_US && recent.is_none() => last.lease.0.saturating_add(age),
+            _ => recent.map_or(0, |skew| continued(skew.lease)),
+        };
         let wall = self.skew.map(|skew| continued(skew.wall));
         self.leader = Some(LeaderClock {
             lease_anchor: lease.max(last.lease.0),
@@ -198,7 +208,9 @@ impl TimeKeeper {
 
     /// Stops stamping entries.
     pub(crate) fn step_down(&mut self) {
-        self.leader = None;
+        if self.leader.is_some() {
+            self.former = self.leader.take();
+        }
     }
 
     /// What the stamps of an entry made now would be; `None` unless this node leads.
@@ -417,6 +429,34 @@ mod tests {
             assert_eq!(keeper.next(&clock).unwrap().wall, WallTime(10 * hour));
             set_all(2_000_000, 11 * hour);
             assert_eq!(keeper.next(&clock).unwrap().wall, WallTime(10 * hour + 1_050_000));
+        }
+    }
+
+    #[test]
+    fn failover_between_two_ticks_loses_no_lease_time() {
+        let clock = ManualClock::default();
+        let mut keeper = TimeKeeper::default();
+        // The first tick arrives fastest, so its skew is kept.
+        for (arrival, lease) in [(0, 0), (4_001_000, 4_000_000), (8_001_000, 8_000_000)] {
+            clock.set(arrival, 0);
+            keeper.observe(&clock, 1, stamps(lease, 1));
+        }
+        clock.set(11_900_000, 0);
+        keeper.become_leader(&clock, stamps(8_000_000, 1));
+        assert_eq!(keeper.peek(&clock).unwrap().lease, LeaseTime(11_900_000));
+    }
+
+    #[test]
+    fn leader_that_is_elected_again_continues_only_from_its_own_entry() {
+        for (last, expected) in [(stamps(7, 2), 3_000_007), (stamps(8, 3), 8)] {
+            let clock = ManualClock::default();
+            let mut keeper = TimeKeeper::default();
+            keeper.become_leader(&clock, stamps(7, 1));
+            assert_eq!(keeper.next(&clock), Some(stamps(7, 2)));
+            keeper.step_down();
+            clock.set(3_000_000, 0);
+            keeper.become_leader(&clock, last);
+            assert_eq!(keeper.peek(&clock).unwrap().lease, LeaseTime(expected));
         }
     }
 

@@ -45,6 +45,10 @@ const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 /// A partition gets an early checkpoint after applying this many bytes of entries.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
+/// A partition that has applied fewer bytes of entries may wait [`DEFERRED_INTERVAL`] for its checkpoint.
+const SMALL_LOG_BYTES: u64 = 1024 * 1024;
+const DEFERRED_INTERVAL: Duration = Duration::from_secs(60);
+
 /// An applied entry stays cached for this many [`RETENTION_INTERVAL`]s, for consumers and followers.
 const CACHE_PERIODS: usize = 2;
 
@@ -206,6 +210,8 @@ struct Maintainer {
     needs_full: HashSet<PartitionId>,
     checkpoint_bytes: HashMap<PartitionId, u64>,
     last_retain: Instant,
+    /// When any replica was last seen to have applied an entry.
+    last_change: Instant,
     /// Each replica's applied index in the last periods, oldest first.
     applied_indexes: VecDeque<Vec<(PartitionId, u64)>>,
     scrubs: Scrubs,
@@ -256,6 +262,7 @@ impl Maintainer {
             needs_full: HashSet::new(),
             checkpoint_bytes: HashMap::new(),
             last_retain: Instant::now(),
+            last_change: Instant::now(),
             applied_indexes: VecDeque::new(),
             scrubs: Scrubs::default(),
             damaged_segments: HashSet::new(),
@@ -343,7 +350,37 @@ impl Maintainer {
         }
         let interval = Duration::from_millis(storage.checkpoint_ms_max);
         let last = self.last_checkpoint.get(&handle.id);
-        is_urgent || has_grown || last.is_none_or(|last| last.elapsed() >= interval)
+        let is_due =
+            |age| age >= interval && (age >= DEFERRED_INTERVAL || !self.may_defer(replica, interval));
+        is_urgent || has_grown || last.is_none_or(|last| is_due(last.elapsed()))
+    }
+
+    /// Whether a checkpoint would save little replay and free nothing that is needed. A node that has been
+    /// idle for `interval` defers none, because no further entries would share it.
+    fn may_defer(&self, replica: &AnyReplica, interval: Duration) -> bool {
+        let AnyReplica::Partition(partition, context) = replica else {
+            return false;
+        };
+        let wal = &self.work.wal;
+        let holds_no_old_segment = || {
+            let first = wal.locate(
+                partition.id,
+                partition.checkpoint_index.load(Ordering::Acquire) + 1,
+            );
+            first.is_some_and(|first| wal.segments().last().is_some_and(|last| last.id == first.segment))
+        };
+        // Only a checkpoint drops expired dedup rows.
+        let has_dedup_room = |stores: Arc<Stores>| {
+            let stats = stores.dedup.stats();
+            stats.file_bytes + stats.memory_bytes < context.limits.dedup_bytes_max / 2
+        };
+        context.settings.defers_small_checkpoints
+            && self.last_change.elapsed() < interval
+            && partition.bytes_since_checkpoint.load(Ordering::Relaxed) < SMALL_LOG_BYTES
+            && !self.work.disk.is_low()
+            && !self.needs_full.contains(&partition.id)
+            && partition.stores().is_ok_and(has_dedup_room)
+            && holds_no_old_segment()
     }
 
     fn record_checkpoint(&mut self, partition: PartitionId, outcome: Result<u64, StepError>) {
@@ -374,7 +411,11 @@ impl Maintainer {
         }
         let handles = self.replicas.iter().map(AnyReplica::handle);
         let applied = handles.map(|handle| (handle.id, handle.applied_index.load(Ordering::Acquire)));
-        self.applied_indexes.push_back(applied.collect());
+        let applied: Vec<_> = applied.collect();
+        if self.applied_indexes.back() != Some(&applied) {
+            self.last_change = Instant::now();
+        }
+        self.applied_indexes.push_back(applied);
     }
 
     fn replica(&self, id: PartitionId) -> Option<&AnyReplica> {

@@ -48,6 +48,9 @@ pub struct NodeSettings {
     /// The most log that this node keeps because the archive lacks it. `None` if there is no archive.
     #[doc(hidden)]
     pub archive_hold_bytes_max: Option<u64>,
+    /// Lets a partition with few changes go a minute without a checkpoint, despite `checkpoint_ms_max`.
+    #[doc(hidden)]
+    pub defers_small_checkpoints: bool,
     /// How far `laneway dev` has moved the cluster's time of day. It never decreases.
     #[doc(hidden)]
     pub clock_offset_us: Arc<std::sync::atomic::AtomicU64>,
@@ -72,6 +75,7 @@ impl Default for NodeSettings {
             memory_bytes_max: u64::MAX,
             pipeline_faults: None,
             archive_hold_bytes_max: None,
+            defers_small_checkpoints: false,
             clock_offset_us: Arc::default(),
         }
     }

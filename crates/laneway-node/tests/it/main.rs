@@ -4,6 +4,7 @@ mod auto_ack;
 mod basics;
 mod damage;
 mod growth;
+mod light_load;
 mod limits;
 mod messages;
 mod nack;

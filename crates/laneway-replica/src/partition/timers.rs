@@ -8,6 +8,7 @@ use std::time::Duration;
 use laneway_core::command::{Command, Sweep};
 use laneway_core::internal::state;
 use laneway_core::time::LeaseTime;
+use laneway_raft::FeatureLevel;
 use ractor::MessagingErr;
 use ractor::concurrency::JoinHandle;
 
@@ -17,7 +18,13 @@ use crate::clock::Clock;
 use crate::driver::Msg;
 
 /// The longest time without an entry while a lease-time deadline is pending. It keeps followers' skew fresh.
-const TICK_US_MAX: u64 = 500_000;
+const TICK_US_MAX: u64 = 4_000_000;
+
+/// The same below feature level 6. An older follower's skew can expire between two ticks.
+const OLD_TICK_US_MAX: u64 = 500_000;
+
+/// A timer that is this late is armed again.
+const OVERDUE_US: u64 = 500_000;
 
 /// Shortest sleep of the timer, so that a burst of deadlines makes few entries.
 const TIMER_US_MIN: u64 = 2_000;
@@ -64,7 +71,7 @@ impl Running {
         let now = self.context.clock.monotonic_us();
         let due = now + wait.clamp(TIMER_US_MIN, TIMER_US_MAX);
         let armed = self.timers.armed.as_ref();
-        if armed.is_some_and(|armed| armed.at <= due && armed.at + TICK_US_MAX > now) {
+        if armed.is_some_and(|armed| armed.at <= due && armed.at + OVERDUE_US > now) {
             return;
         }
         let wait = Duration::from_micros(due - now);
@@ -112,7 +119,10 @@ impl Running {
                 .clock
                 .monotonic_us()
                 .saturating_sub(self.timers.last_entry);
-            TICK_US_MAX.saturating_sub(since)
+            let peers = self.context.peers.as_ref();
+            let is_upgraded = peers.is_none_or(|peers| peers.requires_level(FeatureLevel::RELEASE_0_6));
+            let interval = if is_upgraded { TICK_US_MAX } else { OLD_TICK_US_MAX };
+            interval.saturating_sub(since)
         });
         let expiry = first_deadline(state::Clock::Wall)
             .map(|at| at.saturating_add(EXPIRY_DELAY_US).saturating_sub(now.wall.0));

@@ -223,7 +223,7 @@ pub struct RawStorage {
     /// Unit: bytes per partition, from 0. Default: `8388608`.
     pub tail_cache_bytes: u64,
     /// Interval between checkpoints of a changed partition. A longer one means fewer writes and a slower
-    /// restart.
+    /// restart. Unless this is set, a partition with few changes may wait a minute.
     ///
     /// Unit: ms, from 1. Default: `5000`.
     pub checkpoint_ms_max: u64,

@@ -58,6 +58,7 @@ impl Setup {
             cluster,
             cluster_settings,
             cluster_file,
+            node_text,
             ..
         } = sources.merge()?;
         let mut config = Config::check(&cluster, &cluster_file, &raw, node_file)?;
@@ -71,6 +72,7 @@ impl Setup {
         http.webhook_addresses = webhook_addresses(&settings.webhooks, &checker)?;
         http.sqs = super::sqs::settings(&settings.sqs, &checker)?;
         let mut node = node_settings(&settings, &config.node.data_dir, &checker)?;
+        node.defers_small_checkpoints = !sources.sets(&node_text, "storage.checkpoint_ms_max");
         let replicas = cluster_settings.replicas;
         Checker { path: &cluster_file }.within("replicas", replicas.into(), 0, 9)?;
         node.replicas = (replicas > 0).then_some(replicas);

@@ -33,7 +33,7 @@ pub(super) struct Merged {
     pub(super) cluster: RawCluster,
     pub(super) cluster_settings: RawClusterSettings,
     pub(super) cluster_file: PathBuf,
-    node_text: String,
+    pub(super) node_text: String,
     cluster_text: String,
 }
 
@@ -85,6 +85,11 @@ impl Sources {
             node_text,
             cluster_text,
         })
+    }
+
+    /// Whether the node's file, a flag or a variable gives `key`.
+    pub(super) fn sets(&self, node_text: &str, key: &str) -> bool {
+        self.overrides.origin(key).is_some() || parse::has_key(self.node_file(), node_text, key)
     }
 
     /// Makes an error name the flag or variable that gave the invalid value.
