@@ -40,14 +40,40 @@ impl Cluster {
         })
     }
 
-    /// `laneway dev`, with three replicas.
+    /// `laneway dev`, with every partition on every node.
     pub(crate) async fn dev(binary: &Path, nodes: u16, partitions: Option<u16>) -> Result<(Self, Laneway)> {
+        let flags = partitions.map(|count| format!("--partitions={count}"));
+        let started = Self::start_dev(binary, nodes, flags.as_slice())?;
+        sleep(SETTLE).await;
+        Ok(started)
+    }
+
+    /// `laneway dev` with three replicas, as soon as the replicas and leaders are where they should be.
+    pub(crate) async fn placed(binary: &Path, nodes: u16, partitions: u16) -> Result<(Self, Laneway)> {
+        let flags = [format!("--partitions={partitions}"), "--replicas=3".to_owned()];
+        let (cluster, http) = Self::start_dev(binary, nodes, &flags)?;
+        let client = http.client(0)?;
+        let deadline = Instant::now() + START_MAX;
+        loop {
+            if let Ok(placement) = client.placement().await
+                && placement.replicas.is_some()
+                && placement.settled
+                && placement
+                    .partitions
+                    .iter()
+                    .all(|it| it.leader == it.target_leader)
+            {
+                return Ok((cluster, http));
+            }
+            ensure!(Instant::now() < deadline, "the leaders did not spread");
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+
+    fn start_dev(binary: &Path, nodes: u16, flags: &[String]) -> Result<(Self, Laneway)> {
         let mut cluster = Self::new()?;
         let mut command = Command::new(binary);
-        command
-            .arg("dev")
-            .args((nodes > 3).then_some("--replicas=3"))
-            .args(partitions.map(|count| format!("--partitions={count}")));
+        command.arg("dev").args(flags);
         let mut dev = DevCluster::start(
             &mut command,
             nodes.into(),
@@ -62,8 +88,6 @@ impl Cluster {
                 .collect(),
         );
         cluster.dev = Some(dev);
-        // More than three nodes first move replicas, and then leaders.
-        sleep(if nodes > 3 { 2 * SETTLE } else { SETTLE }).await;
         Ok((cluster, client))
     }
 

@@ -9,6 +9,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use laneway_client::Client;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -68,6 +69,10 @@ impl Laneway {
 
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
+    }
+
+    pub(crate) fn client(&self, node: usize) -> Result<Client> {
+        Ok(Client::new(&format!("http://{}", self.addresses[node]))?)
     }
 
     pub(crate) fn random_lane(&self) -> usize {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use anyhow::Result;
-use laneway_client::{Client, Cluster, Failure, Message, NewMessage, Producer};
+use laneway_client::{Cluster, Failure, Message, NewMessage, Producer};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -21,14 +21,15 @@ pub(crate) struct Library {
     producers: Arc<Mutex<HashMap<String, Producer>>>,
 }
 
+pub(crate) fn connect(http: &Laneway) -> Result<Cluster> {
+    let clients = (0..http.addresses().len()).map(|node| http.client(node));
+    Ok(Cluster::new(clients.collect::<Result<Vec<_>>>()?)?)
+}
+
 impl Library {
     pub(crate) fn new(http: Laneway) -> Result<Self> {
-        let clients = http
-            .addresses()
-            .iter()
-            .map(|address| Client::new(&format!("http://{address}")));
         Ok(Self {
-            cluster: Cluster::new(clients.collect::<Result<Vec<_>, _>>()?)?,
+            cluster: connect(&http)?,
             http,
             producers: Arc::default(),
         })

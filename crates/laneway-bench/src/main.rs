@@ -9,8 +9,10 @@ mod instructions;
 mod jobs;
 mod laneway;
 mod library;
+mod library_jobs;
 mod messages;
 mod nodes;
+mod partitions;
 mod records;
 mod resources;
 mod single;
@@ -65,11 +67,11 @@ enum Benchmark {
     Instructions(instructions::Options),
     /// The load for a profile-guided build. It reports no figures, and tolerates some failures.
     Train,
-    /// The capacity of nine nodes over that of three, over HTTP and through the Rust library. Clients, lanes
-    /// and partitions grow with the nodes.
+    /// The efficiency of nine nodes, beside three separate clusters of three with the same load in all.
     Nodes,
-    /// Latency with 16 partitions and with 1.
-    Partitions,
+    /// Jobs with many partitions and with 4, the CPU of a send, the order of a backlog, and the delay of a
+    /// result.
+    Partitions(partitions::Options),
     /// Memory, disk and CPU of an empty node.
     Idle {
         #[arg(long, default_value_t = 4)]
@@ -141,8 +143,8 @@ async fn main() -> Result<()> {
             Benchmark::Single => single::run(&args).await,
             Benchmark::Instructions(options) => instructions::run(&args, options).await,
             Benchmark::Train => train::run(&args).await,
-            Benchmark::Nodes => nodes::capacity(&args).await,
-            Benchmark::Partitions => resources::partitions(&args).await,
+            Benchmark::Nodes => nodes::efficiency(&args).await,
+            Benchmark::Partitions(options) => partitions::run(&args, options).await,
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
             Benchmark::Sizing => sizing::run(&args).await,
             Benchmark::State { timers } => state::run(&args, *timers).await,

@@ -14,28 +14,12 @@ use crate::Args;
 use crate::broker::Broker;
 use crate::cluster::Cluster;
 use crate::laneway::Laneway;
-use crate::workload::{PACED, Workload, median};
+use crate::workload::{Workload, median};
 
 pub(crate) const HEADER: &str = "| Measurement | Result |\n| --- | --- |\n";
 
 /// Large enough that the generator can offer more than the nodes take.
 const OVERLOAD_BATCH: u64 = 1_000;
-
-pub(crate) async fn partitions(args: &Args) -> Result<String> {
-    let latency = async |partitions| {
-        let (cluster, client) = Cluster::dev(&args.binary, 3, Some(partitions)).await?;
-        anyhow::Ok(PACED.run(&cluster, &client, args.window()).await?.latency_ms)
-    };
-    let mut rounds = Vec::new();
-    for _ in 0..args.rounds {
-        let (one, sixteen) = (latency(1).await?, latency(16).await?);
-        rounds.push([one, sixteen, sixteen / one]);
-    }
-    let [one, sixteen, ratio] = [0, 1, 2].map(|at| median(rounds.iter().map(|round| round[at])));
-    Ok(format!(
-        "{HEADER}| median latency at 1,000/s | {one:.1} ms with 1 partition, {sixteen:.1} ms with 16: ratio {ratio:.1} |\n"
-    ))
-}
 
 pub(crate) async fn idle(args: &Args, partitions: u16) -> Result<String> {
     let (cluster, _) = Cluster::dev(&args.binary, 3, Some(partitions)).await?;

@@ -35,6 +35,11 @@ pub(crate) enum Workload {
     },
 }
 
+pub(crate) const CYCLE: Workload = Workload::Cycle {
+    queues: 1,
+    rate: None,
+};
+
 pub(crate) const PACED: Workload = Workload::Cycle {
     queues: 1,
     rate: Some(1_000),
