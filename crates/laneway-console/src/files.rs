@@ -40,6 +40,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/jobs/timeline.html",
     "templates/layout.html",
     "templates/letters.html",
+    "templates/load.html",
     "templates/message.html",
     "templates/operations.html",
     "templates/overview.html",

@@ -8,6 +8,7 @@ pub(crate) mod growth;
 pub(crate) mod health;
 mod jobs;
 pub(crate) mod journal;
+pub(crate) mod load;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
 pub(crate) mod operations;

@@ -19,7 +19,7 @@ use crate::error::ApiError;
 use crate::queues::call::Call;
 use crate::stamp;
 
-fn kind_name(kind: Kind) -> &'static str {
+pub(crate) fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Lane => "lane",
         Kind::Message => "message",

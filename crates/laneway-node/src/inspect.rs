@@ -18,13 +18,13 @@ pub use nodes::NodeUsage;
 pub use queues::QueueSummary;
 pub use timeline::{Depth, Point};
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use laneway_core::ids::QueueId;
 use parking_lot::Mutex;
 
-use crate::access::Principal;
+use crate::access::{Permission, Principal};
 use crate::dead_letters::DeadLetters;
 use crate::lanes::Lanes;
 use crate::messages::{DEFAULT_PROJECT, Error, ErrorCode, Messages, Queue};
@@ -84,6 +84,19 @@ impl Inspector {
             timeline: Mutex::default(),
             history: Mutex::default(),
         }
+    }
+
+    /// The kinds and names of the queues that the caller may list, from this node's replica of the catalog.
+    #[doc(hidden)]
+    pub fn listable_queues(&self, caller: &Principal) -> BTreeMap<QueueId, (Kind, String)> {
+        let scope = Scope {
+            caller,
+            kind: None,
+            name: None,
+        };
+        let may_list = caller.check(Permission::QueuesList).is_ok();
+        let all = self.local_members(|kind, project, name| may_list && scope.includes(kind, project, name));
+        all.into_iter().map(|it| (it.id, (it.kind, it.name))).collect()
     }
 
     async fn members(&self, scope: Scope<'_>) -> Result<Vec<Member>, Error> {

@@ -8,6 +8,7 @@ mod features;
 pub(crate) mod follower;
 mod history;
 mod kinds;
+mod load;
 mod monitoring;
 mod operations;
 mod pages;

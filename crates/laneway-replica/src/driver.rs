@@ -24,6 +24,7 @@ use laneway_storage::checkpoint::Manifest;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::clock::{ClusterClock, TimeKeeper};
 use crate::internal::PipelineFaults;
@@ -220,6 +221,11 @@ impl<R: Replica> Driver<R> {
         }
     }
 
+    fn record_busy(&self, since: Instant) {
+        let elapsed = since.elapsed();
+        self.handle.common().link.meter.lock().work.actor_time += elapsed;
+    }
+
     pub(crate) fn myself(&self) -> &ActorRef<Msg<R>> {
         self.myself.as_ref().expect("the actor has started")
     }
@@ -254,6 +260,7 @@ impl<R: Replica> Actor for ReplicaActor<R> {
         replica: &mut R,
     ) -> Result<(), ActorProcessingErr> {
         let is_flush = matches!(message, Msg::Flush);
+        let started = Instant::now();
         match message {
             Msg::Request(boxed) => proposals::receive(replica, boxed.0, boxed.1),
             Msg::Flush => {
@@ -269,6 +276,7 @@ impl<R: Replica> Actor for ReplicaActor<R> {
             Msg::Checkpoint(message) => checkpoint::handle(replica, message),
             Msg::Custom(message) => replica.on_message(message),
         }
+        replica.driver().record_busy(started);
         proposals::flush_if_due(replica, is_flush).await;
         Ok(())
     }

@@ -9,6 +9,7 @@ use laneway_core::ids::PartitionId;
 use crate::error::ErrorClass;
 pub use crate::fence::Fence;
 pub use crate::hold::{Hold, Shipped};
+pub use crate::load::{Count, Work};
 
 /// The background tasks of [`crate::Replicas`].
 #[derive(Clone, Copy, Debug)]

@@ -24,6 +24,7 @@ mod hold;
 #[doc(hidden)]
 pub mod internal;
 pub mod journal;
+mod load;
 mod maintenance;
 #[doc(hidden)]
 pub mod memory;

@@ -12,8 +12,12 @@ mod gate;
 mod gather;
 mod group_deletion;
 mod leadership;
+mod load;
 mod memory;
 mod messages;
+#[doc(hidden)]
+pub mod occupancy;
+mod oldest;
 mod open;
 mod overlay;
 mod pause;

@@ -32,6 +32,8 @@ pub mod input;
 pub mod inspect;
 mod lanes;
 pub mod limits;
+#[doc(hidden)]
+pub mod load;
 pub mod lookup;
 mod message;
 mod metrics;

@@ -39,6 +39,8 @@ tables! {
     PLACEMENT_UNDO = 95,
     /// How far a growth's splits have been sent.
     SPLITS_SENT = 96,
+    /// Pinned leaders, and those that were moved by load.
+    LEADER_OVERRIDES = 97,
     /// The queries of streams.
     STREAM_QUERIES = 140,
     /// The definitions of schedules.

@@ -117,7 +117,7 @@ pub(crate) fn parse(body: &[u8]) -> Result<ClusterChange, ApiError> {
 }
 
 /// A group by the name that answers give it; `None` = all.
-fn group(text: Option<&str>) -> Result<Option<PartitionId>, ApiError> {
+pub(super) fn group(text: Option<&str>) -> Result<Option<PartitionId>, ApiError> {
     let Some(text) = text else { return Ok(None) };
     if text == PartitionId::CATALOG.to_string() {
         return Ok(Some(PartitionId::CATALOG));

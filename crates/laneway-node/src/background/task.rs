@@ -35,6 +35,7 @@ tasks! {
     // On the catalog's leader.
     Splits = "splits",
     Placement = "placement",
+    LeaderBalance = "leader_balance",
     Schedules = "schedules",
     Redrives = "redrives",
     QueueExpiry = "queue_expiry",
@@ -61,6 +62,7 @@ tasks! {
     Jwks = "jwks",
     Archive = "archive",
     MemoryReports = "memory_reports",
+    Load = "load",
 
     // On every node that has peers.
     Bootstrap = "bootstrap",

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::change::Change;
+use super::overrides::LeaderOverrides;
 use super::placement::Mover;
 use super::repair::Repair;
 use crate::background::report_error;
@@ -45,6 +46,7 @@ struct Maintenance {
     /// Since when this node leads each group.
     led: HashMap<PartitionId, Instant>,
     not_before: HashMap<PartitionId, Instant>,
+    overrides: LeaderOverrides,
     vfs: Arc<dyn Vfs>,
     /// The smallest voter count of any group, as last saved.
     saved_voter_count: Option<usize>,
@@ -58,6 +60,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn 
         seen: HashMap::new(),
         led: HashMap::new(),
         not_before: HashMap::new(),
+        overrides: LeaderOverrides::default(),
         vfs,
         saved_voter_count: None,
     };
@@ -76,6 +79,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn 
         }
         let groups: Vec<PartitionId> = maintenance.cluster.router.group_ids().collect();
         let health = maintenance.cluster.health();
+        maintenance.overrides = maintenance.cluster.overrides();
         for id in groups {
             if layout.is_none()
                 && id != PartitionId::CATALOG
@@ -174,7 +178,7 @@ impl Maintenance {
         if outcome.is_ok() && must_move {
             outcome = self.transfer_to_healthier(id, &group, health).await;
         } else if outcome.is_ok() {
-            outcome = self.rebalance(id, &group).await;
+            outcome = self.rebalance(id, &group, health).await;
         }
         if let Err(why) = outcome {
             tracing::info!(partition = %id, why, "membership or leadership change failed, will retry");
@@ -274,8 +278,8 @@ impl Maintenance {
         change.hand_over(&voters).await.map_err(|error| error.message)
     }
 
-    /// Assigns leaders round-robin by node number, unless the layout assigns them.
-    async fn rebalance(&self, id: PartitionId, group: &Group) -> Result<(), String> {
+    /// Assigns leaders round-robin by node number, unless an override or the layout assigns them.
+    async fn rebalance(&self, id: PartitionId, group: &Group, health: Health) -> Result<(), String> {
         let long_led = self
             .led
             .get(&id)
@@ -289,20 +293,19 @@ impl Maintenance {
         } else {
             usize::from(id.0)
         };
-        let wanted = match self.cluster.router.layout() {
+        let voter_on = |node| members.voters.iter().find(|it| Some(node_number(**it)) == node);
+        let by_count = match self.cluster.router.layout() {
             Some(layout) => {
                 let leader = layout
                     .assignments
                     .get(&id)
                     .and_then(|assignment| assignment.leader);
-                members
-                    .voters
-                    .iter()
-                    .find(|voter| Some(node_number(**voter)) == leader)
+                voter_on(leader)
             }
             None => members.voters.iter().nth(place % members.voters.len().max(1)),
         };
-        let Some(wanted) = wanted else {
+        let preferred = self.cluster.override_of(&self.overrides, id, health);
+        let Some(wanted) = voter_on(preferred).or(by_count) else {
             return Ok(());
         };
         let is_stable = self

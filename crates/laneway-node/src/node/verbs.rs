@@ -161,6 +161,10 @@ verbs! {
         133: cluster::placement::IsRemoved => replicas,
         134: cluster::totals::ReadTotals => replicas,
         144: messages::sticky::room::MeasureRoom => router,
+        135: waiting::Prove => replicas,
+        136: waiting::lost::HoldsLost => replicas,
+        137: waiting::SubscribeEnd => waiters,
+        138: messages::receive::oldest::ReadAges => replicas,
         150: routing::slots::PartitionCount => replicas,
         151: growth::SplitPartition => replicas,
         152: growth::Obstacle => growth,
@@ -221,7 +225,10 @@ verbs! {
         52: routing::memory::FullMemory => inspector.report_full_memory,
         54: messages::jobs::names::ReadNames => messages.send_job_names,
         81: relay::Relay => relay.serve,
+        94: messages::controls::dispatch::SurveyNode => messages.serve_survey,
+        95: messages::controls::dispatch::UrgentSent => messages.serve_urgent_sent,
         106: crate::inspect::NodeUsage => inspector.report_usage,
+        139: waiting::EndedJobs => waiters.receive_ends,
         140: waiting::ReadyUpdates => waiters.receive_updates,
         141: routing::layout::KnownLayout => cluster.send_layout,
         142: cluster::placement::NodeReport => cluster.send_report,
@@ -288,7 +295,7 @@ impl GroupVerb for lanes::pop::Claim {}
 impl GroupVerb for messages::lease::Lease {}
 impl GroupVerb for messages::lease::LeaseBy {}
 impl GroupVerb for messages::lease::LeaseFor {}
-impl GroupVerb for waiting::Probe {}
+impl GroupVerb for messages::receive::oldest::ReadAges {}
 impl GroupVerb for waiting::Subscribe {}
 
 /// Answers peers' calls once there is a node.

@@ -60,6 +60,7 @@ pub(super) fn passes_fence(command: &CatalogCommand) -> bool {
             tables::FENCED,
             tables::GROWTH,
             tables::LAYOUT,
+            tables::LEADER_OVERRIDES,
             tables::PLACEMENT_UNDO,
             tables::SPLITS_SENT,
         ]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
 use laneway_raft::{Group, Leadership};
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use ractor::ActorCell;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -18,6 +18,7 @@ use super::{Msg, Replica};
 use crate::admission::Admission;
 use crate::caller::{Waiting, Waits, WhoseOutcome, caller};
 use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::load::Meter;
 use crate::options::NodeLimits;
 use crate::position::At;
 use crate::snapshot::ReplicaDisk;
@@ -55,6 +56,7 @@ pub(crate) struct Link {
     /// A follower that has also used up its memory reserves.
     pub(crate) overfull_replica: FullReplica,
     pub(crate) waits: Waits,
+    pub(crate) meter: Mutex<Meter>,
     /// Locked to change the replica's files: by maintenance, recovery or the installation of a snapshot.
     pub(crate) disk: Arc<ReplicaDisk>,
     current: RwLock<Current>,
@@ -77,6 +79,7 @@ impl Link {
             full_replica: FullReplica::default(),
             overfull_replica: FullReplica::default(),
             waits: Waits::new(limits),
+            meter: Mutex::default(),
             disk: Arc::default(),
             current: RwLock::default(),
         }

@@ -216,7 +216,9 @@ pub(super) async fn flush_if_due<R: Replica>(replica: &mut R, has_waited: bool) 
     }
     if (has_waited || !driver.expects_requests()) && !replica.postpone_flush().await {
         replica.driver().flush_due = false;
+        let started = Instant::now();
         replica.flush();
+        replica.driver().record_busy(started);
         replica.driver().schedule_flush();
     }
     let driver = replica.driver();

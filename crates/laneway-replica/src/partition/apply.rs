@@ -62,6 +62,7 @@ impl Running {
         self.handle
             .bytes_since_checkpoint
             .fetch_add(body.len() as u64, Ordering::Relaxed);
+        self.meter_entry(&commands, body.len());
         let effects = self.machine.begin_entry(stamps);
         self.record_effects(effects);
         let stamps = self.machine.stamps();
@@ -200,6 +201,7 @@ impl Running {
                     bytes: block.bytes,
                 };
                 payloads.stored(lane, offset_first, count, stamps.wall, place_in_wal);
+                self.meter_messages(queue, lane, count);
                 // Waking costs more than counting, and only a waiting fetch subscribes.
                 self.handle.stored.send_if_modified(|stored| {
                     *stored += u64::from(count);

@@ -1,5 +1,6 @@
 //! `laneway ctl cluster`: nodes and their replicas.
 
+mod load;
 mod operations;
 mod placement;
 mod recover;
@@ -81,7 +82,7 @@ pub(super) enum ClusterCommand {
     /// Cannot be undone, and can lose acknowledged writes. Reports what may be lost and asks first. Safe to
     /// retry.
     Recover(recover::RecoverArgs),
-    /// Transfer leadership to a node.
+    /// Transfer leadership to a node: for about five seconds, or with --pin for good.
     TransferLeader {
         /// Only this partition: a number or `catalog` [default: all, and the catalog].
         #[arg(long, value_name = "P")]
@@ -89,7 +90,12 @@ pub(super) enum ClusterCommand {
         /// Node number of the new leader.
         #[arg(long, value_name = "NODE", value_parser = number())]
         to: u16,
+        /// Keep it there until `unpin`, whenever the node is healthy and not drained.
+        #[arg(long)]
+        pin: bool,
     },
+    #[command(flatten)]
+    Load(load::Command),
 }
 
 fn number() -> clap::builder::RangedI64ValueParser<u16> {
@@ -154,6 +160,7 @@ pub(super) async fn answer(
             });
         }
         ClusterCommand::Placement(command) => return placement::run(client, command, json).await,
+        ClusterCommand::Load(command) => return load::run(client, command, json).await,
         ClusterCommand::AddNode { node, peer, mode } if peer.is_some() || mode.uses_layout(client).await => {
             return mode
                 .change(client, placement::request("add-node", *node, peer.as_ref()), json)
@@ -166,10 +173,18 @@ pub(super) async fn answer(
         }
         ClusterCommand::AddNode { node, .. } => ClusterChange::AddNode(*node),
         ClusterCommand::RemoveNode { node, .. } => ClusterChange::RemoveNode(*node),
-        ClusterCommand::TransferLeader { partition, to } => {
+        ClusterCommand::TransferLeader { partition, to, pin } if *pin => {
+            let patient = client.clone().with_answer_wait(ANSWER_WAIT);
+            return load::pin(&patient, partition.clone(), *to, json).await;
+        }
+        ClusterCommand::TransferLeader { partition, to, .. } => {
             ClusterChange::TransferLeader(partition.clone(), *to)
         }
     };
+    run_change(client, change, json).await
+}
+
+async fn run_change(client: &Client, change: ClusterChange, json: bool) -> Result<String> {
     // A node that hangs shows here, and not only after the hour that a change may take.
     let before = client.cluster().await?;
     let patient = client.clone().with_answer_wait(ANSWER_WAIT);
@@ -182,6 +197,8 @@ pub(super) async fn answer(
         // The change is done, whatever becomes of this question.
         let after = client.cluster().await.ok();
         text.push_str(&after.as_ref().and_then(may_fail).unwrap_or_default());
+    } else if !json && !done.changed.is_empty() {
+        let _ = writeln!(io::stderr(), "leaders move back within seconds: --pin keeps them");
     }
     Ok(text)
 }

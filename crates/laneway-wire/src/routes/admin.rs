@@ -8,6 +8,7 @@ use super::{Operation, describe, doc};
 use crate::archive::{ArchiveStatus, BaseRequest, PromoteRequest, PromoteResponse, StandbyStatus};
 use crate::cluster_operations::{CancelRequest, ClusterOperation, ClusterOperations};
 use crate::growth::{GrowRequest, GrowthResponse};
+use crate::load::{ClusterLoad, LeaderSettings, LeadersRequest};
 use crate::placement::{PlacementRequest, PlacementResponse};
 use crate::recovery::{RecoverRequest, RecoverResponse};
 use crate::{
@@ -77,6 +78,11 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     post "/admin/v1/cluster/placement" => admin::placement::change, Cluster, "cluster",
         doc("Add, replace, remove or drain a node, or configure replication")
             .body::<PlacementRequest>().json::<PlacementResponse>();
+    get "/api/v1/cluster/load" => admin::load::show, Monitor, "cluster",
+        doc("Get the load of nodes and partitions, with the hottest queues and lanes").json::<ClusterLoad>();
+    post "/admin/v1/cluster/leaders" => admin::load::change, Cluster, "cluster",
+        doc("Pin or unpin leaders, or configure balancing by load")
+            .body::<LeadersRequest>().json::<LeaderSettings>();
     get "/api/v1/cluster/operations" => admin::operations::list, Monitor, "cluster",
         doc("List running cluster changes and backups, and what each waits for").json::<ClusterOperations>();
     post "/admin/v1/cluster/cancel" => admin::operations::cancel, Cluster, "cluster",

@@ -34,9 +34,8 @@ const CRATES: &[(&str, Layers)] = &[
             &["api", "level_file"],
             &["background", "local_node", "process"],
             &["routing"],
-            &[
-                "budget", "cluster", "pacing", "registry", "relay", "stuck", "waiting",
-            ],
+            &["registry"],
+            &["budget", "cluster", "pacing", "relay", "stuck", "waiting"],
             &["backup", "growth", "quotas"],
             &["access"],
             &["encryption"],

@@ -73,7 +73,7 @@ impl Cluster {
         let (known, layout, survey) = self.observe().await;
         match known.layout {
             // Includes the moves that the coordinator is about to commit.
-            Some(_) => describe_with(&plan(&layout, &survey), &survey, &self.undos()),
+            Some(_) => self.with_overrides(describe_with(&plan(&layout, &survey), &survey, &self.undos())),
             None => describe(
                 &Layout {
                     replicas: None,
@@ -111,7 +111,7 @@ impl Cluster {
         if let Some(leader) = router.leader_of(PartitionId::CATALOG) {
             self.fetch_layout(peers, leader, u64::MAX).await;
         }
-        Ok(placement)
+        Ok(self.with_overrides(placement))
     }
 
     /// Adds or removes a node and waits for the moves. Returns `None` for a permitted leadership transfer,

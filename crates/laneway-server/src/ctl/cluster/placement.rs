@@ -7,15 +7,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::{ArgGroup, Args, Subcommand};
+use laneway_client::wire::load::ClusterLoad;
 use laneway_client::wire::placement::{PlacementRequest, PlacementResponse};
 use laneway_client::{Client, ClientError};
 
-use super::{CHANGE_WAIT, number, or_dash};
+use super::{CHANGE_WAIT, load, number, or_dash};
 use crate::ctl::shown;
 use crate::ctl::table::{Table, masked};
 use crate::flags;
 
 const POLL: Duration = Duration::from_millis(300);
+
+const LOAD_WAIT: Duration = Duration::from_secs(2);
 
 /// A change is retried for this long, which covers an election.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
@@ -26,7 +29,7 @@ const MISSING_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(in crate::ctl) enum Command {
-    /// Show the replication settings, each node's replicas, and the moves under way.
+    /// Show the replication settings, each node's replicas and load, the hottest lanes, and the moves.
     Placement,
     /// Put a new machine in the place of a stopped node, under the same number.
     ReplaceNode {
@@ -87,7 +90,7 @@ pub(super) fn request(action: &str, node: u16, peer: Option<&String>) -> Placeme
 
 pub(super) async fn run(client: &Client, command: &Command, json: bool) -> Result<String> {
     let (mode, request) = match command {
-        Command::Placement => return shown(json, &client.placement().await?, report),
+        Command::Placement => return show(client, json).await,
         Command::ReplaceNode { target, peer } => {
             (&target.mode, request("replace-node", target.node, Some(peer)))
         }
@@ -110,6 +113,23 @@ pub(super) async fn run(client: &Client, command: &Command, json: bool) -> Resul
         ),
     };
     mode.change(client, request, json).await
+}
+
+async fn show(client: &Client, json: bool) -> Result<String> {
+    #[derive(serde::Serialize)]
+    struct Shown {
+        #[serde(flatten)]
+        placement: PlacementResponse,
+        load: Option<ClusterLoad>,
+    }
+    let placement = client.placement().await?;
+    // An older broker lacks the route, and one without a quorum cannot confirm a key for it.
+    let load = tokio::time::timeout(LOAD_WAIT, client.cluster_load()).await;
+    let load = load.ok().and_then(Result::ok);
+    shown(json, &Shown { placement, load }, |now| {
+        let load = now.load.as_ref().map(load::report);
+        report(&now.placement) + "\n" + load.as_deref().unwrap_or("the load is not available\n")
+    })
 }
 
 impl Mode {
