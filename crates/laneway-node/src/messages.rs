@@ -10,6 +10,7 @@ pub(crate) mod consumer;
 pub(crate) mod controls;
 pub(crate) mod counts;
 mod dead_letter;
+pub(crate) mod deferred;
 pub(crate) mod dev;
 mod error;
 mod failures;
@@ -25,6 +26,7 @@ pub(crate) mod outgoing;
 mod payloads;
 pub(crate) mod peek;
 pub(crate) mod peek_scan;
+mod placement;
 pub(crate) mod queue_expiry;
 mod queues;
 mod realm_format;
@@ -38,6 +40,7 @@ mod send_order;
 mod settle;
 mod spans;
 pub(crate) mod start;
+pub(crate) mod sticky;
 pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -89,12 +92,14 @@ pub struct Messages {
     dispatchers: Arc<controls::dispatch::Dispatchers>,
     throttling: Arc<controls::status::Throttling>,
     shared_jump: Arc<controls::held_clock::SharedJump>,
+    backlogs: Arc<receive::oldest::Backlogs>,
     peeks: Arc<peek::RateLimiter>,
     usage: Arc<queue_expiry::Usage>,
     redrive_waits: Arc<redrive::coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
     parked: Arc<workflows::list::Parked>,
     names: Arc<jobs::names::Names>,
+    turns: Arc<parking_lot::Mutex<sticky::Turns>>,
     pub(crate) traffic: Arc<traffic::Traffic>,
     pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
 }
@@ -115,12 +120,14 @@ impl Messages {
             dispatchers: Arc::default(),
             throttling: Arc::default(),
             shared_jump: Arc::default(),
+            backlogs: Arc::default(),
             peeks: Arc::default(),
             usage: Arc::new(queue_expiry::Usage::new()),
             redrive_waits: Arc::default(),
             deliveries: Arc::default(),
             parked: Arc::default(),
             names: Arc::default(),
+            turns: Arc::default(),
             traffic: Arc::default(),
             realm_format: Arc::default(),
         }

@@ -6,6 +6,7 @@ mod actor;
 pub(crate) mod expiry;
 mod fence;
 mod growth;
+mod progress;
 mod registry_log;
 
 use std::fmt;
@@ -15,6 +16,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use laneway_core::catalog::{CatalogCommand, CatalogMachine, CatalogRefusal, CatalogReply};
 use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_raft::{Group, Leadership};
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::caller::WhoseOutcome;
@@ -26,6 +28,8 @@ use crate::position::At;
 
 pub(crate) use actor::RunningCatalog;
 pub use growth::{GROWTH_TABLE, stored_growth};
+#[doc(hidden)]
+pub use progress::Progress;
 
 /// The catalog as the rest of the node sees it.
 #[derive(Debug)]
@@ -34,6 +38,7 @@ pub struct CatalogHandle {
     pub(crate) published: watch::Sender<growth::Published>,
     /// Version of the newest applied change.
     pub version: watch::Sender<u64>,
+    progress: Mutex<Progress>,
     /// Who leads, as this replica sees it.
     pub leadership: watch::Sender<Leadership>,
     pub serving: AtomicBool,
@@ -50,6 +55,7 @@ impl CatalogHandle {
         Arc::new(Self {
             published: watch::Sender::new(growth::Published::new(initial_partitions, initial_partitions, 0)),
             version: watch::Sender::new(0),
+            progress: Mutex::default(),
             machine: RwLock::new(actor::empty_machine(limits)),
             leadership: watch::Sender::default(),
             serving: AtomicBool::new(false),

@@ -2,7 +2,8 @@
 //! log, and then drop the catalog's *tombstones*, its records of deletions.
 //!
 //! They keep no state: each partition stores the catalog version that it has reached, and the catalog lists
-//! the changes since then. So they simply resume after a crash.
+//! the changes since then. So they simply resume after a crash. Some changes are deferred until a request
+//! needs them (see `catalog/progress.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,10 +38,14 @@ const TOMBSTONES_KEPT: usize = 64;
 /// Keeps one partition up to date while this node leads it. It reads the local replica of the catalog, so it
 /// needs no other node for that. Runs until the task is aborted.
 pub(crate) async fn propagate(catalog: Arc<CatalogHandle>, partition: Arc<PartitionHandle>) {
-    let mut wanted = catalog.version.subscribe();
+    let mut version = catalog.version.subscribe();
+    let mut slots = catalog.published.subscribe();
+    let mut requested = partition.catalog_requested.subscribe();
     let mut leadership = partition.leadership.subscribe();
     loop {
-        let target = *wanted.borrow_and_update();
+        let newest = *version.borrow_and_update();
+        let due = catalog.progress().due;
+        let target = due.max(*requested.borrow_and_update()).min(newest);
         let leads = leadership.borrow_and_update().is_self;
         let serving = || partition.serving.load(Ordering::Acquire);
         while serving() && *partition.catalog_version.borrow() < target {
@@ -50,7 +55,9 @@ pub(crate) async fn propagate(catalog: Arc<CatalogHandle>, partition: Arc<Partit
             }
         }
         tokio::select! {
-            changed = wanted.changed() => if changed.is_err() { return },
+            changed = version.changed() => if changed.is_err() { return },
+            changed = slots.changed() => if changed.is_err() { return },
+            changed = requested.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
             // It starts serving a little after it is elected.
             () = tokio::time::sleep(RETRY_PAUSE), if leads && !serving() => {}

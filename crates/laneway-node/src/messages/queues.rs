@@ -19,8 +19,8 @@ impl Messages {
     /// Finds a queue, without a round trip if this node knows it. The row may be slightly out of date.
     pub async fn resolve(&self, queue: &QueueRef) -> Result<Arc<Queue>, Error> {
         match self.find(queue) {
-            Ok(found) => Ok(found),
-            Err(_) => self.queue(queue).await,
+            Ok(found) if !self.may_be_deleted(&found) => Ok(found),
+            _ => self.queue(queue).await,
         }
     }
 
@@ -160,7 +160,7 @@ impl Messages {
         self.administer(None, AdminAction::Change(id, action)).await
     }
 
-    /// Commits a change to the catalog and waits until every partition has it.
+    /// Commits a change to the catalog and waits until it holds for all later requests.
     pub(super) fn administer(
         &self,
         idempotency: Option<Idempotency>,
@@ -168,13 +168,17 @@ impl Messages {
     ) -> BoxFuture<'_, Result<AdminReply, Error>> {
         Box::pin(async move {
             let _reserved = Box::pin(self.quotas.admit_change(&action)).await?;
+            let deleted = match &action {
+                AdminAction::Change(id, QueueAction::Delete { .. }) => Some(*id),
+                _ => None,
+            };
             let command = CatalogCommand::Messages(Box::new(AdminCommand { idempotency, action }));
             let (reply, version) = Box::pin(self.router.propose_to_catalog(command)).await?.answer;
             let CatalogReply::Messages(reply) = reply else {
                 return Err(unexpected(&reply).into());
             };
             let reply = reply?;
-            self.router.taken_everywhere(version).await?;
+            self.await_effect(version, deleted).await?;
             Ok(reply)
         })
     }

@@ -16,6 +16,7 @@ use laneway_replica::partition::PartitionHandle;
 
 use super::Messages;
 use super::controls::status::Wait;
+use super::deferred::expires;
 use super::leader::Leader;
 use super::payloads::{first_in, skip_older};
 use crate::api::RequestError;
@@ -49,6 +50,8 @@ struct Work {
     /// Queues in which a due replacement waits for a delayed message.
     superseded: Vec<QueueId>,
     throttled: Vec<(QueueId, Wait)>,
+    /// Queues with `expiresAfter` that have lanes here.
+    temporary: Vec<QueueId>,
     trim: bool,
     /// The time at which jobs or workflows needed a round, if they did.
     round: Option<WallTime>,
@@ -68,6 +71,9 @@ impl Work {
         for queue in tables.queues() {
             let (id, cutoff) = (queue.queue_id(), queue.settings.retention_cutoff(now.wall));
             work.queues += 1;
+            if expires(queue) && tables.lane_count(id) > 0 {
+                work.temporary.push(id);
+            }
             work.dead_letters
                 .extend(tables.has_dead_letters_due(id).then_some(id));
             work.expiries
@@ -92,6 +98,7 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     let work = leader.query(Work::find).await?;
     owner.parked.lock().insert(partition.id, work.parked);
     owner.count_ends(partition);
+    owner.drop_deleted(partition, &work.temporary);
     if work.queues == 0 && !work.trim && !work.has_records {
         return Ok(Next::on_change(catalog_version));
     }

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::journal::Position;
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::caller::{WhoseOutcome, outcome_unknown};
 use laneway_replica::catalog::CatalogHandle;
@@ -18,6 +19,7 @@ use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::join::join_all;
 use super::{Router, memory};
 use crate::api::{ErrorClass, RequestError};
 use crate::routing::{AtLeader, RetryDeadline};
@@ -65,7 +67,9 @@ impl Router {
         Box::pin(async move {
             let sync = Box::pin(async {
                 let version = self.at_group(PartitionId::CATALOG, CatalogVersion).await?;
-                self.catalog_reaches(version).await
+                self.catalog_reaches(version).await?;
+                self.replicas.catalog.record_caught_up(version);
+                Ok(())
             });
             self.unless_down(PartitionId::CATALOG, sync).await.map(drop)
         })
@@ -83,20 +87,54 @@ impl Router {
     }
 
     /// Waits until every partition, and the catalog replica here, has applied the catalog up to `version`.
+    /// Partitions may still lack deferred changes.
     pub(crate) async fn taken_everywhere(&self, version: u64) -> Result<(), RequestError> {
-        match self.lacking(version, None).await {
-            None => self
-                .catalog_reaches(version)
-                .await
-                .map_err(|_| not_taken_everywhere(&*self.replicas.catalog)),
-            Some(partition) => Err(not_taken_everywhere(partition)),
-        }
+        self.taken_everywhere_up_to(version).await.map(drop)
     }
 
-    async fn partition_reaches(&self, partition: &PartitionHandle, version: u64) {
+    /// [`Self::taken_everywhere`], which returns a version that every partition has reached.
+    pub(crate) async fn taken_everywhere_up_to(&self, version: u64) -> Result<u64, RequestError> {
+        let reached = self
+            .await_due(version, None)
+            .await
+            .map_err(|partition| not_taken_everywhere(partition))?;
+        self.catalog_reaches(version)
+            .await
+            .map_err(|_| not_taken_everywhere(&*self.replicas.catalog))?;
+        Ok(reached)
+    }
+
+    /// Makes these partitions copy the catalog up to `version`, with its deferred changes. It waits until
+    /// `deadline`, or else for `outcome_wait_ms`.
+    pub(crate) async fn catch_up(
+        &self,
+        partitions: Vec<PartitionId>,
+        version: u64,
+        deadline: Option<Instant>,
+    ) -> Result<(), RequestError> {
+        let wait = Duration::from_millis(self.replicas.limits.outcome_wait_ms);
+        let deadline = deadline.unwrap_or_else(|| Instant::now() + wait);
+        let mut waits = Vec::new();
+        for id in partitions {
+            if let Some(partition) = self.replicas.handle(id)
+                && partition.known_catalog_version() < version
+            {
+                waits.push(async move {
+                    let reaches = Box::pin(self.partition_reaches(partition, version, true));
+                    tokio::time::timeout_at(deadline, reaches)
+                        .await
+                        .map_err(|_| not_taken_everywhere(partition))
+                });
+            }
+        }
+        join_all(waits).await.into_iter().collect()
+    }
+
+    /// If the version `may_be_deferred`, the leader must be asked to copy it.
+    async fn partition_reaches(&self, partition: &PartitionHandle, version: u64, may_be_deferred: bool) {
         let mut local = partition.catalog_version.subscribe();
         while partition.known_catalog_version() < version {
-            if !self.is_local(partition.id)
+            if (may_be_deferred || !self.is_local(partition.id))
                 && let Ok(applied) = self.at_group(partition.id, AwaitCatalog(version)).await
             {
                 partition
@@ -109,18 +147,40 @@ impl Router {
         }
     }
 
-    /// The first partition that has not applied the catalog up to `version` within `outcome_wait_ms`; one
+    /// The first partition that has not applied the due changes up to `version` within `outcome_wait_ms`; one
     /// without a leader is waited for no longer than until `leader_by`.
-    pub(crate) fn lacking(
+    pub(crate) async fn lacking(
         &self,
         version: u64,
         leader_by: Option<Instant>,
-    ) -> BoxFuture<'_, Option<&Arc<PartitionHandle>>> {
+    ) -> Option<&Arc<PartitionHandle>> {
+        self.await_due(version, leader_by).await.err()
+    }
+
+    fn await_due(
+        &self,
+        mut version: u64,
+        leader_by: Option<Instant>,
+    ) -> BoxFuture<'_, Result<u64, &Arc<PartitionHandle>>> {
         Box::pin(async move {
             let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
             // The table must be as new as the change. Partitions that are published later take the change
             // before they serve.
             drop(self.catalog_reaches(version).await);
+            let first = leader_by.map_or(deadline, |leader_by| leader_by.min(deadline));
+            let progress = self.replicas.catalog.progress();
+            if progress.version >= version {
+                version = version.min(progress.due);
+            }
+            if (progress.is_due_assumed || version > progress.due)
+                && self.feature_level() >= FeatureLevel::RELEASE_0_6
+            {
+                // The loop below names a partition that fails.
+                drop(
+                    self.catch_up(self.partition_ids().collect(), version, Some(first))
+                        .await,
+                );
+            }
             for partition in self
                 .replicas
                 .catalog
@@ -131,24 +191,25 @@ impl Router {
                 if partition.known_catalog_version() >= version {
                     continue;
                 }
-                let first = leader_by.map_or(deadline, |leader_by| leader_by.min(deadline));
-                let mut taken =
-                    tokio::time::timeout_at(first, Box::pin(self.partition_reaches(partition, version)))
-                        .await
-                        .is_ok();
+                let mut taken = tokio::time::timeout_at(
+                    first,
+                    Box::pin(self.partition_reaches(partition, version, false)),
+                )
+                .await
+                .is_ok();
                 if !taken && first < deadline && self.why_unavailable(partition.id).is_none() {
                     taken = tokio::time::timeout_at(
                         deadline,
-                        Box::pin(self.partition_reaches(partition, version)),
+                        Box::pin(self.partition_reaches(partition, version, false)),
                     )
                     .await
                     .is_ok();
                 }
                 if !taken {
-                    return Some(partition);
+                    return Err(partition);
                 }
             }
-            None
+            Ok(version)
         })
     }
 }
@@ -181,7 +242,7 @@ impl AtLeader for Catalog {
         let room = Box::pin(memory::admit_copies(replicas, &self.0)).await?;
         let reply = catalog.propose(self.0).await?;
         if let Some(room) = room {
-            memory::hold_until_copied(replicas, room, catalog.version().0);
+            memory::hold_until_copied(replicas, room, catalog.progress().due);
         }
         Ok(reply.map(|reply| (reply, catalog.version().0)))
     }
@@ -216,7 +277,7 @@ impl AtLeader for CatalogVersion {
     }
 }
 
-/// Waits briefly for a partition to apply this catalog version, and returns the one that it has.
+/// Makes a partition apply this catalog version, waits briefly for that, and returns the one that it has.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AwaitCatalog(u64);
 
@@ -225,7 +286,9 @@ impl AtLeader for AwaitCatalog {
     type Answer = u64;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<u64, RequestError> {
-        let mut applied = replicas.own_partition(group)?.catalog_version.subscribe();
+        let partition = replicas.own_partition(group)?;
+        partition.request_catalog(self.0);
+        let mut applied = partition.catalog_version.subscribe();
         drop(tokio::time::timeout(PROPAGATION_WAIT, applied.wait_for(|applied| *applied >= self.0)).await);
         Ok(*applied.borrow())
     }

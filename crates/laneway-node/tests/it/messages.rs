@@ -3,13 +3,21 @@
 mod cluster;
 #[cfg(test)]
 mod controls;
+#[cfg(test)]
+mod deferred;
 mod delivery;
 mod growth;
+#[cfg(test)]
+mod long_polls;
+#[cfg(test)]
+mod oldest;
 #[cfg(test)]
 mod queue_expiry;
 #[cfg(test)]
 mod recovery;
 mod redrive;
+#[cfg(test)]
+mod sticky;
 mod tasks;
 
 use laneway_node::Node;
@@ -84,8 +92,6 @@ impl Client {
 
     async fn send(&self, messages: impl IntoIterator<Item = NewMessage>) -> Vec<SentMessage> {
         let (messages, key): (Vec<_>, _) = (messages.into_iter().collect(), fresh_key());
-        // Sends sort by their time, and on a paused clock two could have the same.
-        advance(1).await;
         retry(async || {
             self.api
                 .send(&self.queue, messages.clone(), Some(&key))

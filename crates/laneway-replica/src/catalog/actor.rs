@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::CatalogHandle;
 use super::fence::passes_fence;
+use super::progress::{Deferrable, Progress};
 use crate::driver::{Caller, Depth, Driver, Event, LogPosition, Recovery, Replica, apply_entries};
 use crate::open_error::OpenError;
 use crate::options::{NodeLimits, NodeSettings};
@@ -44,6 +45,7 @@ impl Replica for RunningCatalog {
         recovery.finish()?;
         driver.charge_machine(machine.measure_memory());
         let (handle, version) = (Arc::clone(&driver.handle), machine.version());
+        *handle.progress.lock() = Progress::opened_at(version.0);
         *handle.machine_mut() = machine;
         handle.refresh_slots();
         handle.refresh_fence();
@@ -102,7 +104,12 @@ impl Replica for RunningCatalog {
                     CatalogCommand::Registry(write) => Some((write.table, write.key)),
                     _ => None,
                 };
+                let deferrable = Deferrable::of(&command, &machine);
                 let reply = machine.apply(command);
+                self.handle
+                    .progress
+                    .lock()
+                    .advance(machine.version().0, deferrable);
                 if let (Some((table, key)), CatalogReply::Registry(Ok(revision))) = (written, &reply) {
                     self.handle.registry_log.record(table, *revision, key);
                 }

@@ -67,6 +67,7 @@ impl CatalogHandle {
         let (known, count) = (self.slots(), self.growth().count);
         if count > known.count() {
             let version = self.machine().version().0;
+            self.progress.lock().make_due(version);
             self.published
                 .send_replace(Published::new(known.initial(), count, version));
         }

@@ -25,6 +25,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::ends::Ends;
+use super::occupancy::Occupancy;
 use super::table::Remote;
 use super::{BundleAsk, PartitionMsg, Running, Stores};
 use crate::caller::{WhoseOutcome, caller};
@@ -137,6 +138,8 @@ pub struct PartitionHandle {
     pub remote: Remote,
     /// Catalog changes up to this version are applied here.
     pub catalog_version: watch::Sender<u64>,
+    /// The newest catalog version that a request has needed here.
+    pub(crate) catalog_requested: watch::Sender<u64>,
     /// Who leads, as this replica sees it.
     pub leadership: watch::Sender<Leadership>,
     /// This replica leads and has applied its term's first entry, so it accepts requests.
@@ -160,6 +163,11 @@ pub struct PartitionHandle {
     pub next_message_due: watch::Sender<Option<WallTime>>,
     #[doc(hidden)]
     pub ends: Ends,
+    #[doc(hidden)]
+    pub occupancy: Occupancy,
+    /// The feature level allows receives that name the lanes with the oldest messages.
+    #[doc(hidden)]
+    pub may_receive_oldest: AtomicBool,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: AtomicU64,
@@ -184,6 +192,7 @@ impl PartitionHandle {
             hosted: AtomicBool::new(false),
             remote: Remote::default(),
             catalog_version: watch::Sender::new(0),
+            catalog_requested: watch::Sender::new(0),
             leadership: watch::Sender::default(),
             serving: AtomicBool::new(false),
             has_corrections: AtomicBool::new(false),
@@ -194,6 +203,8 @@ impl PartitionHandle {
             next_timer: watch::Sender::new(None),
             next_message_due: watch::Sender::new(None),
             ends: Ends::default(),
+            occupancy: Occupancy::default(),
+            may_receive_oldest: AtomicBool::new(false),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),
             link: Link::new(limits),

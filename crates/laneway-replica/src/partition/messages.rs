@@ -80,6 +80,9 @@ impl Running {
                 draft.bytes += 2 * ITEM_BYTES;
             }
         }
+        if let MessageCommand::Queue { queue, operation, .. } = &mut command {
+            draft.bytes += ITEM_BYTES * self.choose_oldest(*queue, operation);
+        }
         Plan::Propose(Command::Messages(command))
     }
 
@@ -101,7 +104,12 @@ impl Running {
     /// Whether a receive proposed now could have any other reply than an empty one.
     pub fn receive_has_work(&self, queue: QueueId, replay_key: Option<u128>) -> bool {
         let (tables, now) = (self.machine.messages(), self.now().lease);
-        tables.queue(queue).is_none()
+        debug_assert!(
+            tables.counts(queue).total() == 0 || self.handle.occupancy.vacant(queue).is_none(),
+            "every change of a queue's messages is published"
+        );
+        // A queue's id is the version that created it. Below that version it is new here, and not deleted.
+        (tables.queue(queue).is_none() && self.machine.catalog_version().0 >= queue.0)
             || tables.is_receivable(queue)
             || tables.has_deadline_due(queue, now)
             || tables.has_dead_letters_due(queue)

@@ -38,6 +38,13 @@ impl PartitionHandle {
             .max(*self.catalog_version.borrow())
     }
 
+    /// On the leader, starts to copy the catalog's changes up to `version`, also those that are deferred.
+    #[doc(hidden)]
+    pub fn request_catalog(&self, version: u64) {
+        self.catalog_requested
+            .send_modify(|requested| *requested = version.max(*requested));
+    }
+
     fn is_hosted(&self) -> bool {
         self.hosted.load(Ordering::Acquire)
     }

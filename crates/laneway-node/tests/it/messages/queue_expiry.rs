@@ -8,13 +8,13 @@ use tokio::time::timeout;
 
 use super::*;
 
-fn expires_after(seconds: u32) -> QueuePatch {
+pub(super) fn expires_after(seconds: u32) -> QueuePatch {
     let mut patch = QueuePatch::default();
     patch.set(Setting::EXPIRES_AFTER, Some(seconds));
     patch
 }
 
-async fn create(node: &Node, name: &str, seconds: u32) -> Client {
+pub(super) async fn create(node: &Node, name: &str, seconds: u32) -> Client {
     Client::create(node, name, QueueType::Standard, expires_after(seconds)).await
 }
 
@@ -26,7 +26,7 @@ async fn exists(queue: &Client) -> bool {
     .await
 }
 
-async fn await_deletion(queue: &Client) {
+pub(super) async fn await_deletion(queue: &Client) {
     eventually(async || (!exists(queue).await).then_some(())).await;
 }
 

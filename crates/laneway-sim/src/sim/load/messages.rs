@@ -1,6 +1,7 @@
 //! Runs the message-queue scenarios against the node's Rust API.
 
 use laneway_node::ErrorClass;
+use laneway_node::internal::Setting;
 use laneway_node::messages::{
     DEFAULT_PROJECT, Error, ErrorCode, Messages, NewMessage, NewQueue, NewRedrive, QueueKey, QueuePatch,
     QueueRef, QueueType, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest,
@@ -34,6 +35,9 @@ const OVERLAP_SIZE: Size = Size {
     ..SIZE
 };
 
+/// A queue whose name starts with this always gets `expiresAfter`.
+const TEMPORARY: &str = "temporary-";
+
 /// Runs the scenarios in turn, from a random one on, until the faults are over.
 pub(super) async fn run(mut connect: impl FnMut() -> Client) {
     let mut client = connect();
@@ -50,10 +54,46 @@ pub(super) async fn run(mut connect: impl FnMut() -> Client) {
                 .shared
                 .note_odd(format!("{}: {why}", scenario.name())),
         }
+        // A failed request ends the check early.
+        if send_to_deleted_queue(&mut client).await.is_ok() {
+            client.broker.shared.count("temporary queues");
+        }
         if !client.broker.may_work().await {
             return;
         }
     }
+}
+
+/// No node may accept a send to a queue that expires, once its deletion is acknowledged.
+async fn send_to_deleted_queue(client: &mut Client) -> Attempt<()> {
+    let name = format!("{TEMPORARY}{}", client.request_id());
+    let broker = &mut client.broker;
+    let id = broker.create_queue(&name, false, None).await?;
+    // An update leaves an empty copy in every partition.
+    let delete = broker.on_queue(&id, None, async |api, queue, _| {
+        let patch = QueuePatch {
+            wait_seconds: Some(1),
+            ..QueuePatch::default()
+        };
+        api.update_queue(queue, patch).await?;
+        api.delete_queue(queue, false).await
+    });
+    delete.await?;
+    for _ in 0..3 {
+        let send = broker.on_queue(&id, None, async |api, queue, _| {
+            let message = NewMessage {
+                body: "late".into(),
+                ..NewMessage::default()
+            };
+            Ok(api.send(queue, vec![message], None).await.is_ok())
+        });
+        if send.await? {
+            broker
+                .shared
+                .note_odd(format!("the deleted queue {name} accepted a send"));
+        }
+    }
+    Ok(())
 }
 
 impl SimBroker {
@@ -86,6 +126,11 @@ impl MessageBroker for SimBroker {
         fifo: bool,
         dead_letter: Option<(&str, u32)>,
     ) -> Attempt<String> {
+        let mut settings = policy(dead_letter);
+        // Partitions copy half of the queues only on demand. The name decides, so that a retry is the same.
+        if name.starts_with(TEMPORARY) || name.bytes().map(u32::from).sum::<u32>().is_multiple_of(2) {
+            settings.set(Setting::EXPIRES_AFTER, Some(14 * 24 * 3600));
+        }
         let new = NewQueue {
             project: DEFAULT_PROJECT.to_owned(),
             name: name.to_owned(),
@@ -94,7 +139,7 @@ impl MessageBroker for SimBroker {
             } else {
                 QueueType::Standard
             },
-            settings: policy(dead_letter),
+            settings,
             ..NewQueue::default()
         };
         let created = self.on_queue(name, None, async |api, _, key| api.create_queue(new, key).await);
