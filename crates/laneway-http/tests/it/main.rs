@@ -1,4 +1,7 @@
-//! The gateway over real sockets, in front of a real node in a temporary directory.
+//! The gateway in front of a node.
+//!
+//! A test with `start_paused` gets a simulated disk, network and clock. A `multi_thread` test gets real ones:
+//! use that for races, files and outgoing requests, and for the console, whose thread stops a paused clock.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, its helpers too")]
 
@@ -13,6 +16,7 @@ mod configure;
 mod connections;
 mod encryption;
 mod failover;
+mod fanout;
 mod figures;
 mod group_rates;
 mod groups;
@@ -21,6 +25,7 @@ mod jobs_console;
 mod journal;
 mod lanes;
 mod live_workers;
+mod load;
 mod metrics;
 mod names;
 mod pop;

@@ -58,7 +58,7 @@ tokio::task_local! {
 
 type RoutedRead<'a, T> = (Route, BoxFuture<'a, Result<T, RouteError>>);
 
-/// Runs `work`, whose concurrent reads share one call to each node. Writes and spawned tasks are not affected.
+/// Runs `work`, whose concurrent reads share one call to each node. Writes and spawned tasks go alone.
 ///
 /// Keep long polls out of it, because they would delay the other reads and then start again.
 pub(crate) fn batched<F: Future>(work: F) -> impl Future<Output = F::Output> {
@@ -148,8 +148,8 @@ async fn send(peers: Peers, node: u16, within: Duration, reads: Vec<Pending>) {
     }
 }
 
-/// Runs the reads of an envelope at once, so that they also share their quorum's confirmation. `start` returns
-/// `None` for a request that is no read.
+/// Runs the reads of an envelope at once, so that they also share their quorum's confirmation. `start`
+/// returns `None` for a request that is no read.
 pub(crate) async fn serve<F: Future<Output = Result<Vec<Bytes>, String>>>(
     envelope: Bytes,
     start: impl Fn(Bytes) -> Option<F>,

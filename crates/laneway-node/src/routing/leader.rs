@@ -101,7 +101,15 @@ impl Router {
     }
 
     pub(crate) fn leader_of(&self, group: PartitionId) -> Option<u16> {
-        self.view(group)?.current_leadership().leader.map(node_number)
+        // A survey calls this for every partition, so it builds no view.
+        let known = if group == PartitionId::CATALOG {
+            *self.replicas.catalog.leadership.borrow()
+        } else {
+            let partition = self.replicas.handle(group)?;
+            let local = *partition.leadership.borrow();
+            super::hints::newest(local, *partition.remote.leadership.borrow())
+        };
+        known.leader.map(node_number)
     }
 
     /// Sends a read to `peer`, once. Returns `None` if the peer does not lead the group or the call fails.

@@ -7,6 +7,8 @@
 
 mod ledger;
 mod shares;
+mod survey;
+mod urgent;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -14,23 +16,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::controls::{ControlOp, FencingToken, Grant};
+use laneway_core::ids::{PartitionId, QueueId};
+use laneway_core::internal::controls::{FencingToken, Grant};
 use laneway_core::internal::jobs::Recipient;
-use laneway_core::messages::{Operation, Rejection};
+use laneway_core::messages::Rejection;
 use laneway_raft::FeatureLevel;
-use laneway_replica::Replicas;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use self::ledger::{Ledger, Question, Status, Verdict, Wanted};
+use self::ledger::{Ledger, Verdict, Wanted};
+pub(crate) use self::survey::{Survey, SurveyNode};
+use self::urgent::Listeners;
+pub(crate) use self::urgent::UrgentSent;
 use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::jobs::context::Delivered;
-use crate::messages::leader::Leader;
 use crate::messages::lease::{GrantedLease, Lease, LeaseBy, LeaseFor};
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{AtLeader, Route, RouteTable};
@@ -45,6 +47,10 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A receive that waits for messages in flight to be settled surveys at doubling intervals.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// After a lease has failed, the other partitions go first for this long. Otherwise a full or damaged
+/// partition would keep the oldest message, and get every grant.
+const DEFER_AFTER_ERROR: Duration = Duration::from_secs(5);
 
 /// Grants that may find nothing, or surveys that may be out of date, before a receive gives up.
 const ATTEMPTS_MAX: usize = 8;
@@ -79,6 +85,7 @@ pub(in crate::messages) struct Dispatcher {
     /// A receive has arrived or a grant has ended, which may have made room.
     poke: Notify,
     ledger: Mutex<Option<Ledger>>,
+    listeners: Listeners,
     pub(in crate::messages) waiting: Semaphore,
     /// Held while the queue's first priority is recorded in the catalog.
     pub(in crate::messages) enabling: tokio::sync::Mutex<()>,
@@ -103,6 +110,8 @@ struct Permit<'a> {
     count: u32,
     grant: Grant,
     leased: Option<u32>,
+    /// How long the other partitions go first afterwards.
+    defer: Duration,
 }
 
 impl Drop for Permit<'_> {
@@ -115,6 +124,7 @@ impl Drop for Permit<'_> {
             .filter(|ledger| ledger.token == self.owner)
         {
             ledger.complete(self.route.partition(), self.count, self.leased, Instant::now());
+            ledger.defer(self.route.partition(), Instant::now() + self.defer);
         }
         self.dispatcher.poke.notify_one();
     }
@@ -136,20 +146,11 @@ impl Messages {
             is_watched: AtomicBool::new(false),
             poke: Notify::new(),
             ledger: Mutex::default(),
+            listeners: Listeners::default(),
             waiting: Semaphore::new(WAITING_MAX),
             enabling: tokio::sync::Mutex::default(),
         };
         Arc::clone(all.entry(queue).or_insert_with(|| Arc::new(new())))
-    }
-
-    /// Lets this node's next receive find a message of `priority` that it has just stored.
-    pub(in crate::messages) fn notice_sent(&self, queue: QueueId, priority: u8) {
-        let dispatcher = self.dispatchers.0.lock().get(&queue).cloned();
-        if let Some(dispatcher) = dispatcher
-            && let Some(ledger) = dispatcher.ledger().as_mut()
-        {
-            ledger.notice_sent(priority);
-        }
     }
 
     /// Leases through the queue's dispatcher, which waits up to `wait` while a limit is reached.
@@ -256,6 +257,13 @@ impl Messages {
                 Err(error) => return Err(error.into_error().into()),
             };
             permit.leased = Some(leased);
+            permit.defer = match &messages {
+                Ok(Some(_)) => Duration::ZERO,
+                // Another gateway's dispatcher may be taking the same oldest messages.
+                Ok(None) => SURVEY_AGE_MAX,
+                Err(error) if error.code == ErrorCode::NoLeader => SURVEY_AGE_MAX,
+                Err(_) => DEFER_AFTER_ERROR,
+            };
             let is_short = leased < permit.count;
             drop(permit);
             match messages {
@@ -383,53 +391,8 @@ impl Messages {
             count,
             grant,
             leased: None,
+            defer: DEFER_AFTER_ERROR,
         }))
-    }
-
-    /// Returns how many partitions responded. The caller has the turn, so the ledger stays the same one.
-    async fn survey(
-        &self,
-        dispatcher: &Dispatcher,
-        queue: &Queue,
-        table: &RouteTable,
-    ) -> Result<usize, Error> {
-        let (has_shares, is_claimed) =
-            dispatcher.with_ledger(|ledger| (ledger.has_shares, ledger.is_claimed));
-        if has_shares && !is_claimed {
-            Box::pin(self.claim_shares(dispatcher, queue.queue_id(), table)).await?;
-        }
-        let questions = dispatcher.with_ledger(|ledger| ledger.begin_survey(Instant::now()));
-        let ask = async |(route, question): (Route, Question)| {
-            if self.router.why_unavailable(route.partition()).is_some() {
-                return false;
-            }
-            let survey = Survey {
-                queue: queue.queue_id(),
-                version: queue.version,
-                fence: question.fence,
-            };
-            let status = timeout(
-                SURVEY_TIMEOUT,
-                self.router.at_route_by(Instant::now(), route, survey),
-            )
-            .await;
-            let Ok(Ok(status)) = status else { return false };
-            dispatcher.with_ledger(|ledger| ledger.report(question, status, Instant::now()));
-            true
-        };
-        let calls: Vec<_> = table.routes().zip(questions).map(ask).collect();
-        let responses = join_all(calls)
-            .await
-            .into_iter()
-            .filter(|responded| *responded)
-            .count();
-        // Shares bound what two dispatchers put in flight, but each would spend the whole rate.
-        if has_shares && queue.limit().rate.is_some() && responses < table.routes().len() {
-            let surveyed = dispatcher.with_ledger(|ledger| ledger.surveyed.take());
-            Box::pin(self.confirm_claim(dispatcher, queue.queue_id())).await?;
-            dispatcher.with_ledger(|ledger| ledger.surveyed = surveyed);
-        }
-        Ok(responses)
     }
 }
 
@@ -473,44 +436,5 @@ impl AtLeader<Messages> for DispatchFor {
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self(Dispatch(lease, wait), worker) = self;
         Ok(Box::pin(owner.dispatch_here(lease, wait, &worker)).await)
-    }
-}
-
-/// Asks a partition what it holds, after raising its fence if one is given. It is safe to repeat.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Survey {
-    queue: QueueId,
-    version: CatalogVersion,
-    fence: Option<FencingToken>,
-}
-
-impl AtLeader for Survey {
-    const WRITES: bool = false;
-    type Answer = Status;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Status, RequestError> {
-        let Self {
-            queue,
-            version,
-            fence,
-        } = self;
-        let leader = Leader::at_version(replicas, group, version).await?;
-        if let Some(token) = fence {
-            leader
-                .run(queue, Operation::Control(ControlOp::Fence(token)))
-                .await?;
-        }
-        let status = leader.partition.look_linear(move |running| {
-            let tables = running.machine.messages();
-            let (state, counts) = (tables.control_state(queue), tables.counts(queue));
-            Status {
-                fence: state.fence,
-                in_flight: counts.in_flight,
-                visible: counts.visible,
-                top_priority: tables.top_priority(queue),
-                debt_us: state.busy_until.0.saturating_sub(running.now().lease.0),
-            }
-        });
-        status.await
     }
 }

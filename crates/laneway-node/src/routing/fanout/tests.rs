@@ -1,7 +1,7 @@
 use super::*;
 
-/// Serves reads that each take some milliseconds and return some bytes. Returns the sizes in the response, and
-/// how long it took.
+/// Serves reads that each take some milliseconds and return some bytes. Returns the sizes in the response,
+/// and how long it took.
 async fn served(reads: &[(u32, usize)]) -> (Vec<usize>, Duration) {
     let requests: Vec<_> = (0..=u8::MAX).map(|at| vec![Bytes::from(vec![at])]).collect();
     let start = |request: Bytes| {

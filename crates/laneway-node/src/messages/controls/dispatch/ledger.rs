@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_core::internal::controls::{FencingToken, Grant, Limit};
+use laneway_core::time::WallTime;
 use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};
@@ -40,6 +41,10 @@ struct Share {
     leased: u64,
     visible: u64,
     top_priority: Option<u8>,
+    /// When its next messages were stored. Empty if they have no order by age.
+    stamps: Vec<WallTime>,
+    /// Until then it gets a grant only if no other partition has its priority.
+    deferred_until: Option<Instant>,
     /// The most messages that it may have in flight, as the catalog records.
     recorded: u64,
     /// The most that it has used since shares were last lowered.
@@ -55,6 +60,23 @@ impl Share {
             self.recorded
         }
     }
+
+    /// The last stamp stays, as a lower bound for the messages after it.
+    fn skip_stamps(&mut self, count: u32) {
+        let last = self.stamps.len().saturating_sub(1);
+        self.stamps.drain(..last.min(count as usize));
+    }
+}
+
+type Candidate<'a> = (&'a PartitionId, &'a Share);
+
+/// The partition with the oldest message. If any has groups or tenants that take turns, a random one.
+fn oldest<'a>(candidates: &[Candidate<'a>], now: Instant) -> Option<Candidate<'a>> {
+    let by_age = candidates.iter().all(|(_, share)| !share.stamps.is_empty());
+    let rank = |share: &Share| (share.deferred_until > Some(now), by_age.then(|| share.stamps[0]));
+    let first = candidates.iter().map(|(_, share)| rank(share)).min()?;
+    let tied = candidates.iter().filter(|(_, share)| rank(share) == first);
+    tied.choose(&mut rand::rng()).copied()
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -180,6 +202,7 @@ impl Ledger {
             let fences = self.limit.is_set() && (!share.is_fenced || share.lost > 0);
             share.round += u64::from(fences);
             share.top_priority = None;
+            share.stamps.clear();
             Question {
                 partition,
                 fence: fences.then_some(FencingToken {
@@ -193,10 +216,13 @@ impl Ledger {
         questions.collect()
     }
 
+    pub(super) fn top_priority(&self) -> Option<u8> {
+        self.shares.values().filter_map(|share| share.top_priority).max()
+    }
+
     /// Ends the last survey's use if a message was stored that outranks all that it found.
     pub(super) fn notice_sent(&mut self, priority: u8) {
-        let mut shares = self.shares.values();
-        if shares.all(|share| share.top_priority < Some(priority)) {
+        if self.top_priority() < Some(priority) {
             self.surveyed = None;
         }
     }
@@ -230,6 +256,21 @@ impl Ledger {
                 self.assumed_busy_until.get_or_insert(now + emptied);
             }
         }
+    }
+
+    /// Follows [`Self::report`].
+    pub(super) fn report_stamps(&mut self, partition: PartitionId, stamps: Vec<WallTime>) {
+        let share = self.share(partition);
+        share.stamps = stamps;
+        // Grants that are under way take the oldest messages, and perhaps all.
+        share.skip_stamps(share.granted);
+        if share.visible <= u64::from(share.granted) {
+            share.stamps.fill(WallTime(u64::MAX));
+        }
+    }
+
+    pub(super) fn defer(&mut self, partition: PartitionId, until: Instant) {
+        self.share(partition).deferred_until = Some(until);
     }
 
     /// Takes over from the dispatcher in the catalog, if there is one, and returns the shares to record.
@@ -304,25 +345,21 @@ impl Ledger {
 
     /// Chooses among the partitions of the top priority, and returns how many messages it may get without
     /// borrowing. That is `None` if borrowing is the only way to fill the batch.
-    fn choose(&self, wanted: Wanted) -> Option<(PartitionId, &Share, Option<u64>)> {
-        let top = self
-            .shares
-            .values()
-            .filter_map(|share| share.top_priority)
-            .max()?;
-        let best = || {
-            self.shares
-                .iter()
-                .filter(|(_, share)| share.top_priority == Some(top))
-        };
+    fn choose(&self, wanted: Wanted, now: Instant) -> Option<(PartitionId, &Share, Option<u64>)> {
+        let top = self.top_priority()?;
+        let shares = self.shares.iter();
+        let best: Vec<_> = shares
+            .filter(|(_, share)| share.top_priority == Some(top))
+            .collect();
         if let Some(even) = self.even_share().filter(|_| !wanted.in_one_grant) {
             let room = |share: &Share| share.recorded.max(even).saturating_sub(share.used());
-            let with_room = || best().filter(|(_, share)| room(share) > 0);
-            if let Some((id, share)) = with_room().choose(&mut rand::rng()) {
-                return Some((*id, share, with_room().nth(1).map(|_| room(share))));
+            let mut with_room = best.clone();
+            with_room.retain(|(_, share)| room(share) > 0);
+            if let Some((id, share)) = oldest(&with_room, now) {
+                return Some((*id, share, with_room.get(1).map(|_| room(share))));
             }
         }
-        let (id, share) = best().choose(&mut rand::rng())?;
+        let (id, share) = oldest(&best, now)?;
         Some((*id, share, None))
     }
 
@@ -337,7 +374,7 @@ impl Ledger {
         if let Some((&partition, _)) = unfenced.filter(|_| !self.is_claimed) {
             return Verdict::Unfenced(partition);
         }
-        let Some((partition, share, share_room)) = self.choose(wanted) else {
+        let Some((partition, share, share_room)) = self.choose(wanted, now) else {
             return Verdict::Empty;
         };
         let open: u32 = self.shares.values().map(|share| share.granted + share.lost).sum();
@@ -387,6 +424,7 @@ impl Ledger {
         share.granted += count;
         share.peak = share.peak.max(share.used());
         share.visible -= u64::from(count);
+        share.skip_stamps(count);
         share.top_priority.take_if(|_| share.visible == 0);
     }
 

@@ -117,6 +117,24 @@ fn highest_priority_goes_first_and_stops_at_the_next_partitions() {
     assert_eq!((partition, grant.priority_min, grant.token), (1, 4, None));
 }
 
+#[test]
+fn oldest_message_goes_first_unless_its_partition_is_deferred() {
+    let mut ledger = ledger(Limit::default());
+    let now = Instant::now();
+    survey(&mut ledger, [(0, Some(4)), (0, Some(4))]);
+    ledger.report_stamps(PartitionId(0), [2, 3, 6].map(WallTime).into());
+    ledger.report_stamps(PartitionId(1), [1, 4, 5].map(WallTime).into());
+    let next = |ledger: &mut Ledger, now| {
+        let (partition, ..) = ledger.choose(Wanted::up_to(1), now).unwrap();
+        ledger.reserve(partition, 1);
+        partition.0
+    };
+    assert_eq!([now; 4].map(|now| next(&mut ledger, now)), [1, 0, 0, 1]);
+    let later = now + Duration::from_secs(1);
+    ledger.defer(PartitionId(1), later);
+    assert_eq!([now, later].map(|now| next(&mut ledger, now)), [0, 1]);
+}
+
 /// A ledger that follows one which recorded these shares.
 fn successor(limit: Limit, shares: [u64; 2]) -> Ledger {
     let mut ledger = ledger(limit);
