@@ -47,6 +47,8 @@ pub use aws::aws_actions;
 pub use browser::Origin;
 pub use fuzz::{FUZZ_ROUTES, fuzz_body};
 pub use options::{HttpOptions, HttpSettings, SqsSettings};
+#[doc(hidden)]
+pub use server::listener::serve_streams;
 pub use server::listener::{serve, serve_with};
 #[doc(hidden)]
 pub use server::standby::serve_standby;

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use axum::body::Body;
 use futures_util::FutureExt;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use laneway_node::Node;
 use laneway_node::internal::rare_event;
+use laneway_tls::Stream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
@@ -71,13 +73,30 @@ pub async fn serve_with(
     settings: HttpSettings,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
+    let own = listener.local_addr().ok().map(|address| address.ip());
+    let own = own.filter(|own| !own.is_unspecified());
+    let streams = sockets(listener, options.body_read_timeout.max(SILENCE_MIN));
+    serve_streams(streams, own, node, options, settings, shutdown).await;
+    Ok(())
+}
+
+/// Connections, each with its peer's address.
+type Streams = BoxStream<'static, (Stream, SocketAddr)>;
+
+/// As [`serve_with`], on connections of any kind. A peer at the address `own` counts as local.
+pub async fn serve_streams(
+    mut streams: Streams,
+    own: Option<IpAddr>,
+    node: Node,
+    options: HttpOptions,
+    settings: HttpSettings,
+    shutdown: impl Future<Output = ()>,
+) {
     let (close, closing) = watch::channel(false);
     let gateway = Gateway::new(node, options, settings, router::labels(), closing.clone());
     let permits = Arc::new(Semaphore::new(
         gateway.options.connections_max.clamp(1, Semaphore::MAX_PERMITS),
     ));
-    let own = listener.local_addr().ok().map(|address| address.ip());
-    let own = own.filter(|own| !own.is_unspecified());
     let mut connections = JoinSet::new();
     let mut overflow = Overflow::new(overflow_capacity(&gateway));
     let large_heads = Arc::new(Semaphore::new(LARGE_HEADS_MAX));
@@ -86,7 +105,8 @@ pub async fn serve_with(
         tokio::select! {
             () = &mut shutdown => break,
             Some(ended) = connections.join_next() => report(ended),
-            (stream, peer) = accept(&listener, &mut overflow) => {
+            accepted = overflow.make_room().then(|()| streams.next()) => {
+                let Some((stream, peer)) = accepted else { break };
                 let slot = Slot::new(&permits, gateway.node.memory());
                 if !slot.is_admitted() {
                     overflow.add(&slot, gateway.options.connections_max);
@@ -97,7 +117,7 @@ pub async fn serve_with(
             }
         }
     }
-    drop(listener);
+    drop(streams);
     close.send_replace(true);
     let drained = timeout(gateway.options.shutdown_timeout, async {
         while let Some(ended) = connections.join_next().await {
@@ -108,7 +128,6 @@ pub async fn serve_with(
         warn!(connections = connections.len(), "connections cut at shutdown");
         connections.shutdown().await;
     }
-    Ok(())
 }
 
 fn overflow_capacity(gateway: &Gateway) -> usize {
@@ -117,9 +136,15 @@ fn overflow_capacity(gateway: &Gateway) -> usize {
     gateway.settings.overflow_connections_max.min(fitting)
 }
 
-/// The next connection, once there is room for it. Cancel safe.
-async fn accept(listener: &TcpListener, overflow: &mut Overflow) -> (TcpStream, SocketAddr) {
-    overflow.make_room().await;
+fn sockets(listener: TcpListener, silence: Duration) -> Streams {
+    Box::pin(stream::unfold(listener, move |listener| async move {
+        let (socket, peer) = accept(&listener).await;
+        configure(&socket, peer, silence);
+        Some(((Box::new(socket) as Stream, peer), listener))
+    }))
+}
+
+async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
@@ -149,7 +174,7 @@ fn report(ended: Result<(), JoinError>) {
 }
 
 struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     peer: SocketAddr,
     slot: Arc<Slot>,
     large_heads: Arc<Semaphore>,
@@ -172,7 +197,6 @@ impl Connection {
             gateway,
         } = self;
         let _open = Open::new(&gateway);
-        configure(&stream, peer, &gateway.options);
         let accepted = tokio::select! {
             biased;
             accepted = gateway.settings.tls.accept(stream) => accepted,
@@ -223,12 +247,11 @@ impl Connection {
     }
 }
 
-fn configure(stream: &TcpStream, peer: SocketAddr, options: &HttpOptions) {
+fn configure(stream: &TcpStream, peer: SocketAddr, silence: Duration) {
     if let Err(error) = stream.set_nodelay(true) {
         debug!(%peer, %error, "cannot set nodelay");
     }
     // A client that reads nothing would hold its connection, and the answer, for ever.
-    let silence = options.body_read_timeout.max(SILENCE_MIN);
     if let Err(error) = platform::set_send_timeout(stream, silence) {
         debug!(%peer, %error, "cannot set the write timeout");
     }
