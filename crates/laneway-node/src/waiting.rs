@@ -9,6 +9,7 @@ mod board;
 mod feed;
 pub(crate) mod lost;
 mod probe;
+mod proof;
 mod remote;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use laneway_core::catalog::CatalogMachine;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_replica::Replicas;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
@@ -29,8 +31,9 @@ use crate::background::{Runner, Task};
 use crate::routing::Router;
 
 pub(crate) use board::Board;
-pub(crate) use feed::{Feed, ReadyUpdates, Subscribe};
+pub(crate) use feed::{EndedJobs, Feed, ReadyUpdates, Subscribe, SubscribeEnd};
 pub(crate) use probe::Probe;
+pub(crate) use proof::Prove;
 pub(crate) use waiter::Waiter;
 
 /// Catalog changes within this time share one pass over the waiters.
@@ -68,6 +71,10 @@ impl Interest {
         (self.queues.len() == 1).then(|| self.queues[0])
     }
 
+    fn query(&self) -> Query {
+        (self.consumer.clone(), self.only_queue())
+    }
+
     pub(crate) fn covers(&self, queue: QueueId) -> bool {
         self.queues.binary_search(&queue).is_ok()
     }
@@ -92,6 +99,7 @@ pub(crate) struct Waiters {
     slots: Semaphore,
     feed: Arc<Feed>,
     recent: watch::Sender<remote::Recent>,
+    proof: Mutex<Option<Arc<proof::Proof>>>,
     lost: lost::LostLeases,
     pub(crate) workers: workers::Workers,
 }
@@ -108,14 +116,16 @@ impl Waiters {
             slots,
             feed,
             recent: watch::Sender::default(),
+            proof: Mutex::default(),
             lost: lost::LostLeases::default(),
         }
     }
 
     pub(crate) fn spawn_tasks(self: &Arc<Self>, runner: &Runner) {
-        runner.spawn_per_partition(Task::LongPollProbes, &self.replicas, self, Self::probe_leader);
+        runner.spawn(Task::LongPollProbes, self, Self::probe_leaders);
         runner.spawn(Task::LongPollCatalog, self, Self::watch_catalog);
         if let Some(peers) = &self.router.peers {
+            runner.spawn(Task::LongPollProbes, self, Self::follow_remote);
             runner.spawn_per_peer(Task::LongPollFeed, peers, &self.feed, Feed::send_to);
         }
     }
@@ -125,10 +135,7 @@ impl Waiters {
     pub(crate) fn wait_for(&self, interest: Interest) -> Waiter<'_> {
         let waiter = Waiter::new(&self.board, interest);
         let interest = waiter.interest();
-        if self.router.layout().is_some() {
-            self.recent
-                .send_if_modified(|recent| recent.touch((interest.consumer.clone(), interest.only_queue())));
-        }
+        self.follow(interest.query());
         if let (Consumer::Lane { lane, .. }, Some(queue)) = (&interest.consumer, interest.only_queue()) {
             // Single lanes are tracked only while someone waits, so a new waiter starts with one claim.
             let key = ReadyKey {
@@ -148,8 +155,8 @@ impl Waiters {
         move |partition| is_biased && self.replicas.leads(partition)
     }
 
-    /// The partitions in which the board shows work for `key`.
-    pub(crate) fn ready_partitions(&self, key: &ReadyKey) -> Vec<PartitionId> {
+    /// The partitions in which the board shows work for `key`, each with its count.
+    pub(crate) fn ready_partitions(&self, key: &ReadyKey) -> Vec<(PartitionId, usize)> {
         self.board.lock().ready_partitions(key)
     }
 

@@ -34,6 +34,10 @@ pub trait ReadySink: std::fmt::Debug + Send + Sync {
         false
     }
 
+    /// The job or workflow with this id has ended.
+    #[doc(hidden)]
+    fn ended(&self, _partition: PartitionId, _id: u128) {}
+
     /// The replica was reopened: what it published before no longer holds.
     fn reset(&self, partition: PartitionId);
 }

@@ -108,6 +108,7 @@ impl MessageCommand {
                 ControlOp::Receive(..)
                 | ControlOp::ReceiveBy(..)
                 | ControlOp::ReceiveFor(..)
+                | ControlOp::ReceiveOldest(..)
                 | ControlOp::Start(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Cancel(_)

@@ -10,7 +10,7 @@ use super::{
     SendBatch, SendLane, Settle, Transfer,
 };
 use crate::command::Block;
-use crate::ids::{CatalogVersion, MessageId, QueueId, Slot};
+use crate::ids::{CatalogVersion, LaneId, MessageId, QueueId, Slot};
 use crate::time::{LeaseTime, WallTime};
 
 pub const PRIORITY_MAX: u8 = 9;
@@ -136,6 +136,9 @@ pub enum ControlOp {
     ReceiveFor(Receive, Option<Grant>, Recipient),
     /// Confirms that these deliveries start to run. The reply is that of a settle. Needs feature level 6.
     Start(Vec<Receipt>),
+    /// Like `ReceiveFor`, but first takes so many messages from each of these lanes, in which the leader
+    /// found the oldest. It skips a lane whose group does not have the turn. Needs feature level 6.
+    ReceiveOldest(Receive, Option<Grant>, Recipient, Vec<(LaneId, u32)>),
 }
 
 impl Operation {

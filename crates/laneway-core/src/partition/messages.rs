@@ -199,7 +199,7 @@ impl Engine<'_> {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
             Operation::Receive(receive) => {
                 return self
-                    .receive(queue, receive, None, &Recipient::default())
+                    .receive(queue, receive, None, &Recipient::default(), &[])
                     .map(MessageReply::Received);
             }
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),

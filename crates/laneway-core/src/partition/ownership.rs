@@ -120,6 +120,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
             ControlOp::Receive(..)
             | ControlOp::ReceiveBy(..)
             | ControlOp::ReceiveFor(..)
+            | ControlOp::ReceiveOldest(..)
             | ControlOp::Fence(_)
             | ControlOp::Expire
             | ControlOp::Supersede

@@ -115,7 +115,7 @@ impl Lanes {
             round.grants.extend(grant.take());
             round.claim_ready(&waiter).await;
             if wait_until.is_none() {
-                round.ask_leaders().await;
+                round.ask_leaders(&waiter).await;
             }
             if let Some(reply) = round.take_reply().await? {
                 return Ok(reply);

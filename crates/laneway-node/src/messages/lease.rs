@@ -1,13 +1,16 @@
 //! The leader's side of a receive.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, Grant};
 use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, Received, Settle};
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
+use laneway_replica::ready::Consumer;
 use serde::{Deserialize, Serialize};
 
 use super::jobs::context::Delivered;
@@ -16,7 +19,7 @@ use super::payloads::Stored;
 use super::{Error, ReceivedMessage, SettleAction};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
-use crate::routing::features::allow_histories;
+use crate::routing::features::{allow_histories, feature_level};
 
 /// Leases messages in one partition and reads them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -106,8 +109,15 @@ impl Lease {
         group: PartitionId,
         operation: Operation,
     ) -> Result<Counted, RequestError> {
-        let leader = Leader::at_version(replicas, group, self.version).await?;
+        let leader = Leader::for_read(replicas, group, self.queue, self.version).await?;
+        if leader.is_new(self.queue) {
+            return Ok((0, Ok(None)));
+        }
         allow_histories(replicas, leader.partition);
+        let may_choose = &leader.partition.may_receive_oldest;
+        if !may_choose.load(Ordering::Relaxed) && feature_level(replicas) >= FeatureLevel::RELEASE_0_6 {
+            may_choose.store(true, Ordering::Relaxed);
+        }
         if let Some(key) = self.replay_key.filter(|_| self.renews)
             && !Box::pin(self.renew(&leader, key)).await?
         {
@@ -230,8 +240,21 @@ impl AtLeader for Probe {
             replay_key,
             ..
         } = self.0;
-        let leader = Leader::at_version(replicas, group, version).await?;
-        let found = leader.partition.look_linear(move |running| {
+        let leader = Leader::for_read(replicas, group, queue, version).await?;
+        let index = leader.partition.read_index().await?;
+        let idle = leader
+            .partition
+            .occupancy
+            .idle(&[(Consumer::Messages, Some(queue))], index);
+        // A deleted queue is idle too, but a lease must report it.
+        let exists_at = |version: CatalogVersion| {
+            let catalog = replicas.catalog.machine();
+            catalog.version() >= version && catalog.messages().queue(queue).is_some()
+        };
+        if replay_key.is_none() && idle.is_some_and(|idle| exists_at(idle.answer)) {
+            return Ok(Found::Nothing);
+        }
+        let found = leader.partition.look(move |running| {
             match replay_key.and_then(|key| {
                 running
                     .machine

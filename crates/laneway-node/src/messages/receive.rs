@@ -2,8 +2,10 @@
 
 mod batch;
 mod groups;
+pub(crate) mod oldest;
 mod search;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +28,7 @@ use super::{
     SettleRequest, spans,
 };
 use crate::budget;
+use crate::routing::fanout::batched;
 use crate::routing::{RouteError, Target, unexpected};
 use crate::waiting::{lost, workers};
 
@@ -138,7 +141,10 @@ impl Messages {
             let wait_seconds = request
                 .wait_seconds
                 .unwrap_or(receiver.queue.settings.wait_seconds);
-            if !receiver.has_result() && wait_seconds > 0 {
+            let mut proven = BTreeSet::new();
+            if receiver.has_result() && !receiver.is_full() && wait_seconds == 0 {
+                Box::pin(receiver.top_up()).await;
+            } else if !receiver.has_result() && wait_seconds > 0 {
                 let deadline = started + Duration::from_secs(wait_seconds.into());
                 let end = async {
                     tokio::select! {
@@ -147,10 +153,10 @@ impl Messages {
                         () = sleep_until(deadline) => {}
                     }
                 };
-                Box::pin(receiver.long_poll(deadline, end)).await?;
+                proven = Box::pin(receiver.long_poll(deadline, end)).await?;
             }
             if !receiver.has_result() && !receiver.is_throttled() {
-                Box::pin(receiver.confirm_empty()).await?;
+                Box::pin(receiver.confirm_empty(&proven)).await?;
             }
             receiver.add_other_groups(other_groups).await;
             Ok(receiver.into_messages())
@@ -180,6 +186,8 @@ struct Receiver<'a> {
     /// What is still wanted.
     lease: Lease,
     batches: Vec<Batch>,
+    /// The partitions that gave messages. With a timeout of zero, a second lease could repeat those.
+    served: Vec<PartitionId>,
     /// What the queue's dispatcher said last, if it has one.
     outcome: Option<Outcome>,
 }
@@ -239,6 +247,7 @@ impl<'a> Receiver<'a> {
             queue,
             lease,
             batches: Vec::new(),
+            served: Vec::new(),
             outcome: None,
         };
 
@@ -265,9 +274,27 @@ impl<'a> Receiver<'a> {
             received.filter_map(|it| it.received.message.span(Stage::Receive, &self.queue.name)),
         );
         let batches = self.batches.iter_mut();
-        batches
+        let mut messages: Vec<_> = batches
             .flat_map(|batch| std::mem::take(&mut batch.messages))
-            .collect()
+            .collect();
+        if self.is_ordered_by_age() {
+            oldest::merge_lanes(&mut messages);
+        }
+        messages
+    }
+
+    /// A receiver for a part of this one's batch, which can lease beside others.
+    fn part(&self, messages_max: u32) -> Self {
+        let mut lease = self.lease;
+        lease.receive.messages_max = messages_max;
+        Self {
+            owner: self.owner,
+            queue: self.queue.clone(),
+            lease,
+            batches: Vec::new(),
+            served: Vec::new(),
+            outcome: None,
+        }
     }
 
     fn has_result(&self) -> bool {
@@ -291,7 +318,7 @@ impl<'a> Receiver<'a> {
         let (router, probe) = (&self.owner.router, Probe(self.lease));
         let (table, mut origin) = (router.slots(), None);
         let probes = try_join_all(table.routes().map(|route| router.at_route(route, probe)));
-        let found = probes.await.map_err(|error| error.map(Error::from))?;
+        let found = batched(probes).await.map_err(|error| error.map(Error::from))?;
         for (route, found) in table.routes().zip(found) {
             if found == Found::RecordedReply {
                 let partition = route.partition();
@@ -367,9 +394,20 @@ impl<'a> Receiver<'a> {
         let batch;
         (batch, self.outcome) = filled.map_err(|error| Error::from(unexpected(&error)))??;
         let Some(batch) = batch else { return Ok(()) };
-        let messages = batch.messages.iter().map(|it| &it.received.message);
-        grant.keep(messages.clone().map(|message| message.body.len() as u64).sum());
-        for message in messages {
+        let sizes = batch
+            .messages
+            .iter()
+            .map(|it| it.received.message.body.len() as u64);
+        grant.keep(sizes.sum());
+        if let Source::Partition(target) = source {
+            self.served.push(target.partition());
+        }
+        self.add(batch);
+        Ok(())
+    }
+
+    fn add(&mut self, batch: Batch) {
+        for message in batch.messages.iter().map(|it| &it.received.message) {
             let bytes = validate::message_bytes(&message.body, &message.attributes);
             self.lease.bytes_max = self.lease.bytes_max.saturating_sub(bytes as u64);
             self.lease.receive.messages_max = self.lease.receive.messages_max.saturating_sub(1);
@@ -378,6 +416,5 @@ impl<'a> Receiver<'a> {
         if !batch.messages.is_empty() || self.lease.replay_key.is_some() {
             self.batches.push(batch);
         }
-        Ok(())
     }
 }

@@ -71,6 +71,16 @@ impl Board {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
+
+    /// Drops the counts of these sorted partitions.
+    pub(super) fn forget(&self, partitions: &[PartitionId]) {
+        self.lock().topics.retain(|_, topic| {
+            topic
+                .entries
+                .retain(|place, entry| partitions.binary_search(&place.1).is_err() || entry.reserved > 0);
+            !topic.is_empty()
+        });
+    }
 }
 
 impl ReadySink for Board {
@@ -104,12 +114,7 @@ impl ReadySink for Board {
     }
 
     fn reset(&self, partition: PartitionId) {
-        self.lock().topics.retain(|_, topic| {
-            topic
-                .entries
-                .retain(|place, entry| place.1 != partition || entry.reserved > 0);
-            !topic.is_empty()
-        });
+        self.forget(&[partition]);
     }
 }
 
@@ -136,10 +141,12 @@ impl State {
             .is_some_and(|topic| topic.watched.contains_key(&Some(key.queue)))
     }
 
-    pub(super) fn ready_partitions(&self, key: &ReadyKey) -> Vec<PartitionId> {
+    pub(super) fn ready_partitions(&self, key: &ReadyKey) -> Vec<(PartitionId, usize)> {
         let (topic, queue) = (self.topics.get(&key.consumer), [key.queue]);
         let entries = topic.into_iter().flat_map(|topic| topic.available(&queue));
-        entries.map(|((_, partition), _)| partition).collect()
+        entries
+            .map(|((_, partition), entry)| (partition, entry.count))
+            .collect()
     }
 
     /// What requests wait for, each once. `None` stands for several queues.

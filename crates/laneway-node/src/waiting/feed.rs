@@ -1,4 +1,4 @@
-//! Forwards the readiness of the replicas here to subscribed gateways that have no replica of the partition.
+//! Forwards readiness and the ends of jobs to subscribed gateways that have no replica of the partition.
 //!
 //! Delivery is best effort. Every renewal of a subscription returns the current state, which repairs a lost
 //! update.
@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use laneway_core::ids::{PartitionId, QueueId};
-use laneway_raft::Peers;
+use laneway_core::ids::{PartitionId, QueueId, Slot};
+use laneway_raft::{FeatureLevel, Peers};
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use laneway_storage::codec;
 use parking_lot::Mutex;
@@ -27,6 +27,9 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first update goes out at once. Those that follow within this time share one call.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 
+/// Bounds the subscriptions to ends to a few MiB. A gateway that is refused polls instead.
+const AWAITED_MAX: usize = 65_536;
+
 /// Receives what the local replicas publish.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
@@ -38,9 +41,36 @@ pub(crate) struct Feed {
 struct State {
     /// When each node's subscription expires.
     subscribers: BTreeMap<(PartitionId, Query), BTreeMap<u16, Instant>>,
-    outboxes: BTreeMap<u16, (ReadyUpdates, Arc<Notify>)>,
+    /// The same for the end of a job or workflow, by its id and the node.
+    awaited: BTreeMap<(u128, u16), Instant>,
+    outboxes: BTreeMap<u16, Outbox>,
     next_sweep: Option<Instant>,
 }
+
+#[derive(Debug, Default)]
+struct Outbox {
+    updates: ReadyUpdates,
+    ends: EndedJobs,
+    filled: Arc<Notify>,
+}
+
+impl State {
+    /// When a subscription that starts now expires. It also drops the expired ones now and then.
+    fn next_expiry(&mut self) -> Instant {
+        let now = Instant::now();
+        if self.next_sweep.is_none_or(|at| at <= now) {
+            self.next_sweep = Some(now + SUBSCRIPTION_TTL);
+            self.subscribers
+                .retain(|_, nodes| nodes.values().any(|expires| *expires > now));
+            self.awaited.retain(|_, expires| *expires > now);
+        }
+        now + SUBSCRIPTION_TTL
+    }
+}
+
+/// Jobs and workflows that have ended. Only a node that sent [`SubscribeEnd`] gets it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct EndedJobs(Vec<(PartitionId, u128)>);
 
 /// The newest count of each key.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -62,10 +92,21 @@ impl ReadySink for Feed {
         let now = Instant::now();
         for (node, expires) in matching.into_iter().flatten().flatten() {
             if *expires > now
-                && let Some((updates, filled)) = outboxes.get_mut(node)
+                && let Some(Outbox { updates, filled, .. }) = outboxes.get_mut(node)
             {
                 updates.0.insert((partition, key.clone()), count);
                 filled.notify_one();
+            }
+        }
+    }
+
+    fn ended(&self, partition: PartitionId, id: u128) {
+        let mut state = self.state.lock();
+        while let Some((&key, _)) = state.awaited.range((id, 0)..=(id, u16::MAX)).next() {
+            state.awaited.remove(&key);
+            if let Some(outbox) = state.outboxes.get_mut(&key.1) {
+                outbox.ends.0.push((partition, id));
+                outbox.filled.notify_one();
             }
         }
     }
@@ -81,38 +122,45 @@ impl ReadySink for Feed {
 
 impl Feed {
     fn subscribe(&self, node: u16, partition: PartitionId, queries: &[Query]) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        if state.next_sweep.is_none_or(|at| at <= now) {
-            state.next_sweep = Some(now + SUBSCRIPTION_TTL);
-            state
-                .subscribers
-                .retain(|_, nodes| nodes.values().any(|expires| *expires > now));
-        }
+        let mut state = self.state.lock();
+        let expires = state.next_expiry();
         for query in queries {
             state
                 .subscribers
                 .entry((partition, query.clone()))
                 .or_default()
-                .insert(node, now + SUBSCRIPTION_TTL);
+                .insert(node, expires);
         }
     }
 
     /// Runs until aborted.
     pub(super) async fn send_to(self: Arc<Self>, peers: Peers, node: u16) {
-        let filled = Arc::clone(&self.state.lock().outboxes.entry(node).or_default().1);
+        let filled = Arc::clone(&self.state.lock().outboxes.entry(node).or_default().filled);
         loop {
             filled.notified().await;
-            let updates = std::mem::take(&mut self.state.lock().outboxes.entry(node).or_default().0);
+            let (updates, ends) = {
+                let mut state = self.state.lock();
+                let outbox = state.outboxes.entry(node).or_default();
+                (
+                    std::mem::take(&mut outbox.updates),
+                    std::mem::take(&mut outbox.ends),
+                )
+            };
             if !updates.0.is_empty() {
-                let body = vec![
-                    Bytes::from_static(&[ReadyUpdates::NUMBER]),
-                    codec::encode(&updates).into(),
-                ];
-                drop(peers.call(node, SEND_TIMEOUT, body).await);
+                drop(peers.call(node, SEND_TIMEOUT, encode(&updates)).await);
+            }
+            if !ends.0.is_empty() {
+                drop(peers.call(node, SEND_TIMEOUT, encode(&ends)).await);
+            }
+            if !updates.0.is_empty() || !ends.0.is_empty() {
                 tokio::time::sleep(BATCH_PAUSE).await;
             }
         }
     }
+}
+
+fn encode<T: Verb + Serialize>(message: &T) -> Vec<Bytes> {
+    vec![vec![T::NUMBER].into(), codec::encode(message).into()]
 }
 
 /// Starts or renews subscriptions, and returns what is ready now.
@@ -136,7 +184,55 @@ impl AtLeader<Waiters> for Subscribe {
     }
 }
 
+/// Asks to be told when a job or workflow ends. Returns whether there was room. Needs feature level 6.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SubscribeEnd {
+    node: u16,
+    id: u128,
+}
+
+impl AtLeader<Waiters> for SubscribeEnd {
+    const WRITES: bool = false;
+    type Answer = bool;
+
+    async fn run(self, waiters: &Waiters, _: PartitionId) -> Result<bool, RequestError> {
+        let mut state = waiters.feed.state.lock();
+        let expires = state.next_expiry();
+        let has_room = state.awaited.len() < AWAITED_MAX;
+        if has_room {
+            state.awaited.insert((self.id, self.node), expires);
+        }
+        Ok(has_room)
+    }
+}
+
 impl Waiters {
+    /// Returns whether the partition's handle on this node will signal the end of `id` in the next seconds.
+    pub(crate) async fn subscribe_end(&self, slot: Slot, id: u128) -> bool {
+        let route = self.router.slots().route(slot);
+        if self.replicas.partition(route.partition()).is_some() {
+            return true;
+        }
+        if self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
+            return false;
+        }
+        let node = self.router.local.identity().node;
+        let call = self
+            .router
+            .at_route_with(self, Instant::now(), route, SubscribeEnd { node, id });
+        Box::pin(call).await.unwrap_or(false)
+    }
+
+    pub(crate) async fn receive_ends(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
+        let EndedJobs(ends) = codec::decode(body).map_err(|error| error.to_string())?;
+        for (partition, id) in ends {
+            if let Some(handle) = self.replicas.handle(partition) {
+                handle.ends.signal(id);
+            }
+        }
+        Ok(Vec::new())
+    }
+
     pub(crate) async fn receive_updates(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         let ReadyUpdates(updates) = codec::decode(body).map_err(|error| error.to_string())?;
         for ((partition, key), count) in updates {

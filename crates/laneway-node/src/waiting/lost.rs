@@ -177,9 +177,20 @@ impl Waiters {
     /// Returns whether all of them have responded.
     async fn ask_leaders(&self, request: &ReleaseLost) -> bool {
         // A partition without a leader must not hold up the next search of the others.
-        let ask = |route| self.router.at_route_by(Instant::now(), route, request.clone());
-        let calls: Vec<_> = self.router.slots().routes().map(ask).collect();
-        join_all(calls).await.iter().all(Result::is_ok)
+        let now = Instant::now();
+        let searches = self
+            .router
+            .at_routes(now, self.router.slots().routes(), HoldsLost(request.clone()));
+        let mut calls = Vec::new();
+        for (route, holds) in searches {
+            calls.push(async move {
+                match holds.await {
+                    Ok(true) => self.router.at_route_by(now, route, request.clone()).await.is_ok(),
+                    other => other.is_ok(),
+                }
+            });
+        }
+        !join_all(calls).await.contains(&false)
     }
 
     /// The broken link that lost the response also keeps this node from that leader.
@@ -262,6 +273,26 @@ impl ReleaseLost {
             })
         });
         of_messages.chain(of_lanes).collect()
+    }
+}
+
+/// Asks whether a [`ReleaseLost`] would find anything. As a read, it can share one call to each node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct HoldsLost(ReleaseLost);
+
+impl AtLeader for HoldsLost {
+    const WRITES: bool = false;
+    type Answer = bool;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<bool, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        partition.read_index().await?;
+        if !partition.occupancy.may_have_leases(self.0.queue) {
+            return Ok(false);
+        }
+        partition
+            .look(move |running| !self.0.commands(&running.machine).is_empty())
+            .await
     }
 }
 

@@ -21,6 +21,7 @@ pub(crate) struct Waiter<'a> {
     id: u64,
     interest: Interest,
     notify: Arc<Notify>,
+    pub(super) arrived: Instant,
 }
 
 /// Reserves one unit of ready work against the other requests of this gateway, while it is claimed.
@@ -55,6 +56,7 @@ impl<'a> Waiter<'a> {
             id,
             interest,
             notify,
+            arrived: Instant::now(),
         }
     }
 

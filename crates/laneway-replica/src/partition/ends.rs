@@ -50,7 +50,7 @@ impl Ends {
     }
 
     /// Returns whether a request on this node waits for it.
-    pub(super) fn signal(&self, id: u128) -> bool {
+    pub fn signal(&self, id: u128) -> bool {
         self.lock().get(&id).is_some_and(|signal| signal.send(()).is_ok())
     }
 

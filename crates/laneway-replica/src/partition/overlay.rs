@@ -2,7 +2,7 @@
 //! are not applied yet. The stores lack those, so the search for duplicates looks here first. See
 //! `docs/internals/push-deduplication.md`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use laneway_core::command::RequestKey;
@@ -28,6 +28,8 @@ pub(super) struct Overlay {
     keys: HashMap<DedupKey, (u64, Option<(Offset, WallTime)>)>,
     /// Request ids in flight.
     requests: HashMap<(String, u32), u64>,
+    /// How many messages the receives of each entry ask of each queue.
+    receives: BTreeMap<(QueueId, u64), usize>,
 }
 
 impl Overlay {
@@ -68,9 +70,18 @@ impl Overlay {
             .insert((request.id.clone(), request.part), self.entry);
     }
 
+    /// Records a receive. Returns how many of the queue's messages the receives before it ask for.
+    pub(super) fn add_receive(&mut self, queue: QueueId, wanted: usize) -> usize {
+        let earlier = self.receives.range((queue, 0)..=(queue, u64::MAX));
+        let ahead = earlier.map(|(_, count)| count).sum();
+        *self.receives.entry((queue, self.entry)).or_default() += wanted;
+        ahead
+    }
+
     /// Call when the entry of `proposal` is applied: the machine and stores now hold its keys and answers.
     pub(super) fn forget_through(&mut self, proposal: u64) {
         self.keys.retain(|_, (entry, _)| *entry > proposal);
+        self.receives.retain(|(_, entry), _| *entry > proposal);
         self.requests.retain(|_, entry| *entry > proposal);
     }
 
@@ -79,5 +90,6 @@ impl Overlay {
         self.tails.clear();
         self.keys.clear();
         self.requests.clear();
+        self.receives.clear();
     }
 }

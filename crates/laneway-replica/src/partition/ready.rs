@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use laneway_core::command::Command;
 use laneway_core::ids::QueueId;
+use laneway_core::internal::controls::ControlOp;
+use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::Effect;
 
-use super::Running;
+use super::{Running, occupancy};
 use crate::ready::{Consumer, ReadyKey, ReadySink};
 
 /// The leader announces a commit at once if it brings work for long polls on other nodes. Above this count
@@ -74,7 +76,12 @@ impl Running {
                 .collect(),
         };
         let counted = keys.into_iter().filter_map(|key| {
-            let count = self.ready_count(&key);
+            let is_due = *consumer == Consumer::Messages
+                && self
+                    .machine
+                    .messages()
+                    .has_deadline_due(key.queue, self.now().lease);
+            let count = self.ready_count(&key).max(is_due.into());
             (count > 0).then_some((key, count))
         });
         counted.collect()
@@ -123,6 +130,11 @@ impl Running {
                 self.touch_groups_of(delete.queue);
                 self.touch_ready(messages_key(delete.queue));
             }
+            Command::Messages(MessageCommand::Queue {
+                queue,
+                operation: Operation::Control(ControlOp::Fence(_)),
+                ..
+            }) => self.touch_ready(messages_key(*queue)),
             _ => {}
         }
     }
@@ -134,6 +146,7 @@ impl Running {
                 self.ready.raised.insert(messages_key(queue));
             } else if let Effect::Ended(id) = effect {
                 self.ready.has_unseen_end |= !self.handle.ends.signal(id);
+                self.ready.sink.ended(self.id, id);
                 if self.driver.is_serving() {
                     self.handle.ends.note(self.machine.messages(), id);
                 }
@@ -155,8 +168,11 @@ impl Running {
         let raised = std::mem::take(&mut self.ready.raised);
         self.ready.touched.extend(raised.iter().cloned());
         let mut should_announce = std::mem::take(&mut self.ready.has_unseen_end);
+        let mut occupancy = self.handle.occupancy.0.lock();
+        occupancy.set_applied(self);
         while let Some(key) = self.ready.touched.pop_first() {
             let count = self.ready_count(&key);
+            occupancy.update(self, &key, count);
             should_announce |= count > 0
                 && raised.contains(&key)
                 && (count <= ANNOUNCE_COUNT_MAX || !self.ready.published.contains(&key))
@@ -174,6 +190,7 @@ impl Running {
     /// Publishes the state that was loaded from a checkpoint.
     pub(super) fn publish_loaded(&mut self) {
         self.ready.sink.reset(self.id);
+        *self.handle.occupancy.0.lock() = occupancy::State::default();
         let message_queues = self.machine.messages().queues();
         self.ready
             .touched

@@ -248,7 +248,10 @@ impl Running {
                 | Command::Messages(MessageCommand::Queue {
                     operation: Operation::Receive(_)
                         | Operation::Control(
-                            ControlOp::Receive(..) | ControlOp::ReceiveBy(..) | ControlOp::ReceiveFor(..)
+                            ControlOp::Receive(..)
+                                | ControlOp::ReceiveBy(..)
+                                | ControlOp::ReceiveFor(..)
+                                | ControlOp::ReceiveOldest(..)
                         ),
                     ..
                 })

@@ -126,6 +126,31 @@ impl PayloadStore {
         rows.first().map(|row| row.run.wall_last)
     }
 
+    /// When a message was stored, and the end of the messages that were stored with it. It never reads the
+    /// disk, so it returns `None` for a spilled run.
+    ///
+    /// A block of a backlog file has only its last time in the index. Its other times are interpolated from
+    /// the run before it, or else from `lane_start`.
+    #[doc(hidden)]
+    pub fn estimate_stamp(
+        &self,
+        lane: LaneId,
+        offset: Offset,
+        lane_start: WallTime,
+    ) -> Option<(WallTime, Offset)> {
+        let index = self.index();
+        let runs = index.lane(lane)?;
+        let run = runs.find(offset)?;
+        if let FileId::Segment(_) = index.file(run.file).id {
+            return Some((run.wall_last, run.end()));
+        }
+        let previous = run.first().0.checked_sub(1).and_then(|at| runs.find(Offset(at)));
+        let start = previous.map_or(lane_start, |previous| previous.wall_last);
+        let step = run.wall_last.0.saturating_sub(start.0) / u64::from(run.count);
+        let later = run.end().0 - offset.0 - 1;
+        Some((WallTime(run.wall_last.0 - step * later), offset.plus(1)))
+    }
+
     /// An offset below which every message is older than `before`, or `None` if no message is known to be.
     ///
     /// A run (a push in the WAL, or a block of a backlog file) counts as being as old as its newest message.

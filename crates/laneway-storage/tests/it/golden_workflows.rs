@@ -396,3 +396,18 @@ fn confirmed_starts_are_golden() {
         Some(row)
     );
 }
+
+#[test]
+fn receive_of_the_oldest_is_golden() {
+    let receive = Receive {
+        nonce: 69,
+        messages_max: 70,
+        visibility_seconds: None,
+        in_flight_max: 71,
+    };
+    let worker = Recipient::named("web:1".into());
+    let operation = ControlOp::ReceiveOldest(receive, None, worker, vec![(LaneId(72), 73)]);
+    let entry = entry([MessageCommand::on(QUEUE, Operation::Control(operation))]);
+    let stored = golden("receive-oldest-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}

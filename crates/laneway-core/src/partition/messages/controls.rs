@@ -41,7 +41,7 @@ impl Engine<'_> {
             ControlOp::SettleExpired(settle) => return Ok(self.settle(queue, &settle)),
             ControlOp::Receive(receive, grant) => {
                 return self
-                    .receive(queue, receive, Some(grant), &Recipient::default())
+                    .receive(queue, receive, Some(grant), &Recipient::default(), &[])
                     .map(MessageReply::Received);
             }
             ControlOp::ReceiveBy(receive, grant, name) => {
@@ -50,7 +50,12 @@ impl Engine<'_> {
             }
             ControlOp::ReceiveFor(receive, grant, worker) => {
                 return self
-                    .receive(queue, receive, grant, &worker)
+                    .receive(queue, receive, grant, &worker, &[])
+                    .map(MessageReply::Received);
+            }
+            ControlOp::ReceiveOldest(receive, grant, worker, oldest) => {
+                return self
+                    .receive(queue, receive, grant, &worker, &oldest)
                     .map(MessageReply::Received);
             }
             ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),

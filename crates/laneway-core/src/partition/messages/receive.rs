@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::index::pages_of;
-use super::{Engine, MessageTables, plus_seconds};
+use super::{Engine, MessageTables, MessageView, plus_seconds};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::Grant;
 use crate::messages::jobs::Recipient;
@@ -23,6 +23,7 @@ impl Engine<'_> {
         receive: Receive,
         grant: Option<Grant>,
         worker: &Recipient,
+        oldest: &[(LaneId, u32)],
     ) -> Result<Received, Rejection> {
         let queue = Arc::clone(&self.tables.queues[&id].queue);
         self.tables.check_grant(&queue, grant)?;
@@ -39,6 +40,7 @@ impl Engine<'_> {
         let (now, priority_min) = (self.now, grant.map_or(0, |grant| grant.priority_min));
         let mut messages = Vec::new();
         let (mut visited_any, mut found_any) = (false, false);
+        let mut oldest = oldest.iter();
         for _ in 0..LANE_VISITS_MAX {
             let first = self.tables.index.queues[&id].ready.first();
             let Some(&(_, lane)) = first.filter(|_| !settings.paused && messages.len() < wanted) else {
@@ -47,7 +49,10 @@ impl Engine<'_> {
             if priority_min > 0 && self.tables.top_priority(id) < Some(priority_min) {
                 break;
             }
-            let messages_max = (wanted - messages.len()).min(self.tables.key_room(lane, now.lease));
+            let chosen = oldest.find(|(other, count)| *count > 0 && self.tables.may_take_turn(*other, lane));
+            let (lane, count) = chosen.map_or((lane, wanted), |(lane, count)| (*lane, *count as usize));
+            let count = count.min(wanted - messages.len());
+            let messages_max = count.min(self.tables.key_room(lane, now.lease));
             let positions = self.tables.deliverable(&queue, lane, messages_max);
             (visited_any, found_any) = (true, found_any || !positions.is_empty());
             if self.expire_overdue(id, &positions) {
@@ -128,6 +133,32 @@ impl Engine<'_> {
 }
 
 impl MessageTables {
+    /// Whether `lane` is ready, and has the queue, priority and group of the lane whose turn it is.
+    fn may_take_turn(&self, lane: LaneId, in_turn: LaneId) -> bool {
+        let in_turn = &self.lanes[&in_turn];
+        self.lane(in_turn.queue, lane)
+            .is_some_and(|lane| lane.turn.is_some() && lane.name.group == in_turn.name.group)
+    }
+
+    /// The ready lanes of the top priority, if a receive may choose freely among them. `None` if they must
+    /// take turns, because one has a FIFO group or tenant, or if they are too many to compare.
+    #[doc(hidden)]
+    pub fn interchangeable_lanes(&self, queue: QueueId) -> Option<Vec<LaneId>> {
+        let top = self.top_priority(queue);
+        let mut lanes = Vec::new();
+        for (_, id) in &self.index.queues.get(&queue)?.ready {
+            let (priority, key) = self.lanes[id].name.priority_and_key();
+            if Some(priority) != top {
+                break;
+            }
+            if !key.is_empty() || lanes.len() == LANE_VISITS_MAX / 2 {
+                return None;
+            }
+            lanes.push(*id);
+        }
+        Some(lanes)
+    }
+
     /// The next visible messages of a ready lane.
     fn deliverable(&self, queue: &Queue, lane: LaneId, messages_max: usize) -> Vec<Position> {
         let index = &self.index.queues[&queue.queue_id()];
@@ -149,22 +180,23 @@ impl MessageTables {
             }
             return positions;
         }
-        let returned = self.in_state(pages_of(&index.visible_pages, lane), DeliveryState::Visible);
-        let row = &self.lanes[&lane];
-        let unread_max = if may_track_more {
-            usize::try_from(row.unread).unwrap_or(usize::MAX)
-        } else {
-            0
-        };
-        let unread = self.messages_from(Position {
-            lane,
-            offset: row.next,
-        });
-        let unread = unread.filter(|message| message.record.is_none()).take(unread_max);
-        returned
-            .chain(unread)
+        self.in_delivery_order(lane)
+            .take_while(|message| may_track_more || message.record.is_some())
             .take(messages_max)
             .map(|message| message.position)
             .collect()
+    }
+
+    /// The visible messages of a live lane of a standard queue: those with a record, then the unread ones.
+    #[doc(hidden)]
+    pub fn in_delivery_order(&self, lane: LaneId) -> impl Iterator<Item = MessageView<'_>> {
+        let row = &self.lanes[&lane];
+        let pages = pages_of(&self.index.queues[&row.queue].visible_pages, lane);
+        let offset = row.next;
+        let unread = self
+            .messages_from(Position { lane, offset })
+            .filter(|message| message.record.is_none())
+            .take(usize::try_from(row.unread).unwrap_or(usize::MAX));
+        self.in_state(pages, DeliveryState::Visible).chain(unread)
     }
 }

@@ -136,11 +136,11 @@ impl<'a> Round<'a> {
     /// Asks all leaders at once for work that the board does not show yet, and claims it.
     ///
     /// An empty response needs linearizable reads: a deposed leader finds nothing, too.
-    pub(super) async fn ask_leaders(&mut self) {
+    pub(super) async fn ask_leaders(&mut self, waiter: &Waiter<'_>) {
         let router = &*self.lanes.router;
         loop {
             let before = (self.done.clone(), self.transient.clone());
-            Box::pin(self.ask_leaders_once()).await;
+            Box::pin(self.ask_leaders_once(waiter)).await;
             let Some(version) = self.outdated_version.take() else {
                 return;
             };
@@ -156,7 +156,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    async fn ask_leaders_once(&mut self) {
+    async fn ask_leaders_once(&mut self, waiter: &Waiter<'_>) {
         if self.is_full() {
             return;
         }
@@ -168,13 +168,21 @@ impl<'a> Round<'a> {
         };
         let queue = self.batch.as_ref().map(|batch| batch.queue);
         pending.retain(|route| queue.is_none_or(|queue| self.wants((queue, route.partition()))));
-        let probe = &Probe {
+        for (route, read) in self.lanes.waiters.proven_empty(waiter) {
+            if pending.remove(&route) {
+                self.positions.push(read.position);
+                self.catalog_version = self.catalog_version.max(read.answer);
+            }
+        }
+        let probe = Probe {
             queries: vec![(interest.consumer.clone(), queue.or_else(|| interest.only_queue()))],
             linearizable: queue.is_none(),
         };
         let leader_by = self.timeout.leader_by(Instant::now());
-        let ask = |route| async move { (route, router.at_route_by(leader_by, route, probe.clone()).await) };
-        let mut reports: FuturesUnordered<_> = pending.iter().copied().map(ask).collect();
+        let mut reports = FuturesUnordered::new();
+        for (route, report) in router.at_routes(leader_by, pending.iter().copied(), probe) {
+            reports.push(async move { (route, report.await) });
+        }
         // Once the pop has messages, it does not wait for partitions that have no leader.
         while self.batch.is_none()
             || !self.is_full()

@@ -10,10 +10,10 @@ use super::errors::failed;
 use crate::api::RequestError;
 use crate::messages::{Messages, validate};
 
-/// The pause between reads, for the ends that this node's replica does not signal.
+/// The pause between reads, for the ends whose signal is lost.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A node without a replica of the partition gets no signal, and doubles its pause from this.
+/// A node that can expect no signal doubles its pause from this.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 impl Messages {
@@ -29,10 +29,11 @@ impl Messages {
         let deadline = Instant::now() + Duration::from_secs(wait_seconds.into());
         let (mut last, mut parking, mut pause) = (None, None, PAUSE_MIN);
         loop {
-            let replica = self.replicas.partition(self.router.partition_of_slot(slot));
-            let mut watch = replica
+            let partition = self.replicas.handle(self.router.partition_of_slot(slot));
+            let mut watch = partition
                 .filter(|_| wait_seconds > 0)
-                .map(|replica| replica.ends.watch(id));
+                .map(|partition| partition.ends.watch(id));
+            let is_signalled = watch.is_some() && self.waiters.subscribe_end(slot, id).await;
             let reading = read();
             let known = match (reading.await, last.take()) {
                 (Ok((record, true)), _) => return Ok(record),
@@ -47,7 +48,7 @@ impl Messages {
             if parking.is_none() {
                 parking = Some(self.waiters.parking_slot()?);
             }
-            pause = if watch.is_some() {
+            pause = if is_signalled {
                 PAUSE_MAX
             } else {
                 PAUSE_MAX.min(2 * pause)

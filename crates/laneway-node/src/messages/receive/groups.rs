@@ -34,7 +34,7 @@ impl Receiver<'_> {
             if count == 0 || !self.has_result() {
                 return;
             }
-            let mut others = Vec::from_iter((0..count).map(|_| self.for_one_message()));
+            let mut others = Vec::from_iter((0..count).map(|_| self.part(1)));
             join_all(others.iter_mut().map(|other| other.sweep(true, None))).await;
             let (bytes_max, mut found) = (self.lease.bytes_max, 0);
             for mut other in others.into_iter().filter(Receiver::has_result) {
@@ -49,18 +49,6 @@ impl Receiver<'_> {
                 return;
             }
             wanted -= found;
-        }
-    }
-
-    fn for_one_message(&self) -> Self {
-        let mut lease = self.lease;
-        lease.receive.messages_max = 1;
-        Self {
-            owner: self.owner,
-            queue: self.queue.clone(),
-            lease,
-            batches: Vec::new(),
-            outcome: None,
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Finding the partitions that have messages: a sweep, a long poll, and the proof that there are none.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use laneway_core::ids::{PartitionId, Slot};
+use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_replica::ready::{Consumer, ReadyKey};
 use tokio::time::Instant;
 
@@ -14,75 +15,94 @@ use crate::messages::controls::dispatch::{self, Outcome};
 use crate::messages::idempotency::hash64;
 use crate::messages::lease::{Found, Probe};
 use crate::messages::{Error, ErrorCode, QueueRef};
-use crate::routing::{RetryDeadline, RouteError, Target};
-use crate::waiting::Interest;
+use crate::routing::fanout::batched;
+use crate::routing::{RetryDeadline, Route, RouteError, Target};
+use crate::waiting::{Interest, Waiter};
 
 /// Partitions that a receive tries in turn to fill its batch.
 const SWEEP_PARTITIONS_MAX: usize = 16;
 
 impl Receiver<'_> {
-    /// The partitions that are worth a call; at least one.
-    fn candidates(&self, waits: bool) -> Vec<PartitionId> {
+    fn query(&self) -> (Consumer, Option<QueueId>) {
+        (Consumer::Messages, Some(self.lease.queue))
+    }
+
+    fn has_one_slot(&self) -> bool {
+        self.queue.single_slot && !self.queue.is_fifo()
+    }
+
+    /// The partitions that are worth a call, in the order in which to try them.
+    fn candidates(&self, waits: bool, acked: Option<Slot>) -> Vec<PartitionId> {
         let (router, replicas) = (&self.owner.router, &self.owner.replicas);
-        if self.queue.single_slot && !self.queue.is_fifo() {
+        if self.has_one_slot() {
             // Sends go to one partition. The long poll or the final probe finds what was moved in elsewhere.
             return vec![router.partition_of_slot(self.queue.home_slot())];
         }
-        if !waits || self.lease.replay_key.is_some() {
-            return router.partition_ids().collect();
+        if let Some(key) = self.lease.replay_key {
+            // A retry with a key must take the same order at any node.
+            return rotated(router.partition_ids().collect(), hash64(&key));
         }
-        // The long poll finds what the board does not show yet.
-        let mut ready = self.ready_partitions();
-        if ready.is_empty() {
+        if self.queue.needs_grants() && !waits {
+            // The dispatcher chooses the partitions, so these only count its calls.
+            return router.partition_ids().take(SWEEP_PARTITIONS_MAX).collect();
+        }
+        let ready = self
+            .ready_partitions()
+            .into_iter()
+            .map(|(partition, _)| partition);
+        let mut ready = rotated(ready.collect(), rand::random());
+        let prefer = self.owner.waiters.preference();
+        ready.sort_by_cached_key(|partition| !prefer(*partition));
+        // An ack may free a FIFO group. Its partition comes last, so that the others do not starve.
+        let acked = acked.filter(|_| self.queue.is_fifo() || ready.is_empty());
+        let acked = acked
+            .map(|slot| router.partition_of_slot(slot))
+            .filter(|id| !ready.contains(id));
+        ready.extend(acked);
+        if ready.is_empty() && !self.has_result() {
             // One leader is asked all the same, since it may know that the queue was deleted.
-            ready.extend(router.partition_ids().max_by_key(|id| replicas.leads(*id)));
+            let local = router.partition_ids().find(|id| replicas.leads(*id));
+            ready.push(local.unwrap_or_else(|| router.partition_of_slot(self.queue.home_slot())));
         }
         ready
     }
 
-    fn ready_partitions(&self) -> Vec<PartitionId> {
+    pub(super) fn ready_partitions(&self) -> Vec<(PartitionId, usize)> {
         self.owner.waiters.ready_partitions(&ReadyKey {
             consumer: Consumer::Messages,
             queue: self.lease.queue,
         })
     }
 
-    /// The partition in which an ack may free a FIFO group, unless work is ready elsewhere, which must not
-    /// starve.
-    fn partition_to_follow(&self, acked: Option<Slot>) -> Option<PartitionId> {
-        let slot = acked.filter(|_| self.queue.is_fifo() && self.lease.replay_key.is_none())?;
-        // This keeps the board current for partitions that have no replica here.
-        drop(
-            self.owner
-                .waiters
-                .wait_for(Interest::new([self.lease.queue], Consumer::Messages)),
-        );
-        let partition = self.owner.router.partition_of_slot(slot);
-        self.ready_partitions()
-            .iter()
-            .all(|ready| *ready == partition)
-            .then_some(partition)
+    /// Whether the board decides where the receive leases.
+    pub(super) fn uses_board(&self) -> bool {
+        !self.has_one_slot() && !self.queue.needs_grants() && self.lease.replay_key.is_none()
     }
 
-    /// Tries the partitions that have a leader: the preferred ones first, and otherwise starting at a random
-    /// one.
+    /// Leases where the board shows work. `acked` is a slot in which an ack is on its way.
     pub(super) async fn sweep(&mut self, waits: bool, acked: Option<Slot>) -> Result<(), Error> {
-        let mut partitions = match self.partition_to_follow(acked) {
-            Some(partition) => vec![partition],
-            None => self.candidates(waits),
-        };
-        let first = self
-            .lease
-            .replay_key
-            .map_or_else(rand::random, |key| hash64(&key))
-            % partitions.len() as u64;
-        partitions.rotate_left(usize::try_from(first).expect("below the length"));
-        // A retry with a key must take the same order at any node.
-        if self.lease.replay_key.is_none() {
-            // Empty local partitions must not use up the sweep.
-            let (prefer, ready) = (self.owner.waiters.preference(), self.ready_partitions());
-            partitions.sort_by_key(|partition| !(prefer(*partition) && ready.contains(partition)));
+        let (router, waiters) = (&self.owner.router, &self.owner.waiters);
+        if self.uses_board() && waiters.follow(self.query()) {
+            waiters.refresh(self.query(), |id| !router.is_local(id)).await;
         }
+        if self.uses_board() && self.is_ordered_by_age() {
+            Box::pin(self.take_oldest()).await?;
+        }
+        self.take_in_turn(waits, acked).await
+    }
+
+    /// Adds to a short batch what the local replicas do not show yet. An error only leaves it short.
+    pub(super) async fn top_up(&mut self) {
+        if self.uses_board() {
+            let may_lag = |id| !self.owner.replicas.leads(id) && !self.served.contains(&id);
+            self.owner.waiters.refresh(self.query(), may_lag).await;
+            drop(self.take_in_turn(false, None).await);
+        }
+    }
+
+    async fn take_in_turn(&mut self, waits: bool, acked: Option<Slot>) -> Result<(), Error> {
+        let mut partitions = self.candidates(waits, acked);
+        partitions.retain(|partition| !self.served.contains(partition));
         let mut errors = Vec::new();
         for partition in partitions.into_iter().take(SWEEP_PARTITIONS_MAX) {
             if self.is_full() || self.outcome.is_some_and(|outcome| outcome != Outcome::More) {
@@ -103,11 +123,12 @@ impl Receiver<'_> {
             .map_or(Ok(()), Err)
     }
 
+    /// Without a result, it returns the routes that are already known to be empty.
     pub(super) async fn long_poll(
         &mut self,
         deadline: Instant,
         end: impl Future<Output = ()>,
-    ) -> Result<(), Error> {
+    ) -> Result<BTreeSet<Route>, Error> {
         let waiters = &self.owner.waiters;
         let _slot = waiters.parking_slot()?;
         let waiter = waiters.wait_for(Interest::new([self.lease.queue], Consumer::Messages));
@@ -143,14 +164,33 @@ impl Receiver<'_> {
                 () = waiter.changed() => {}
             }
         }
-        Ok(())
+        // The worker's next receive then finds the board current.
+        waiters.follow(self.query());
+        Ok(self.proven_empty(&waiter))
     }
 
-    /// Returns with a result, or when every partition has confirmed that it has nothing.
-    pub(super) async fn confirm_empty(&mut self) -> Result<(), Error> {
+    fn proven_empty(&self, waiter: &Waiter<'_>) -> BTreeSet<Route> {
+        // The shared proof does not look for recorded replies.
+        if self.has_result() || self.lease.replay_key.is_some() {
+            return BTreeSet::new();
+        }
+        let known = self.owner.replicas.catalog.version();
+        if self.owner.find(&QueueRef::from(&*self.queue)).is_err() {
+            return BTreeSet::new();
+        }
+        // A queue's id is the version that created it, so these versions have it with older settings.
+        let outdated = self.lease.queue.0..self.lease.version.0;
+        let mut proven = self.owner.waiters.proven_empty(waiter);
+        // In a catalog that is newer than this node's, the queue may be deleted.
+        proven.retain(|_, read| read.answer <= known && !outdated.contains(&read.answer.0));
+        proven.into_keys().collect()
+    }
+
+    /// Returns with a result, or when every partition but the `proven` has confirmed that it has nothing.
+    pub(super) async fn confirm_empty(&mut self, proven: &BTreeSet<Route>) -> Result<(), Error> {
         let router = &self.owner.router;
         loop {
-            let Err(error) = Box::pin(self.probe_all()).await else {
+            let Err(error) = batched(Box::pin(self.probe_all(proven))).await else {
                 return Ok(());
             };
             if !router.await_new_route(&error).await {
@@ -159,11 +199,16 @@ impl Receiver<'_> {
         }
     }
 
-    async fn probe_all(&mut self) -> Result<(), RouteError<Error>> {
+    async fn probe_all(&mut self, proven: &BTreeSet<Route>) -> Result<(), RouteError<Error>> {
         let router = &self.owner.router;
         let probe = Probe(self.lease);
         let ask = |route| router.at_route(route, probe).map(move |found| (route, found));
-        let mut probes: FuturesUnordered<_> = router.slots().routes().map(ask).collect();
+        let mut probes: FuturesUnordered<_> = router
+            .slots()
+            .routes()
+            .filter(|route| !proven.contains(route))
+            .map(ask)
+            .collect();
         let mut backoff = RetryDeadline::new(&self.owner.replicas.limits);
         let mut timed_out = None;
         while let Some((route, found)) = probes.next().await {
@@ -200,4 +245,10 @@ impl Receiver<'_> {
         };
         Error::new(ErrorCode::RateLimited, text)
     }
+}
+
+fn rotated(mut partitions: Vec<PartitionId>, by: u64) -> Vec<PartitionId> {
+    let first = by % partitions.len().max(1) as u64;
+    partitions.rotate_left(usize::try_from(first).expect("below the length"));
+    partitions
 }

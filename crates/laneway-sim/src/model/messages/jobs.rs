@@ -98,7 +98,9 @@ impl MessageModel {
             ControlOp::ReceiveBy(receive, grant, _) => {
                 return self.receive(queue, receive, grant).map(MessageReply::Received);
             }
-            ControlOp::ReceiveFor(receive, grant, worker) => {
+            // Whichever lanes the leader names, the engine's choice must keep the rules of every receive.
+            ControlOp::ReceiveFor(receive, grant, worker)
+            | ControlOp::ReceiveOldest(receive, grant, worker, _) => {
                 let received = self.receive(queue, receive, grant)?;
                 if worker.confirms_start {
                     self.await_starts(queue, &received.messages);

@@ -220,7 +220,12 @@ impl Lockstep {
             queue,
             operation:
                 Operation::Receive(_)
-                | Operation::Control(ControlOp::Receive(..) | ControlOp::ReceiveBy(..) | ControlOp::ReceiveFor(..)),
+                | Operation::Control(
+                    ControlOp::Receive(..)
+                    | ControlOp::ReceiveBy(..)
+                    | ControlOp::ReceiveFor(..)
+                    | ControlOp::ReceiveOldest(..),
+                ),
             ..
         } = command
             && let Reply::Messages(MessageReply::Received(received)) = &outcome.reply

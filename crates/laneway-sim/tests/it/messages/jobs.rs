@@ -81,7 +81,14 @@ impl Generator {
                             name: None,
                             confirms_start: true,
                         };
-                        ControlOp::ReceiveFor(receive, Some(grant), worker)
+                        // Lanes of any queue, also those that are not ready or were purged.
+                        let lanes = self.pair.machine.messages().heads().zip((0..4).cycle());
+                        let oldest = lanes.map(|((lane, _), count)| (lane, count)).take(64).collect();
+                        if receive.nonce.count_ones().is_multiple_of(2) {
+                            ControlOp::ReceiveOldest(receive, Some(grant), worker, oldest)
+                        } else {
+                            ControlOp::ReceiveFor(receive, Some(grant), worker)
+                        }
                     }
                     true => ControlOp::ReceiveBy(receive, Some(grant), "worker".into()),
                     false => ControlOp::Receive(receive, grant),

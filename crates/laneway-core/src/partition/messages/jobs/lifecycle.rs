@@ -23,6 +23,7 @@ impl JobEnd {
                 ControlOp::Receive(..)
                 | ControlOp::ReceiveBy(..)
                 | ControlOp::ReceiveFor(..)
+                | ControlOp::ReceiveOldest(..)
                 | ControlOp::Expire
                 | ControlOp::Retention(_)
                 | ControlOp::SettleExpired(_),
