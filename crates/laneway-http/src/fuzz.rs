@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn mutated_requests_never_panic() {
         let mut random = Random(0x9e37_79b9_7f4a_7c15);
-        for round in 0..20_000 {
+        for round in 0..laneway_rig::cases(2_000, 20_000) {
             let mut bytes = SEEDS[random.below(SEEDS.len())].as_bytes().to_vec();
             for _ in 0..random.below(6) {
                 let at = random.below(bytes.len() + 1);

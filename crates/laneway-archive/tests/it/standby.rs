@@ -55,7 +55,7 @@ fn power_loss_while_following_or_promoting_leaves_a_whole_point() {
         times
     });
     let mut seen = [false; 4];
-    for step in 0.. {
+    for step in (0..).step_by(laneway_rig::cases(4, 1)) {
         let disk = loaded.fork();
         disk.power_off_at(disk.operations() + step);
         let is_promoted = process(async {

@@ -9,7 +9,7 @@ fn flags(result: &Value) -> (bool, bool, bool, bool) {
     (flag("success"), flag("leaseReleased"), flag("dlq"), flag("noop"))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn last_message_completes_the_batch() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..3).await;
@@ -34,7 +34,7 @@ async fn last_message_completes_the_batch() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn prefix_is_settled_and_the_rest_stays_leased() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..3).await;
@@ -58,7 +58,7 @@ async fn prefix_is_settled_and_the_rest_stays_leased() {
     assert_eq!(payloads(&broker.pop("q", "").await), [2]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lowest_signal_wins_and_later_acks_of_the_lease_are_refused() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..3).await;
@@ -87,7 +87,7 @@ async fn lowest_signal_wins_and_later_acks_of_the_lease_are_refused() {
     assert_eq!(payloads(&broker.pop("q", "").await), [1, 2]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn unknown_transaction_is_refused_and_the_lease_stays() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..2).await;
@@ -127,7 +127,7 @@ async fn unknown_transaction_is_refused_and_the_lease_stays() {
 }
 
 /// Messages pushed without an id go by their message id.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn empty_transaction_id_means_no_message() {
     let broker = Broker::start().await;
     let item = json!({"queue": "q", "payload": 1});
@@ -144,7 +144,7 @@ async fn empty_transaction_id_means_no_message() {
     assert_eq!(done[0]["success"], true, "{done:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lease_of_another_lane_changes_nothing() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..1).await;
@@ -161,7 +161,7 @@ async fn lease_of_another_lane_changes_nothing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn budget_allows_n_failures_then_files_one_dead_letter() {
     let broker = Broker::start().await;
     broker
@@ -192,7 +192,7 @@ async fn budget_allows_n_failures_then_files_one_dead_letter() {
     assert_eq!(payloads(&broker.pop("q", "").await), [1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn budget_spent_with_both_switches_off_drops_the_message() {
     let broker = Broker::start().await;
     let options = json!({"retryLimit": 0, "deadLetterQueue": false, "dlqAfterMaxRetries": false});
@@ -208,7 +208,7 @@ async fn budget_spent_with_both_switches_off_drops_the_message() {
     assert_eq!(payloads(&broker.pop("q", "").await), [1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bare_ack_needs_no_lease() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..3).await;
@@ -221,7 +221,7 @@ async fn bare_ack_needs_no_lease() {
     assert_eq!(payloads(&broker.pop("q", "").await), [2]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nack_of_one_lane_leaves_the_others_of_its_lease() {
     let broker = Broker::start().await;
     // Lanes of one partition share a lease: push to many, so that some pop claims two.
@@ -243,7 +243,7 @@ async fn nack_of_one_lane_leaves_the_others_of_its_lease() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn no_acknowledgments_get_no_results() {
     let broker = Broker::start().await;
     let answer = broker
@@ -253,7 +253,7 @@ async fn no_acknowledgments_get_no_results() {
     assert_eq!(answer.body, "[]");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn partly_done_batch_is_200_with_errors_of_the_refused_items() {
     let broker = Broker::start_with_limits(|_| {}).await;
     broker.push_numbers("q", "a", 0..2).await;
@@ -285,7 +285,7 @@ async fn partly_done_batch_is_200_with_errors_of_the_refused_items() {
     assert_eq!(flags(&done[0]), (true, true, false, false));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn batch_over_the_limit_is_refused_and_nothing_is_done() {
     let broker = Broker::start_with_limits(|limits| limits.ack_items_max = 2).await;
     broker.push_numbers("q", "p", 0..3).await;

@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use crate::broker::Broker;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn health_routes_answer() {
     let broker = Broker::start().await;
     broker.until("/readyz", |body| body["ready"] == json!(true)).await;
@@ -19,7 +19,7 @@ async fn health_routes_answer() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn status_shows_every_group() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -50,7 +50,7 @@ async fn status_shows_every_group() {
     assert_ne!(broker.state().await["digests"], before["digests"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn metrics_come_as_json_or_text() {
     let broker = Broker::start().await;
     broker.push_numbers("orders", "p", 0..3).await;

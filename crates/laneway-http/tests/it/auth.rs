@@ -11,7 +11,7 @@ const SECRET: &str = "laneway, and a few more characters";
 /// Signed with the secret by HS256: the role read-only, until the year 3000.
 const READER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJyb2xlIjoicmVhZC1vbmx5IiwiZXhwIjozMjUwMzY4MDAwMH0.kgaIDxOnRiofZbLYN4JWDgNio1cMJ4r7iiu9w0KbWHg";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn requests_without_the_right_token_do_nothing() {
     let broker = Broker::start_with(HttpOptions {
         auth: Auth::new(SECRET, &TokenRules::default()),
@@ -40,7 +40,7 @@ async fn requests_without_the_right_token_do_nothing() {
     assert_eq!(queues["queues"].as_array().unwrap().len(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn messages_name_who_pushed_them() {
     let broker = Broker::start_with(HttpOptions {
         auth: Auth::new(SECRET, &TokenRules::default()),

@@ -36,7 +36,7 @@ async fn check_bodies(cases: &[(&str, &str, u16, &str)]) {
     assert_eq!(broker.state().await, before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_pushes_change_nothing() {
     let depth = "[".repeat(100_000);
     let long_name = format!(r#"{{"items":[{{"queue":"{}","payload":1}}]}}"#, "x".repeat(412));
@@ -72,7 +72,7 @@ async fn bad_pushes_change_nothing() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_acks_change_nothing() {
     let long_group = format!(
         r#"{{"transactionId":"t0","partitionId":"1","consumerGroup":"{}"}}"#,
@@ -111,7 +111,7 @@ async fn bad_acks_change_nothing() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_settings_change_nothing() {
     check_bodies(&[
         ("configure", "{}", 400, "bad_body"),
@@ -161,7 +161,7 @@ async fn bad_settings_change_nothing() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bodies_of_another_shape_change_nothing() {
     let extend = "lease/019fb305-4c95-7000-8400-000000000007/extend";
     // An array in place of an object, null where something is required, a key twice, something behind the
@@ -231,7 +231,7 @@ async fn check_targets(cases: &[(&str, &str, u16, &str)]) {
     assert_eq!(broker.state().await, before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_paths_change_nothing() {
     let long_pop = format!("pop/queue/{}", "x".repeat(412));
     check_targets(&[
@@ -262,7 +262,7 @@ async fn bad_paths_change_nothing() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_parameters_change_nothing() {
     check_targets(&[
         ("GET", "pop/queue/q?consumerGroup=%C3%28", 400, "bad_request"),
@@ -303,7 +303,7 @@ async fn bad_parameters_change_nothing() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn refusals_name_what_is_wrong() {
     let broker = Broker::start().await;
     let check = async |target: &str, body: &str, part: &str| {
@@ -346,7 +346,7 @@ async fn refusals_name_what_is_wrong() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn body_over_the_limit_is_refused_and_the_connection_lives_or_says_why() {
     let broker = busy_broker().await;
     let before = broker.baseline().await;
@@ -382,7 +382,7 @@ async fn body_over_the_limit_is_refused_and_the_connection_lives_or_says_why() {
     assert_ne!(broker.state().await, before, "the one that fits was stored");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn refusal_of_a_request_whose_body_nobody_wants_is_answered_all_the_same() {
     let broker = Broker::start().await;
     // More than the sockets hold.
@@ -398,7 +398,7 @@ async fn refusal_of_a_request_whose_body_nobody_wants_is_answered_all_the_same()
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn stalled_or_broken_bodies_are_given_up() {
     let options = HttpOptions {
         body_read_timeout: Duration::from_millis(200),
@@ -431,7 +431,7 @@ async fn stalled_or_broken_bodies_are_given_up() {
     broker.get("/livez").await.expect(200);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_request_ids_are_refused_on_every_write() {
     let broker = busy_broker().await;
     let before = broker.baseline().await;

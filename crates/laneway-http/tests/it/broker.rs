@@ -1,18 +1,22 @@
 //! A node with its gateway, and shorthands for what tests ask of it.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::internal::test_util::{self, TestCluster, eventually};
-use laneway_node::{ClusterChange, EncryptionKey, Node, NodeLimits, NodeOptions, StorageOptions};
+use futures_util::{FutureExt, StreamExt, stream};
+use laneway_http::{HttpOptions, HttpSettings, serve_streams, serve_with};
+use laneway_node::access::MasterKey;
+use laneway_node::internal::test_util::{self, TestCluster, advance, eventually};
+use laneway_node::{ClusterChange, EncryptionKey, FeatureLevel, Node, NodeLimits, NodeOptions, NodeSettings};
+use laneway_tls::Stream;
 use laneway_topics::internal as topics;
 use serde_json::{Value, json};
-use tempfile::TempDir;
-use tokio::net::TcpListener;
-use tokio::sync::oneshot;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::client::{Answer, Client};
 
@@ -29,47 +33,82 @@ fn start_topics(node: &Node, settings: &mut HttpSettings, address: SocketAddr) -
     topics::Dispatcher::start(topics.clone())
 }
 
+/// Whether this test runs on one thread, where the clock is paused.
+pub(crate) fn is_simulated() -> bool {
+    Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
+}
+
+async fn new_cluster(nodes: usize, tune: fn(&mut NodeOptions)) -> TestCluster {
+    if is_simulated() {
+        TestCluster::new(nodes, tune)
+    } else {
+        TestCluster::real(nodes, tune).await
+    }
+}
+
+/// What a broker starts with.
+pub(crate) struct Setup {
+    pub(crate) node: NodeOptions,
+    pub(crate) settings: NodeSettings,
+    pub(crate) options: HttpOptions,
+    pub(crate) http: HttpSettings,
+}
+
 /// A running broker.
 #[derive(Debug)]
 pub(crate) struct Broker {
-    pub(crate) address: SocketAddr,
     pub(crate) node: Node,
-    dir: TempDir,
+    /// Has the node's disk, unless the test owns the cluster.
+    cluster: Option<Arc<TestCluster>>,
+    address: SocketAddr,
+    /// Takes the connections of a simulated broker.
+    streams: mpsc::UnboundedSender<(Stream, SocketAddr)>,
     stop: oneshot::Sender<()>,
-    served: JoinHandle<std::io::Result<()>>,
+    served: JoinHandle<()>,
 }
 
 impl Broker {
     pub(crate) async fn start() -> Self {
-        Self::start_with(HttpOptions::default()).await
+        Self::custom(|_| ()).await
+    }
+
+    pub(crate) async fn custom(set: impl FnOnce(&mut Setup)) -> Self {
+        Box::pin(Self::start_in(Arc::new(new_cluster(1, |_| ()).await), set)).await
     }
 
     pub(crate) async fn start_with(options: HttpOptions) -> Self {
-        Self::start_in(tempfile::tempdir().unwrap(), options).await
+        Self::custom(|it| it.options = options).await
     }
 
     /// One partition with other limits.
     pub(crate) async fn start_with_limits(set: impl FnOnce(&mut NodeLimits)) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut options = node_options(&dir);
-        options.partitions = 1;
-        set(&mut options.limits);
-        Self::start_node(dir, options, HttpOptions::default()).await
-    }
-
-    /// With other storage.
-    pub(crate) async fn start_with_storage(set: impl FnOnce(&mut StorageOptions)) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut options = node_options(&dir);
-        set(&mut options.storage);
-        Self::start_node(dir, options, HttpOptions::default()).await
+        Self::custom(|it| {
+            it.node.partitions = 1;
+            set(&mut it.node.limits);
+        })
+        .await
     }
 
     /// With keys for encrypted queues.
-    pub(crate) async fn start_with_keys(dir: TempDir, keys: &[EncryptionKey]) -> Self {
-        let mut options = node_options(&dir);
-        options.encryption_keys = keys.to_vec();
-        Self::start_node(dir, options, HttpOptions::default()).await
+    pub(crate) async fn start_with_keys(keys: &[EncryptionKey]) -> Self {
+        Self::custom(|it| it.node.encryption_keys = keys.to_vec()).await
+    }
+
+    /// Requires API keys, and may POST to loopback.
+    pub(crate) async fn start_with_api_keys() -> (Self, Node) {
+        let set = |it: &mut Setup| {
+            it.settings.master_key = Some(MasterKey::new([7; 32]));
+            it.http.api_keys = true;
+            it.http.webhook_addresses.allow("127.0.0.1").unwrap();
+        };
+        Self::custom(set).await.with_node()
+    }
+
+    /// Returns once the node has this feature level.
+    pub(crate) async fn start_at(level: FeatureLevel) -> Self {
+        let broker = Self::custom(|it| it.settings.feature_level_max = level).await;
+        assert_eq!(broker.node.finalize_upgrade().await, Ok(level));
+        broker
     }
 
     /// A cluster with one partition: node 1, which leads, and the two others.
@@ -79,80 +118,102 @@ impl Broker {
 
     /// Like [`Self::start_three`], with this many partitions.
     pub(crate) async fn start_spread<const PARTITIONS: u16>() -> (Self, Vec<Self>) {
-        let cluster = TestCluster::start_real(3, |options| options.partitions = PARTITIONS).await;
+        let cluster = new_cluster(3, |options| options.partitions = PARTITIONS).await;
+        let cluster = Arc::new(cluster.start_all().await);
         let lead = ClusterChange::TransferLeader(None, 1);
         eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
         cluster.ready().await;
         let mut brokers = Vec::new();
-        for (dir, node) in cluster.dirs.into_iter().zip(cluster.nodes.into_iter().flatten()) {
-            brokers.push(Self::serve(dir, node, HttpOptions::default(), HttpSettings::default()).await);
+        for at in 0..3 {
+            brokers.push(Self::serve(cluster.node(at)).await);
+            brokers[at].cluster = Some(Arc::clone(&cluster));
         }
         (brokers.remove(0), brokers)
     }
 
-    /// On the data of an earlier one.
-    pub(crate) async fn start_in(dir: TempDir, options: HttpOptions) -> Self {
-        let node_options = node_options(&dir);
-        Self::start_node(dir, node_options, options).await
+    async fn start_in(cluster: Arc<TestCluster>, set: impl FnOnce(&mut Setup)) -> Self {
+        let mut it = Setup {
+            node: test_util::options(cluster.dir(0)),
+            settings: NodeSettings::default(),
+            options: HttpOptions::default(),
+            http: HttpSettings::default(),
+        };
+        it.node.partitions = 3;
+        set(&mut it);
+        let node = cluster.try_start_with(0, it.node, it.settings).await.unwrap();
+        let mut broker = Self::serve_with(node, it.options, it.http).await;
+        broker.cluster = Some(cluster);
+        broker
     }
 
-    async fn start_node(dir: TempDir, node_options: NodeOptions, options: HttpOptions) -> Self {
-        let (node, _) = Node::start(node_options).await.unwrap();
-        Self::serve(dir, node, options, HttpSettings::default()).await
+    pub(crate) async fn serve(node: &Node) -> Self {
+        Self::serve_with(node.clone(), HttpOptions::default(), HttpSettings::default()).await
     }
 
-    pub(crate) async fn start_with_budget(responses_bytes_max: usize) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let (node, _) = Node::start(node_options(&dir)).await.unwrap();
-        let mut settings = HttpSettings::default();
-        settings.responses_bytes_max = responses_bytes_max;
-        Self::serve(dir, node, HttpOptions::default(), settings).await
-    }
-
-    pub(crate) async fn serve(
-        dir: TempDir,
-        node: Node,
-        options: HttpOptions,
-        mut settings: HttpSettings,
-    ) -> Self {
+    async fn serve_with(node: Node, options: HttpOptions, mut settings: HttpSettings) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let dispatcher = start_topics(&node, &mut settings, address);
-        let (stop, stopped) = oneshot::channel::<()>();
-        let serving = laneway_http::serve_with(listener, node.clone(), options, settings, async {
-            let _ = stopped.await;
-        });
+        let (stop, stopped) = oneshot::channel();
+        let (streams, mut accepted) = mpsc::unbounded_channel();
+        let serving = if is_simulated() {
+            let accepted = stream::poll_fn(move |context| accepted.poll_recv(context)).boxed();
+            serve_streams(accepted, None, node.clone(), options, settings, stopped.map(drop)).boxed()
+        } else {
+            let serving = serve_with(listener, node.clone(), options, settings, stopped.map(drop));
+            serving.map(Result::unwrap).boxed()
+        };
         let served = tokio::spawn(async {
-            let result = serving.await;
+            serving.await;
             dispatcher.shutdown(Duration::from_secs(10)).await;
-            result
         });
         Self {
-            address,
             node,
-            dir,
+            cluster: None,
+            address,
+            streams,
             stop,
             served,
         }
     }
 
-    /// Tells the server to stop; the node goes on.
-    pub(crate) fn stop_serving(self) -> (JoinHandle<std::io::Result<()>>, Node, TempDir) {
-        self.stop.send(()).unwrap();
-        (self.served, self.node, self.dir)
+    pub(crate) fn with_node(self) -> (Self, Node) {
+        let node = self.node.clone();
+        (self, node)
     }
 
-    /// Stops it and starts it again on the same data.
+    /// Stops the gateway, and then the node.
+    pub(crate) async fn stop(self) {
+        self.stop.send(()).unwrap();
+        self.served.await.unwrap();
+        self.node.shutdown().await;
+    }
+
+    /// Stops it and starts it again on the same data, with the default setup.
     pub(crate) async fn restart(self) -> Self {
-        let (served, node, dir) = self.stop_serving();
-        served.await.unwrap().unwrap();
-        node.shutdown().await;
-        drop(node);
-        Self::start_in(dir, HttpOptions::default()).await
+        self.restart_with(|_| ()).await
+    }
+
+    pub(crate) async fn restart_with(self, set: impl FnOnce(&mut Setup)) -> Self {
+        let cluster = self.cluster.clone().unwrap();
+        self.stop().await;
+        Box::pin(Self::start_in(cluster, set)).await
+    }
+
+    /// Whether any file of a real node holds the bytes.
+    pub(crate) fn holds(&self, bytes: &[u8]) -> bool {
+        crate::encryption::holds(self.cluster.as_ref().unwrap().dirs[0].path(), bytes)
     }
 
     pub(crate) async fn client(&self) -> Client {
-        Client::connect(self.address).await
+        if is_simulated() {
+            let (near, far) = tokio::io::duplex(256 << 10);
+            self.streams.send((Box::new(far), self.address)).unwrap();
+            return Client::new(Box::new(near));
+        }
+        let socket = TcpStream::connect(self.address).await.unwrap();
+        socket.set_nodelay(true).unwrap();
+        Client::new(Box::new(socket))
     }
 
     /// One request on a connection of its own.
@@ -262,29 +323,19 @@ impl Broker {
         digests.iter().map(|group| group.applied_index).collect()
     }
 
-    /// Asks again until the condition holds, for at most ten seconds.
+    /// Asks again until the condition holds, for at most ten simulated seconds.
     pub(crate) async fn until(&self, target: &str, condition: impl Fn(&Value) -> bool) {
         let started = Instant::now();
-        let mut client = self.client().await;
-        let asked = timeout(Duration::from_secs(10), async {
-            while !condition(&client.request("GET", target, "").await.json()) {
-                tokio::task::yield_now().await;
+        let limit = Duration::from_secs(if is_simulated() { 10 } else { 90 });
+        loop {
+            let found = self.get(target).await.json();
+            if condition(&found) {
+                return;
             }
-        });
-        assert!(
-            asked.await.is_ok(),
-            "not so after {:?}: {:?}",
-            started.elapsed(),
-            self.get(target).await
-        );
+            assert!(started.elapsed() < limit, "{target}: {found}");
+            advance(20).await;
+        }
     }
-}
-
-pub(crate) fn node_options(dir: &TempDir) -> NodeOptions {
-    let mut options = test_util::options(&dir.path().join("data"));
-    options.partitions = 3;
-    options.storage.wal_segment_bytes = 8 * 1024 * 1024;
-    options
 }
 
 /// An acknowledgment of a popped message under its lease.

@@ -12,9 +12,9 @@ async fn push_text(broker: &Broker, count: usize, bytes: usize) {
     broker.push_items(&vec![item; count].into()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn batches_shrink_to_the_budget_and_skip_nothing() {
-    let broker = Broker::start_with_budget(4 * MIB).await;
+    let broker = Broker::custom(|it| it.http.responses_bytes_max = 4 * MIB).await;
     push_text(&broker, 20, 150_000).await;
     let fetch = json!({"entries": [{"queue": "q", "offset": 0, "maxBytes": 8 * MIB}]});
     let fetched = broker.post("/api/v1/fetch", &fetch).await.expect(200).json();
@@ -32,9 +32,9 @@ async fn batches_shrink_to_the_budget_and_skip_nothing() {
     assert_eq!(offsets, Vec::from_iter(0..20));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn slow_reader_holds_the_budget_until_it_leaves() {
-    let broker = Broker::start_with_budget(MIB).await;
+    let broker = Broker::custom(|it| it.http.responses_bytes_max = MIB).await;
     // More than the budget, and more than the socket buffers take.
     push_text(&broker, 1, 7 * MIB).await;
     let mut slow = broker.client().await;
@@ -77,9 +77,9 @@ async fn slow_reader_holds_the_budget_until_it_leaves() {
     assert!(broker.post("/api/v1/fetch", &fetch).await.body.len() > 7 * MIB);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn waiting_long_polls_hold_no_budget() {
-    let broker = Broker::start_with_budget(MIB).await;
+    let broker = Broker::custom(|it| it.http.responses_bytes_max = MIB).await;
     broker.push_numbers("q", "p", 0..1).await;
     let (mut pop, mut fetch) = (broker.client().await, broker.client().await);
     pop.send_with("GET", "/api/v1/pop/queue/empty?wait=true", "", "")

@@ -1,20 +1,21 @@
 //! A client that writes requests byte by byte, so that tests can send what no HTTP library would.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use laneway_node::internal::test_util::advance;
+use laneway_tls::Stream;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::broker::is_simulated;
 
 /// Longer than any request of these tests may take.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// One connection.
-#[derive(Debug)]
 pub(crate) struct Client {
-    stream: TcpStream,
+    stream: Stream,
     unread: Vec<u8>,
 }
 
@@ -62,9 +63,7 @@ impl Answer {
 }
 
 impl Client {
-    pub(crate) async fn connect(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).await.unwrap();
-        stream.set_nodelay(true).unwrap();
+    pub(crate) fn new(stream: Stream) -> Self {
         Self {
             stream,
             unread: Vec::new(),
@@ -73,6 +72,10 @@ impl Client {
 
     /// Sends bytes as they are.
     pub(crate) async fn write(&mut self, bytes: &[u8]) {
+        if is_simulated() {
+            // Without latency, a loop of requests would stop the paused clock.
+            advance(1).await;
+        }
         // The server may have closed already; what it said is read next.
         let _ = self.stream.write_all(bytes).await;
     }

@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use crate::broker::{Broker, payloads};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_option_is_echoed_and_stored() {
     let broker = Broker::start().await;
     let options = json!({
@@ -40,7 +40,7 @@ async fn every_option_is_echoed_and_stored() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn configure_replaces_unless_asked_to_merge() {
     let broker = Broker::start().await;
     let configure = async |body: Value| {
@@ -83,7 +83,7 @@ async fn configure_replaces_unless_asked_to_merge() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn settings_survive_a_restart() {
     let broker = Broker::start().await;
     broker

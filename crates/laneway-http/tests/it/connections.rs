@@ -1,11 +1,11 @@
 use std::time::Duration;
 
 use laneway_http::HttpOptions;
+use laneway_node::internal::test_util::until;
 use serde_json::json;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::broker::{Broker, payloads};
-use crate::client::Client;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_carries_many_requests_also_pipelined() {
@@ -34,7 +34,7 @@ async fn connection_carries_many_requests_also_pipelined() {
     client.request("GET", "/health", "").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn content_type_is_not_required_and_empty_bodies_are_objects() {
     let broker = Broker::start().await;
     let mut client = broker.client().await;
@@ -53,7 +53,7 @@ async fn content_type_is_not_required_and_empty_bodies_are_objects() {
     client.answer("POST").await.expect(200);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn connection_without_a_request_head_is_closed() {
     let options = HttpOptions {
         head_read_timeout: Duration::from_millis(200),
@@ -67,7 +67,7 @@ async fn connection_without_a_request_head_is_closed() {
     assert_eq!(idle.try_answer("GET").await, None);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn connections_over_the_limit_get_probes_or_a_rejection() {
     let broker = Broker::start_with(HttpOptions {
         connections_max: 1,
@@ -96,20 +96,10 @@ async fn connections_over_the_limit_get_probes_or_a_rejection() {
     first.request("GET", "/api/v1/pop/queue/q", "").await.expect(204);
 
     drop(first);
-    let admitted = async {
-        while broker
-            .client()
-            .await
-            .request("POST", "/api/v1/push", push)
-            .await
-            .status
-            == 503
-        {}
-    };
-    timeout(Duration::from_secs(30), admitted).await.unwrap();
+    until(async || broker.request("POST", "/api/v1/push", push).await.status != 503).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn request_over_the_limit_waits_for_a_free_connection() {
     let broker = Broker::start_with(HttpOptions {
         connections_max: 1,
@@ -132,7 +122,7 @@ async fn request_over_the_limit_waits_for_a_free_connection() {
     second.request("GET", "/v1/queues", "").await.expect(200);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn few_large_heads_may_be_unfinished_and_finished_ones_do_not_count() {
     let broker = Broker::start().await;
     let header = format!("x-large: {}\r\n", "x".repeat(40_000));
@@ -159,7 +149,7 @@ async fn few_large_heads_may_be_unfinished_and_finished_ones_do_not_count() {
     finished[0].request("GET", "/livez", "").await.expect(200);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn shutdown_answers_waiting_pops_at_once_and_closes_idle_connections() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -173,17 +163,15 @@ async fn shutdown_answers_waiting_pops_at_once_and_closes_idle_connections() {
         .until("/admin/v1/status", |status| status["parked_pops"] == json!(1))
         .await;
     let started = Instant::now();
-    let (served, node, _dir) = broker.stop_serving();
+    broker.stop().await;
     let answer = waiting.answer("GET").await;
     assert_eq!((answer.status, answer.body.as_str()), (204, ""));
     assert_eq!(idle.try_answer("GET").await, None);
-    served.await.unwrap().unwrap();
     assert!(
         started.elapsed() < Duration::from_secs(5),
         "{:?}",
         started.elapsed()
     );
-    node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,12 +184,13 @@ async fn shutdown_loses_no_message_that_is_settled_at_delivery() {
         broker.push_numbers("q", &format!("p{lane}"), own).await;
     }
     let (first, mut begun) = tokio::sync::mpsc::channel(1);
-    let workers: Vec<_> = (0..4)
-        .map(|_| (broker.address, first.clone()))
-        .map(|(address, first)| {
+    let clients = futures_util::future::join_all((0..4).map(|_| broker.client())).await;
+    let workers: Vec<_> = clients
+        .into_iter()
+        .map(|mut client| {
+            let first = first.clone();
             tokio::spawn(async move {
                 let mut received = Vec::new();
-                let mut client = Client::connect(address).await;
                 loop {
                     client.send_with("GET", target, "", "").await;
                     let Some(answer) = client.try_answer("GET").await else {
@@ -215,15 +204,11 @@ async fn shutdown_loses_no_message_that_is_settled_at_delivery() {
         })
         .collect();
     begun.recv().await.unwrap();
-    let (served, node, dir) = broker.stop_serving();
+    let broker = broker.restart().await;
     let mut seen = Vec::new();
     for worker in workers {
         seen.extend(worker.await.unwrap());
     }
-    served.await.unwrap().unwrap();
-    node.shutdown().await;
-    drop(node);
-    let broker = Broker::start_in(dir, HttpOptions::default()).await;
     let rest = broker.pop_all("q", "autoAck=true&batch=300&partitions=6").await;
     seen.extend(rest.iter().map(|message| message["data"].clone()));
     let mut seen: Vec<u64> = seen.iter().map(|number| number.as_u64().unwrap()).collect();

@@ -23,9 +23,8 @@ pub(crate) fn holds(folder: &Path, bytes: &[u8]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payloads_are_plain_to_clients_and_to_nobody_else() {
-    let (dir, key) = (tempfile::tempdir().unwrap(), EncryptionKey([7; 32]));
-    let folder = dir.path().to_path_buf();
-    let broker = Broker::start_with_keys(dir, std::slice::from_ref(&key)).await;
+    let key = EncryptionKey([7; 32]);
+    let broker = Broker::start_with_keys(std::slice::from_ref(&key)).await;
     let options = json!({"queue": "q", "options": {"encryptionEnabled": true}});
     broker.post("/api/v1/configure", &options).await.expect(200);
     let item =
@@ -72,17 +71,13 @@ async fn payloads_are_plain_to_clients_and_to_nobody_else() {
     let fetch = json!({"entries": [{"queue": "q", "partition": "p", "offset": 0}]});
     let fetched = broker.post("/api/v1/fetch", &fetch).await.json();
     assert_eq!(fetched["entries"][0]["records"][1]["payload"]["text"], SECRET);
-    assert!(holds(&folder, b"t1") && !holds(&folder, SECRET.as_bytes()));
+    assert!(broker.holds(b"t1") && !broker.holds(SECRET.as_bytes()));
     without_its_key(broker, &item("t9")).await;
 }
 
 /// Others are served as before, and nothing is stored in plain text.
 async fn without_its_key(broker: Broker, item: &Value) {
-    let (served, node, dir) = broker.stop_serving();
-    served.await.unwrap().unwrap();
-    node.shutdown().await;
-    drop(node);
-    let broker = Broker::start_with_keys(dir, &[]).await;
+    let broker = broker.restart().await;
     let plain = json!({"queue": "plain", "payload": 1});
     let results = broker.push_items(&json!([item, plain])).await;
     assert_eq!(
@@ -110,9 +105,7 @@ async fn without_its_key(broker: Broker, item: &Value) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letter_stays_encrypted_when_replayed_into_a_plain_queue() {
     const EDITED: &str = "the moon is made of chalk";
-    let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().to_path_buf();
-    let broker = Broker::start_with_keys(dir, &[EncryptionKey([7; 32])]).await;
+    let broker = Broker::start_with_keys(&[EncryptionKey([7; 32])]).await;
     let options = json!({"queue": "q", "options": {"encryptionEnabled": true}});
     broker.post("/api/v1/configure", &options).await.expect(200);
     for (to, expected) in [
@@ -133,16 +126,14 @@ async fn dead_letter_stays_encrypted_when_replayed_into_a_plain_queue() {
             broker.pop("plain", "autoAck=true").await["messages"][0]["data"],
             expected
         );
-        assert!(holds(&folder, format!("dlq:{row}").as_bytes()) && !holds(&folder, expected.as_bytes()));
+        assert!(broker.holds(format!("dlq:{row}").as_bytes()) && !broker.holds(expected.as_bytes()));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edited_dead_letter_stays_encrypted_after_its_queue_turns_encryption_off() {
     const EDITED: &str = "the moon is made of chalk";
-    let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().to_path_buf();
-    let broker = Broker::start_with_keys(dir, &[EncryptionKey([7; 32])]).await;
+    let broker = Broker::start_with_keys(&[EncryptionKey([7; 32])]).await;
     let configure = |enabled| json!({"queue": "q", "options": {"encryptionEnabled": enabled}});
     broker
         .post("/api/v1/configure", &configure(true))
@@ -170,5 +161,5 @@ async fn edited_dead_letter_stays_encrypted_after_its_queue_turns_encryption_off
         broker.pop("q", "autoAck=true").await["messages"][0]["data"],
         EDITED
     );
-    assert!(holds(&folder, b"dlq:") && !holds(&folder, EDITED.as_bytes()));
+    assert!(broker.holds(b"dlq:") && !broker.holds(EDITED.as_bytes()));
 }

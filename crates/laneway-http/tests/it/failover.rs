@@ -1,8 +1,7 @@
 //! Lost receives, and a node that tells its clients to use another.
 
-use laneway_http::{HttpOptions, HttpSettings};
+use laneway_node::ClusterChange;
 use laneway_node::internal::test_util::{TestCluster, eventually};
-use laneway_node::{ClusterChange, Node};
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, messages, payloads};
@@ -31,7 +30,7 @@ async fn receive(broker: &Broker, headers: &str, count: usize) -> Vec<Value> {
         .clone()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn another_node_returns_a_lost_receive_without_using_an_attempt() {
     let (first, others) = Broker::start_spread::<2>().await;
     first.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
@@ -51,7 +50,7 @@ async fn another_node_returns_a_lost_receive_without_using_an_attempt() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lost_pop_frees_only_its_own_lanes() {
     let broker = Broker::start().await;
     // A pop for several lanes makes its lease id in another way.
@@ -76,7 +75,7 @@ async fn lost_pop_frees_only_its_own_lanes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn invalid_receive_ids_are_rejected_and_lease_nothing() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..1).await;
@@ -94,11 +93,6 @@ async fn invalid_receive_ids_are_rejected_and_lease_nothing() {
     assert_eq!(messages(&broker.pop("q", "").await).len(), 1);
 }
 
-async fn serve(node: &Node) -> Broker {
-    let (options, settings) = (HttpOptions::default(), HttpSettings::default());
-    Broker::serve(tempfile::tempdir().unwrap(), node.clone(), options, settings).await
-}
-
 async fn await_advice(broker: &Broker, reason: Option<&str>) {
     eventually(async || {
         let response = broker.get("/livez").await.expect(200);
@@ -107,10 +101,10 @@ async fn await_advice(broker: &Broker, reason: Option<&str>) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn node_without_a_quorum_says_so_and_does_not_wait_for_a_leader() {
-    let mut cluster = TestCluster::start_real(3, |options| options.partitions = 1).await;
-    let broker = serve(cluster.node(0)).await;
+    let mut cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
+    let broker = Broker::serve(cluster.node(0)).await;
     cluster.stop_node(2).await;
     await_advice(&broker, None).await;
     cluster.stop_node(1).await;
@@ -136,18 +130,19 @@ async fn node_without_a_quorum_says_so_and_does_not_wait_for_a_leader() {
     await_advice(&broker, None).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn node_with_a_low_disk_forwards_sends_and_says_so() {
-    let mut cluster = TestCluster::start_real(3, |options| options.partitions = 1).await;
+    let mut cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
     cluster.stop_node(2).await;
+    cluster.disks[2].set_disk_bytes(Some(1 << 40));
     let mut options = cluster.options(2);
     options.limits.disk_free_bytes_min = u64::MAX / 4;
-    let (full, _) = Node::start(options).await.unwrap();
+    let full = cluster.try_start(2, options).await.unwrap();
     let lead = ClusterChange::TransferLeader(None, 1);
     eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
     eventually(async || full.readiness().ready.then_some(())).await;
 
-    let broker = serve(&full).await;
+    let broker = Broker::serve(&full).await;
     await_advice(&broker, Some("disk-full")).await;
     broker.push_numbers("q", "a", 0..1).await;
     assert_eq!(messages(&broker.pop("q", "").await).len(), 1);

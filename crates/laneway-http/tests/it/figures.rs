@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::broker::Broker;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dashboards_get_counts_and_series() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..5).await;
@@ -66,7 +66,7 @@ async fn dashboards_get_counts_and_series() {
         .expect_error(400, "bad_request");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn there_is_no_maintenance_mode() {
     let broker = Broker::start().await;
     let off = broker.get("/api/v1/system/maintenance").await.expect(200).json();

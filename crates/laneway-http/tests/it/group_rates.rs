@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_node::internal::test_util::{TestCluster, eventually, grow};
-use laneway_node::{ClusterChange, Node};
+use laneway_node::ClusterChange;
+use laneway_node::internal::test_util::{eventually, grow};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -32,7 +32,7 @@ async fn fill(broker: &Broker, queue: &str, lanes: u64) {
     broker.push_items(&(0..lanes * 20).map(item).collect()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rate_is_set_listed_kept_and_ends_with_its_queue() {
     let broker = Broker::start().await;
     broker
@@ -84,7 +84,7 @@ async fn rate_is_set_listed_kept_and_ends_with_its_queue() {
     assert_eq!(messages(&popped).len(), 10);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rates_of_one_queue_are_limited() {
     let broker = Broker::start_with_limits(|limits| limits.groups_max = 1).await;
     fill(&broker, "q", 1).await;
@@ -96,7 +96,7 @@ async fn rates_of_one_queue_are_limited() {
     set(&broker, "g", "q", r#"{"count": 1, "per": 1}"#).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn burst_bounds_a_pop_and_survives_a_restart() {
     let broker = Broker::start().await;
     fill(&broker, "q", 1).await;
@@ -111,7 +111,7 @@ async fn burst_bounds_a_pop_and_survives_a_restart() {
     assert_eq!(broker.get(&path("g3", "q")).await.json()["rate"]["burst"], 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_kind_of_pop_is_limited() {
     let broker = Broker::start().await;
     fill(&broker, "shop.q", 8).await;
@@ -155,7 +155,7 @@ async fn every_kind_of_pop_is_limited() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn throttled_pop_waits_shows_and_costs_no_attempt() {
     let broker = Broker::start().await;
     fill(&broker, "q", 1).await;
@@ -198,7 +198,7 @@ async fn throttled_pop_waits_shows_and_costs_no_attempt() {
     assert_eq!((&lane["deliveries"], lane.get("rate")), (&json!(1), None));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn throttled_queue_does_not_delay_the_others_of_a_pop() {
     let broker = Broker::start().await;
     fill(&broker, "shop.slow", 4).await;
@@ -238,24 +238,20 @@ async fn timed_pop(broker: &Broker) -> (Instant, Instant, usize) {
     (began, Instant::now(), count)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn rate_holds_across_nodes_leader_changes_and_splits() {
-    let cluster = TestCluster::start_real(3, |options| options.partitions = 1).await;
-    let nodes: Vec<Node> = cluster.nodes.iter().flatten().cloned().collect();
-    let mut brokers = Vec::new();
-    for (dir, node) in cluster.dirs.into_iter().zip(nodes.clone()) {
-        brokers.push(Broker::serve(dir, node, Default::default(), Default::default()).await);
-    }
-    fill(&brokers[0], "q", 40).await;
+    let (first, others) = Broker::start_three().await;
+    let brokers = [&first, &others[0], &others[1]];
+    fill(&first, "q", 40).await;
     // A refill takes so long that any leader that began with a full bucket would exceed the rate.
-    set(&brokers[0], "__QUEUE_MODE__", "q", r#"{"count": 30, "per": 6}"#).await;
+    set(&first, "__QUEUE_MODE__", "q", r#"{"count": 30, "per": 6}"#).await;
     for broker in &brokers {
         broker.get(LIST).await.expect(200);
     }
     let pops = parking_lot::Mutex::new(Vec::new());
     let total = || pops.lock().iter().map(|pop: &(_, _, usize)| pop.2).sum::<usize>();
     let consume = |at: usize| {
-        let (broker, pops) = (&brokers[at % 3], &pops);
+        let (broker, pops) = (brokers[at % 3], &pops);
         async move {
             loop {
                 let pop = timed_pop(broker).await;
@@ -267,10 +263,10 @@ async fn rate_holds_across_nodes_leader_changes_and_splits() {
         eventually(async || (total() >= 30).then_some(())).await;
         for step in 1..=4 {
             if step == 4 {
-                grow(&nodes[0], 8).await;
+                grow(&first.node, 8).await;
             } else {
                 let lead = ClusterChange::TransferLeader(None, step);
-                eventually(async || nodes[0].change_cluster(lead).await.ok()).await;
+                eventually(async || first.node.change_cluster(lead).await.ok()).await;
             }
             let before = total();
             eventually(async || (total() >= before + 10).then_some(())).await;
@@ -292,5 +288,4 @@ async fn rate_holds_across_nodes_leader_changes_and_splits() {
             );
         }
     }
-    join_all(nodes.iter().map(Node::shutdown)).await;
 }

@@ -14,7 +14,7 @@ async fn get(broker: &Broker, target: &str) -> Value {
         .json()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn groups_are_listed_with_what_they_have_not_settled() {
     let broker = Broker::start().await;
     assert_eq!(get(&broker, "").await, json!([]));
@@ -63,7 +63,7 @@ async fn groups_are_listed_with_what_they_have_not_settled() {
     assert_eq!(row("orders", "__QUEUE_MODE__")["kind"], "queue");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn one_group_is_told_by_queue_and_lane() {
     let broker = Broker::start().await;
     broker.push_numbers("orders", "eu", 0..3).await;
@@ -82,7 +82,7 @@ async fn one_group_is_told_by_queue_and_lane() {
         .expect_error(404, "not_found");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn lagging_groups_are_those_behind_for_long_enough() {
     let broker = Broker::start().await;
     broker.push_numbers("orders", "eu", 0..2).await;
@@ -116,7 +116,7 @@ async fn lagging_groups_are_those_behind_for_long_enough() {
         .expect_error(400, "bad_request");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn deleted_group_is_met_for_the_first_time_again() {
     let broker = Broker::start().await;
     broker.push_numbers("orders", "eu", 0..2).await;
@@ -179,7 +179,7 @@ async fn deleted_group_is_met_for_the_first_time_again() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn start_of_a_group_can_be_changed() {
     let broker = Broker::start().await;
     broker.push_numbers("orders", "eu", 0..2).await;
@@ -222,7 +222,7 @@ async fn start_of_a_group_can_be_changed() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn deletion_of_its_group_wakes_a_waiting_pop() {
     let broker = Broker::start().await;
     broker.push_numbers("orders", "eu", 0..2).await;

@@ -31,7 +31,7 @@ async fn push_gzip(broker: &Broker, body: &[u8]) -> Answer {
     client.answer("POST").await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn responses_are_not_cacheable() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -46,7 +46,7 @@ async fn responses_are_not_cacheable() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn gzip_is_limited_after_decoding() {
     let broker = broker_with_small_bodies().await;
     let body = "\u{feff}{\"items\":[{\"queue\":\"q\",\"payload\":1}]}\r\n";
@@ -63,7 +63,7 @@ async fn gzip_is_limited_after_decoding() {
 }
 
 /// The bodies end in a syntax error, which a parser that stops at the limit never reaches.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn parsing_stops_at_the_limit_plus_one() {
     let (small, large) = (broker_with_small_bodies().await, Broker::start().await);
     let item = r#"{"queue":"q","offset":0,"payload":1},"#;
@@ -104,7 +104,7 @@ async fn parsing_stops_at_the_limit_plus_one() {
     assert_eq!(small.push_items(&at_limit.into()).await.len(), 1024);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn other_spellings_mean_the_same() {
     let broker = Broker::start().await;
     let items = json!({"items": [
@@ -150,7 +150,7 @@ async fn other_spellings_mean_the_same() {
     assert_eq!(json!(stored), json!([120, 9, true, false]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn doubtful_input_gets_a_warning() {
     let check =
         |response: Answer, warning: &str| assert_eq!(response.header("laneway-warning"), Some(warning));
@@ -181,10 +181,10 @@ async fn doubtful_input_gets_a_warning() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn turning_encryption_off_by_omission_gets_a_warning() {
     let keys = [laneway_node::EncryptionKey([7; 32])];
-    let broker = Broker::start_with_keys(tempfile::tempdir().unwrap(), &keys).await;
+    let broker = Broker::start_with_keys(&keys).await;
     for (body, warns) in [
         (json!({"queue": "q", "encryptionEnabled": true}), false),
         (json!({"queue": "q", "encryptionEnabled": false}), false),

@@ -1,11 +1,9 @@
 //! The console's views of job controls, schedules and topics.
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::access::{KeySpec, MasterKey, Principal};
-use laneway_node::{Node, NodeSettings};
+use laneway_node::access::{KeySpec, Principal};
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, node_options};
+use crate::broker::Broker;
 
 async fn check_views(broker: &Broker, views: &[(&str, &str)]) {
     for (view, shown) in views {
@@ -94,11 +92,7 @@ async fn a_failing_schedule_and_subscription_show_their_errors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_only_key_is_offered_no_change() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut settings, mut http) = (NodeSettings::default(), HttpSettings::default());
-    (settings.master_key, http.api_keys) = (Some(MasterKey::new([7; 32])), true);
-    let (node, _) = Node::start_with(node_options(&dir), settings).await.unwrap();
-    let broker = Broker::serve(dir, node.clone(), HttpOptions::default(), http).await;
+    let (broker, node) = Broker::start_with_api_keys().await;
     let call = async |role: &str, method, target: &str, body| {
         let spec = KeySpec {
             name: role.into(),

@@ -12,7 +12,7 @@ use crate::broker::{Broker, ack_item};
 use crate::client::Answer;
 
 async fn start(bytes_max: u64) -> Broker {
-    Broker::start_with_storage(move |storage| storage.debug_journal_bytes_max = bytes_max).await
+    Broker::custom(|it| it.node.storage.debug_journal_bytes_max = bytes_max).await
 }
 
 fn read(answer: &Answer) -> (Summary, Vec<Record>) {
@@ -23,7 +23,7 @@ fn read(answer: &Answer) -> (Summary, Vec<Record>) {
     (serde_json::from_str(first).unwrap(), records.collect())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn journal_holds_commands_answers_and_messages_at_their_positions() {
     let broker = start(64 * 1024 * 1024).await;
     let mut client = broker.client().await;
@@ -91,7 +91,7 @@ async fn journal_holds_commands_answers_and_messages_at_their_positions() {
     assert!(from.len() < records.len());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn journal_that_is_not_kept_is_refused_with_what_to_do() {
     let broker = Broker::start().await;
     let refused = broker.get("/admin/v1/journal?partition=0").await;
@@ -111,7 +111,7 @@ async fn journal_that_is_not_kept_is_refused_with_what_to_do() {
         .expect_error(400, "bad_request");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn full_journal_says_so_and_the_broker_goes_on() {
     let broker = start(4_000).await;
     for round in 0..20 {

@@ -12,7 +12,7 @@ async fn fetch(broker: &Broker, body: &Value) -> Value {
     answer.expect(200).json()["entries"].clone()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fetch_reads_from_an_offset_and_moves_nothing() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..5).await;
@@ -61,7 +61,7 @@ async fn fetch_reads_from_an_offset_and_moves_nothing() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fetch_waits_for_what_is_pushed() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..1).await;
@@ -86,7 +86,7 @@ async fn fetch_waits_for_what_is_pushed() {
     assert_eq!(found[0]["records"], json!([]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn written_lanes_are_paged_and_listed_again_after_a_write() {
     let broker = Broker::start().await;
     let items: Vec<Value> = (0..25)

@@ -69,7 +69,7 @@ async fn backlog_says_that_it_has_no_worker_until_one_asks() {
     assert_eq!(list(&broker, "q").await["unattended"], unattended);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn malformed_or_long_header_never_fails_a_receive() {
     let broker = Broker::start().await;
     create_with_two(&broker, "q").await;
@@ -83,7 +83,7 @@ async fn malformed_or_long_header_never_fails_a_receive() {
     assert_eq!(column(&found, "pid"), json!([null, null]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn each_consumer_group_needs_its_own_worker() {
     let broker = Broker::start().await;
     broker.push_numbers("shop.orders", "a", 0..2).await;
@@ -113,7 +113,7 @@ async fn each_consumer_group_needs_its_own_worker() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn renewals_count_at_any_node_and_a_stopped_node_is_named() {
     let (first, mut others) = Broker::start_three().await;
     create_with_two(&first, "jobs").await;
@@ -139,8 +139,7 @@ async fn renewals_count_at_any_node_and_a_stopped_node_is_named() {
             .await;
     }
 
-    let (_served, node, _dir) = others.remove(0).stop_serving();
-    node.shutdown().await;
+    others.remove(0).stop().await;
     let lacks_node = |found: &Value| found["missingNodes"] == json!([2]) && found["total"] == 1;
     first.until("/v1/overview/workers?queue=jobs", lacks_node).await;
 }

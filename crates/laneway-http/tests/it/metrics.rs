@@ -1,16 +1,15 @@
 //! The Prometheus series, with and without a quorum.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::Node;
 use laneway_node::memory::MemoryKind;
+use tokio::time::Instant;
 
-use crate::broker::{Broker, node_options};
+use crate::broker::Broker;
 
 /// `released_series.txt` is what version 0.1.0 exposed after the same requests, without values and help
 /// texts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn released_series_keep_their_names_labels_and_types() {
     let broker = Broker::start().await;
     broker.push_numbers("a\"b\\c", "p", 0..1).await;
@@ -26,7 +25,7 @@ async fn released_series_keep_their_names_labels_and_types() {
     assert!(page.contains("\nlaneway_http_request_duration_seconds_count{verb=\"push\"} 1\n"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leader_without_a_quorum_reports_no_counts_and_no_leadership() {
     let (broker, others) = Broker::start_three().await;
     let page = page_with(
@@ -41,8 +40,7 @@ async fn leader_without_a_quorum_reports_no_counts_and_no_leadership() {
     .await;
     assert!(!page.contains("peer=\"1\""));
     for other in others {
-        let (_, node, _dir) = other.stop_serving();
-        node.shutdown().await;
+        other.stop().await;
     }
     let page = page_with(
         &broker,
@@ -70,13 +68,12 @@ async fn leader_without_a_quorum_reports_no_counts_and_no_leadership() {
     assert!(json["quorum"] == false && json["countsKnown"] == false, "{json}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn series_of_a_peer_ends_when_it_is_removed() {
     use laneway_node::internal::test_util::eventually;
 
     let (broker, mut others) = Broker::start_three().await;
-    let (_, stopped, _dir) = others.pop().unwrap().stop_serving();
-    stopped.shutdown().await;
+    others.pop().unwrap().stop().await;
     page_with(&broker, &["laneway_peer_up{peer=\"3\"} 0"]).await;
     let remove = serde_json::json!({"change": "remove_node", "node": 3});
     eventually(async || {
@@ -106,12 +103,10 @@ pub(crate) async fn page_with(broker: &Broker, lines: &[&str]) -> String {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn memory_is_shown_by_kind() {
-    let dir = tempfile::tempdir().unwrap();
-    let (node, _) = Node::start(node_options(&dir)).await.unwrap();
-    let account = node.memory().clone();
-    let broker = Broker::serve(dir, node, HttpOptions::default(), HttpSettings::default()).await;
+    let broker = Broker::start().await;
+    let account = broker.node.memory();
     let _charge = account.charge(MemoryKind::Deliveries, 1234);
     let limit = format!("laneway_memory_bytes_max {}", account.total_bytes());
     page_with(

@@ -62,7 +62,7 @@ async fn use_everywhere(broker: &Broker, name: &str) {
     assert_eq!(detail["name"], name);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn odd_names_work_in_every_route() {
     let broker = Broker::start().await;
     let long = "x".repeat(200);
@@ -89,7 +89,7 @@ async fn odd_names_work_in_every_route() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn empty_queue_name_is_legal() {
     let broker = Broker::start().await;
     broker

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::broker::{Broker, messages, payloads, sorted_numbers};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn answer_has_every_key_of_the_contract() {
     let broker = Broker::start().await;
     broker.push_numbers("orders", "eu", 0..1).await;
@@ -58,7 +58,7 @@ async fn answer_has_every_key_of_the_contract() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn batch_is_a_budget_for_the_whole_answer() {
     let broker = Broker::start().await;
     for lane in ["a", "b", "c"] {
@@ -94,7 +94,7 @@ async fn batch_is_a_budget_for_the_whole_answer() {
     assert_eq!(payloads(&pinned), [0, 1, 2, 3]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nothing_is_204_without_a_body() {
     let broker = Broker::start().await;
     let answer = broker.get("/api/v1/pop/queue/unknown").await;
@@ -111,7 +111,7 @@ async fn nothing_is_204_without_a_body() {
     assert_eq!(listed["queues"], json!([]), "a pop creates no queue");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leased_lane_gives_nothing_and_groups_are_independent() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..3).await;
@@ -170,7 +170,7 @@ async fn concurrent_consumers_of_a_group_share_nothing() {
     assert_eq!(seen.len(), 80);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn group_starts_where_its_first_pop_says_even_an_empty_one() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "old", 0..2).await;
@@ -207,7 +207,7 @@ async fn group_starts_where_its_first_pop_says_even_an_empty_one() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn first_pop_of_an_empty_queue_registers_its_group() {
     let broker = Broker::start().await;
     assert_eq!(
@@ -221,7 +221,7 @@ async fn first_pop_of_an_empty_queue_registers_its_group() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn discovery_pops_by_namespace_and_task() {
     let broker = Broker::start().await;
     broker.push_numbers("shop.mail.x", "p", 0..1).await;
@@ -240,7 +240,7 @@ async fn discovery_pops_by_namespace_and_task() {
     assert_eq!(refused.json(), body);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn group_of_a_namespace_gets_all_of_the_queues_made_since() {
     let broker = Broker::start().await;
     let pop = async |group: &str| {
@@ -277,7 +277,7 @@ async fn group_of_a_namespace_gets_all_of_the_queues_made_since() {
 }
 
 /// Whatever its first pop by the namespace asked for, and whichever way it comes to the queue.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn queue_made_since_a_group_discovers_such_is_all_new_to_it() {
     let broker = Broker::start().await;
     let pop = async |path: &str| {
@@ -298,7 +298,7 @@ async fn queue_made_since_a_group_discovers_such_is_all_new_to_it() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn head_request_claims_nothing() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -309,7 +309,7 @@ async fn head_request_claims_nothing() {
     assert_eq!(payloads(&broker.pop("q", "").await), [0]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn conflating_group_gets_the_newest_message_of_each_lane() {
     let broker = Broker::start().await;
     broker.push_numbers("prices", "eu", 0..5).await;
@@ -355,7 +355,7 @@ async fn conflating_group_gets_the_newest_message_of_each_lane() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn first_pop_of_a_group_decides_whether_it_conflates() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..3).await;
@@ -407,7 +407,7 @@ async fn first_pop_of_a_group_decides_whether_it_conflates() {
     assert_eq!(groups["q"]["conflation"], true, "{groups}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn autopilot_takes_more_lanes_the_more_are_ready_and_never_all() {
     let broker = Broker::start_with_limits(|_| {}).await;
     broker.push_numbers("q", "lane 0", 0..2).await;

@@ -40,7 +40,7 @@ fn one_message(lane: &str) -> Value {
     json!({"items": [{"queue": "q", "partition": lane, "payload": 1}]})
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn each_step_of_a_message_names_a_later_entry_of_its_partition() {
     let broker = Broker::start().await;
     let mut client = broker.client().await;
@@ -98,7 +98,7 @@ async fn each_step_of_a_message_names_a_later_entry_of_its_partition() {
     assert_eq!(deleted.partition, PartitionId::CATALOG);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn request_over_several_partitions_names_an_entry_of_each() {
     let broker = Broker::start().await;
     let mut client = broker.client().await;
@@ -136,7 +136,7 @@ async fn request_over_several_partitions_names_an_entry_of_each() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn repeats_and_refusals_name_the_entry_that_holds_them() {
     let broker = Broker::start().await;
     let mut client = broker.client().await;
@@ -172,7 +172,7 @@ async fn repeats_and_refusals_name_the_entry_that_holds_them() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nobody_gets_a_position_who_did_not_ask_and_other_words_are_refused() {
     let broker = Broker::start().await;
     let mut client = broker.client().await;

@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use crate::broker::{Broker, payloads};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn items_are_answered_in_order_and_popped_as_they_were() {
     let broker = Broker::start().await;
     let results = broker
@@ -42,7 +42,7 @@ async fn items_are_answered_in_order_and_popped_as_they_were() {
     assert_eq!(broker.push_items(&json!([])).await, Vec::<Value>::new());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn payload_text_comes_back_byte_for_byte() {
     let broker = Broker::start().await;
     let deep = format!("{}{}", "[".repeat(5000), "]".repeat(5000));
@@ -81,7 +81,7 @@ async fn payload_text_comes_back_byte_for_byte() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn same_key_is_a_duplicate_of_the_stored_message() {
     let broker = Broker::start().await;
     let item = |queue: &str, lane: &str| json!([{"queue": queue, "partition": lane, "payload": 1, "transactionId": "k"}]);
@@ -96,7 +96,7 @@ async fn same_key_is_a_duplicate_of_the_stored_message() {
     assert_eq!(broker.pop_all("q", "partitions=9").await.len(), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn same_key_inside_one_request_is_stored_once_even_without_a_window() {
     let broker = Broker::start().await;
     broker
@@ -165,7 +165,7 @@ async fn racing_pushes_of_one_key_store_one_message() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn repeated_request_id_gets_the_kept_answer() {
     let broker = Broker::start().await;
     let mut client = broker.client().await;
@@ -189,7 +189,7 @@ async fn repeated_request_id_gets_the_kept_answer() {
     assert!((400..500).contains(&reused.status), "{reused:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_pushes_survive_a_restart() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..5).await;
@@ -204,7 +204,7 @@ async fn acknowledged_pushes_survive_a_restart() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn partly_stored_push_fails_or_is_201_with_errors_of_the_refused_items() {
     let broker = Broker::start_with_limits(|limits| limits.lanes_max = 1).await;
     broker.push_numbers("q", "a", 0..1).await;

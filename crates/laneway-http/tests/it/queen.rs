@@ -8,29 +8,20 @@ mod unleased;
 mod unsupported;
 mod upgrade;
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::{FeatureLevel, Node, NodeSettings};
+use laneway_node::{FeatureLevel, Node};
 
-use crate::broker::{Broker, node_options};
+use crate::broker::Broker;
 
 /// One partition at a feature level.
-async fn start_at(level: FeatureLevel, settings: HttpSettings) -> (Broker, Node) {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = node_options(&dir);
-    options.partitions = 1;
-    let mut node_settings = NodeSettings::default();
-    node_settings.feature_level_max = level;
-    let (node, _) = Node::start_with(options, node_settings).await.unwrap();
-    assert_eq!(node.finalize_upgrade().await.unwrap(), level);
-    (
-        Broker::serve(dir, node.clone(), HttpOptions::default(), settings).await,
-        node,
-    )
+pub(crate) async fn start_at(level: FeatureLevel) -> (Broker, Node) {
+    let broker = Broker::custom(|it| (it.node.partitions, it.settings.feature_level_max) = (1, level)).await;
+    assert_eq!(broker.node.finalize_upgrade().await, Ok(level));
+    broker.with_node()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn state_store_waits_for_feature_level_3() {
-    let (broker, _node) = start_at(FeatureLevel::SCALE_OUT, HttpSettings::default()).await;
+    let (broker, _node) = start_at(FeatureLevel::SCALE_OUT).await;
     for (path, body) in [
         ("/api/v1/kv", r#"[{"op":"get","ns":"n","key":"k"}]"#),
         (
@@ -53,5 +44,5 @@ async fn state_store_waits_for_feature_level_3() {
 }
 
 async fn start() -> (Broker, Node) {
-    start_at(FeatureLevel::RELEASE_0_3, HttpSettings::default()).await
+    start_at(FeatureLevel::RELEASE_0_3).await
 }

@@ -14,22 +14,10 @@ mod redrive;
 mod workers;
 mod workflows;
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::{Node, NodeSettings};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use crate::broker::{Broker, node_options};
+use crate::broker::Broker;
 use crate::client::Answer;
-
-/// Returns once the node has settled on its feature level.
-async fn start_with(dir: TempDir, settings: NodeSettings) -> (Broker, Node) {
-    let level = settings.feature_level_max;
-    let (node, _) = Node::start_with(node_options(&dir), settings).await.unwrap();
-    assert_eq!(node.finalize_upgrade().await, Ok(level));
-    let broker = Broker::serve(dir, node.clone(), HttpOptions::default(), HttpSettings::default()).await;
-    (broker, node)
-}
 
 /// Sends `line`, such as `POST /q/ack`, below `/v1/queues`.
 async fn call_with(broker: &Broker, headers: &str, line: &str, body: Value) -> Answer {
@@ -60,6 +48,14 @@ async fn send(broker: &Broker, queue: &str, messages: Value) -> Value {
         json!({"messages": messages}),
     )
     .await;
+    response.expect(201).json()["messages"].take()
+}
+
+/// Sends to the queue's slot with this index. Plain sends would all stay in one partition.
+async fn send_to_slot(broker: &Broker, queue: &str, index: u8, messages: Value) -> Value {
+    let header = format!("Idempotency-Key: laneway-slot-{index}.key\r\n");
+    let line = format!("POST /{queue}/messages");
+    let response = call_with(broker, &header, &line, json!({"messages": messages})).await;
     response.expect(201).json()["messages"].take()
 }
 

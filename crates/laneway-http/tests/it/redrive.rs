@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::broker::{Broker, payloads};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dead_letter_keeps_payload_reason_and_names() {
     let broker = Broker::start().await;
     broker
@@ -56,7 +56,7 @@ async fn dead_letter_keeps_payload_reason_and_names() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn listing_filters_and_pages_newest_first() {
     let broker = Broker::start().await;
     for (queue, count) in [("a", 3), ("b", 1)] {
@@ -91,7 +91,7 @@ async fn listing_filters_and_pages_newest_first() {
     assert_eq!(list("queue=a&consumerGroup=__QUEUE_MODE__").await["total"], 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn retry_moves_a_dead_letter_to_the_tail_of_its_lane() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..2).await;
@@ -129,7 +129,7 @@ async fn retry_moves_a_dead_letter_to_the_tail_of_its_lane() {
     assert_eq!(again.json()["success"], false);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn replay_by_row_does_the_same() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -174,7 +174,7 @@ async fn replay_by_row_does_the_same() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn purge_deletes_the_dead_letters_of_one_queue_or_of_a_group_on_it() {
     let broker = Broker::start().await;
     for queue in ["a", "b"] {
@@ -210,7 +210,7 @@ async fn purge_deletes_the_dead_letters_of_one_queue_or_of_a_group_on_it() {
     assert_eq!(purge("queue=a").await.expect(200).json()["deleted"], 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn delete_removes_dead_letters_only() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..2).await;
@@ -295,7 +295,7 @@ async fn dead_letter_is_mended_or_deleted_never_both() {
 }
 
 /// The node died after it had stored the mended message, before it deleted the dead letter.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dead_letter_that_was_half_mended_is_not_stored_twice() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -317,7 +317,7 @@ async fn dead_letter_that_was_half_mended_is_not_stored_twice() {
     assert_eq!(payloads(&broker.pop("q", "batch=10").await), [mended]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn replay_to_another_lane_moves_the_message_there() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..2).await;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::broker::{Broker, messages, payloads};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn counters_follow_pushes_pops_and_acks() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..5).await;
@@ -70,7 +70,7 @@ async fn counters_follow_pushes_pops_and_acks() {
     assert!(lane("a")["oldestMessage"].is_string() && lane("a")["newestMessage"].is_string());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn status_of_queues_has_their_options_and_messages() {
     let broker = Broker::start().await;
     broker.push_numbers("a.b", "x", 0..3).await;
@@ -103,7 +103,7 @@ async fn status_of_queues_has_their_options_and_messages() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn unknown_queue_is_not_found() {
     let broker = Broker::start().await;
     let answer = broker
@@ -121,7 +121,7 @@ async fn unknown_queue_is_not_found() {
         .expect_error(404, "not_found");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleted_queue_is_gone_with_all_it_had() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..3).await;
@@ -169,7 +169,7 @@ async fn deleted_queue_is_gone_with_all_it_had() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn message_detail_shows_where_it_stands() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..2).await;
@@ -229,7 +229,7 @@ async fn message_detail_shows_where_it_stands() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn messages_are_browsed_newest_first_by_queue_lane_time_and_status() {
     let broker = Broker::start().await;
     broker.push_numbers("a", "x", 0..150).await;
@@ -304,7 +304,7 @@ async fn messages_are_browsed_newest_first_by_queue_lane_time_and_status() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn message_that_is_not_there_is_told_by_its_address() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -330,7 +330,7 @@ async fn message_that_is_not_there_is_told_by_its_address() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn broker_is_told_in_a_few_numbers_and_by_namespace_and_task() {
     let broker = Broker::start().await;
     broker.push_numbers("shop.orders", "a", 0..2).await;
@@ -353,7 +353,7 @@ async fn broker_is_told_in_a_few_numbers_and_by_namespace_and_task() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lanes_with_the_most_to_do_come_first() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "few", 0..2).await;
@@ -381,7 +381,7 @@ async fn lanes_with_the_most_to_do_come_first() {
         .expect_error(400, "bad_request");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn depth_of_a_queue_is_that_of_one_group() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..5).await;
@@ -422,7 +422,7 @@ async fn depth_of_a_queue_is_that_of_one_group() {
         .expect_error(404, "not_found");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn document_tells_every_route_that_is_served() {
     let broker = Broker::start().await;
     let document = broker.get("/openapi.json").await.expect(200).json();
@@ -477,7 +477,7 @@ async fn document_tells_every_route_that_is_served() {
     assert!(compared > 40, "{compared}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn truncated_lane_lists_say_so() {
     let broker = Broker::start_with_limits(|_| {}).await;
     for (lanes, truncated) in [(0..1, false), (1..10_001, true)] {

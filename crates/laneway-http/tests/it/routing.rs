@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::broker::{Broker, payloads};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stray_slashes_are_removed_and_empty_names_kept() {
     let broker = Broker::start().await;
     for (queue, lane, target) in [
@@ -22,7 +22,7 @@ async fn stray_slashes_are_removed_and_empty_names_kept() {
     assert!(unknown.body.contains("//nothing//here/"), "{}", unknown.body);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_method_lists_the_allowed_ones() {
     let broker = Broker::start().await;
     for (target, allowed) in [("/health/", "GET,HEAD"), ("/api/v1/push", "POST")] {
@@ -36,7 +36,7 @@ async fn wrong_method_lists_the_allowed_ones() {
     deleted.await.expect(200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn head_of_a_stream_has_no_length() {
     let broker = Broker::start().await;
     let head = broker.request("HEAD", "/admin/v1/backup/", "").await.expect(200);

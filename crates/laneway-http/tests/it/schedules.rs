@@ -2,15 +2,13 @@
 
 mod quota;
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::access::{KeySpec, MasterKey, Principal};
+use laneway_node::access::{KeySpec, Principal};
 use laneway_node::internal::test_util::eventually;
-use laneway_node::{EncryptionKey, FeatureLevel, Node, NodeSettings};
+use laneway_node::{EncryptionKey, FeatureLevel};
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, node_options};
+use crate::broker::Broker;
 use crate::client::Answer;
-use crate::encryption::holds;
 use crate::metrics::page_with;
 
 /// Sends `line`, such as `PUT /v1/schedules/a`.
@@ -56,7 +54,7 @@ async fn receive(broker: &Broker) -> Value {
     call(broker, 200, "POST /v1/queues/q/receive", request).await["messages"].take()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn schedules_are_created_run_and_listed() {
     let broker = with_queues(Broker::start().await).await;
     let message =
@@ -124,7 +122,7 @@ async fn schedules_are_created_run_and_listed() {
     assert!(!namespaces.contains("schedules"), "{namespaces}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleted_queue_shows_as_a_failure_until_the_schedule_is_deleted() {
     let broker = with_queues(Broker::start().await).await;
     for status in [201, 200] {
@@ -157,7 +155,7 @@ async fn deleted_queue_shows_as_a_failure_until_the_schedule_is_deleted() {
     assert_eq!(events["events"].as_array().unwrap().len(), 2, "{events}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn manual_run_is_idempotent_for_both_kinds_of_queue() {
     let broker = with_queues(Broker::start().await).await;
     let lane = |body| spec(json!({"queue": "lanes", "lane": "x", "message": {"body": body}, "paused": true}));
@@ -198,7 +196,7 @@ async fn manual_run_is_idempotent_for_both_kinds_of_queue() {
     assert_eq!(popped[0]["headers"]["laneway.schedule"], "text");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_definition_names_its_field_and_stores_nothing() {
     let broker = with_queues(Broker::start().await).await;
     call(
@@ -261,7 +259,7 @@ async fn bad_definition_names_its_field_and_stores_nothing() {
     assert_eq!(error["error"]["code"], "limit_reached");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn put_keeps_a_pause_only_if_it_asks_to() {
     let broker = with_queues(Broker::start().await).await;
     for (status, query, changes, is_paused) in [
@@ -282,13 +280,9 @@ async fn put_keeps_a_pause_only_if_it_asks_to() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn schedules_need_feature_level_3() {
-    let (dir, mut settings) = (tempfile::tempdir().unwrap(), NodeSettings::default());
-    settings.feature_level_max = FeatureLevel::SCALE_OUT;
-    let (node, _) = Node::start_with(node_options(&dir), settings).await.unwrap();
-    let broker =
-        with_queues(Broker::serve(dir, node, HttpOptions::default(), HttpSettings::default()).await).await;
+    let broker = with_queues(Broker::start_at(FeatureLevel::SCALE_OUT).await).await;
     let error = call(&broker, 409, "PUT /v1/schedules/a", spec(json!({}))).await;
     assert!(error.to_string().contains("feature level 3"), "{error}");
     assert_eq!(broker.get("/v1/schedules").await.json()["schedules"], json!([]));
@@ -297,15 +291,9 @@ async fn schedules_need_feature_level_3() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_for_an_encrypted_queue_is_encrypted_and_follows_a_new_key() {
     const SECRET: &str = "the moon is made of cheese";
-    let (dir, [old, new]) = (
-        tempfile::tempdir().unwrap(),
-        [1, 2].map(|byte| EncryptionKey([byte; 32])),
-    );
-    let folder = dir.path().to_path_buf();
-    let mut options = node_options(&dir);
-    options.encryption_keys = vec![old.clone()];
-    let (node, _) = Node::start(options).await.unwrap();
-    let broker = Broker::serve(dir, node.clone(), HttpOptions::default(), HttpSettings::default()).await;
+    let [old, new] = [1, 2].map(|byte| EncryptionKey([byte; 32]));
+    let broker = Broker::start_with_keys(std::slice::from_ref(&old)).await;
+    let node = &broker.node;
     call(
         &broker,
         201,
@@ -329,22 +317,12 @@ async fn message_for_an_encrypted_queue_is_encrypted_and_follows_a_new_key() {
         broker.get("/v1/schedules/a").await.json()["message"]["body"],
         SECRET
     );
-    assert!(holds(&folder, b"* * * * * *") && !holds(&folder, SECRET.as_bytes()));
+    assert!(broker.holds(b"* * * * * *") && !broker.holds(SECRET.as_bytes()));
 }
 
-async fn start_with_api_keys() -> (Broker, Node) {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut settings, mut http) = (NodeSettings::default(), HttpSettings::default());
-    (settings.master_key, http.api_keys) = (Some(MasterKey::new([7; 32])), true);
-    let (node, _) = Node::start_with(node_options(&dir), settings).await.unwrap();
-    node.finalize_upgrade().await.unwrap();
-    let broker = Broker::serve(dir, node.clone(), HttpOptions::default(), http).await;
-    (broker, node)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn permissions_projects_and_patterns_apply() {
-    let (broker, node) = start_with_api_keys().await;
+    let (broker, node) = Broker::start_with_api_keys().await;
     let key = async |project: &str, role: &str, pattern: Option<&str>| {
         let spec = KeySpec {
             name: "k".into(),
@@ -415,7 +393,7 @@ async fn permissions_projects_and_patterns_apply() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_old_rust_client_reads_a_scheduled_job_and_writes_it_back_whole() {
     const OLD: &str = "laneway-require-complete: 1\r\n";
     let broker = with_queues(Broker::start().await).await;

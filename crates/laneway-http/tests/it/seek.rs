@@ -20,7 +20,7 @@ async fn work_off(broker: &Broker) -> Vec<u64> {
     sorted_numbers(&broker.pop_all("q", &format!("{POP}&autoAck=true")).await)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn queue_is_read_again_from_a_time_on_and_skipped_to_the_end() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..2).await;
@@ -75,7 +75,7 @@ async fn queue_is_read_again_from_a_time_on_and_skipped_to_the_end() {
     assert!(work_off(&broker).await.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn seek_ends_leases_and_wakes_who_waits() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..2).await;
@@ -99,7 +99,7 @@ async fn seek_ends_leases_and_wakes_who_waits() {
     assert_eq!(late[0]["error"], "invalid or expired lease");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn group_that_never_popped_starts_where_it_was_sought_to() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..2).await;
@@ -134,7 +134,7 @@ async fn group_that_never_popped_starts_where_it_was_sought_to() {
     assert_eq!(sorted_numbers(&popped), [3], "the end, as all are older");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn seek_without_a_target_or_of_nothing_changes_nothing() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..2).await;

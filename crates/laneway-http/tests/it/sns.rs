@@ -14,17 +14,17 @@ async fn check(table: &str) {
     Sns { broker, key: None }.run(table).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn topics_attributes_and_tags() {
     check(include_str!("sns/topics.txt")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn subscriptions_and_their_attributes() {
     check(include_str!("sns/subscriptions.txt")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn publishes_reach_queues() {
     check(include_str!("sns/publishing.txt")).await;
 }

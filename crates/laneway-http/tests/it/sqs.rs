@@ -5,17 +5,10 @@ pub(crate) mod client;
 pub(crate) mod script;
 mod wire;
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::{Node, NodeSettings};
+use laneway_node::Node;
 
 use self::client::Sqs;
-use crate::broker::{Broker, node_options};
-
-async fn start(node: NodeSettings, options: HttpOptions, settings: HttpSettings) -> (Broker, Node) {
-    let dir = tempfile::tempdir().unwrap();
-    let (node, _) = Node::start_with(node_options(&dir), node).await.unwrap();
-    (Broker::serve(dir, node.clone(), options, settings).await, node)
-}
+use crate::broker::Broker;
 
 async fn check(tables: &[&str]) {
     let broker = Broker::start().await;
@@ -28,17 +21,17 @@ async fn check(tables: &[&str]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn queues_attributes_tags_and_permissions() {
     check(&["queues"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn messages_and_batches() {
     check(&["messages", "batches"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fifo_queues_and_dead_letters() {
     check(&["fifo", "dead_letters"]).await;
 }

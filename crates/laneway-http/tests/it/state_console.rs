@@ -1,12 +1,10 @@
 //! What an operator sees of the state store: its metrics and console views.
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::access::{KeySpec, MasterKey, Principal};
+use laneway_node::access::{KeySpec, Principal};
 use laneway_node::internal::test_util::eventually;
-use laneway_node::{Node, NodeSettings};
 use serde_json::json;
 
-use crate::broker::{Broker, node_options};
+use crate::broker::Broker;
 use crate::metrics::page_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,11 +74,7 @@ async fn metrics_and_views_show_the_state_and_a_failing_timer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn views_offer_only_what_a_key_allows() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut settings, mut http) = (NodeSettings::default(), HttpSettings::default());
-    (settings.master_key, http.api_keys) = (Some(MasterKey::new([7; 32])), true);
-    let (node, _) = Node::start_with(node_options(&dir), settings).await.unwrap();
-    let broker = Broker::serve(dir, node.clone(), HttpOptions::default(), http).await;
+    let (broker, node) = Broker::start_with_api_keys().await;
     let call = async |role: &str, pattern: Option<&str>, method, target: &str, body| {
         let spec = KeySpec {
             name: role.into(),

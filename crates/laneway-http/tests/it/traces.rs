@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::broker::Broker;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn traces_are_found_by_message_and_by_name() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..2).await;
@@ -72,7 +72,7 @@ async fn traces_are_found_by_message_and_by_name() {
         .expect_error(404, "not_found");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn traces_are_no_messages_to_anybody() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..2).await;

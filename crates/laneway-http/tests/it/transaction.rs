@@ -32,7 +32,7 @@ async fn fill_lanes(broker: &Broker, queue: &str, lanes: u64) -> Vec<Value> {
     popped
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn message_moves_on_as_a_whole() {
     let broker = Broker::start().await;
     broker.push_numbers("in", "p", 0..1).await;
@@ -53,7 +53,7 @@ async fn message_moves_on_as_a_whole() {
     assert_eq!(broker.pop("in", "").await, Value::Null);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lanes_of_all_partitions_move_on_as_a_whole() {
     let broker = Broker::start().await;
     let popped = fill_lanes(&broker, "in", 12).await;
@@ -86,7 +86,7 @@ async fn lanes_of_all_partitions_move_on_as_a_whole() {
     assert_eq!(broker.pop("in", "").await, Value::Null);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_refused_part_rolls_all_partitions_back() {
     let broker = Broker::start().await;
     let popped = fill_lanes(&broker, "in", 12).await;
@@ -132,7 +132,7 @@ async fn one_refused_part_rolls_all_partitions_back() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lease_that_is_over_rolls_back() {
     let broker = Broker::start().await;
     broker.push_numbers("in", "p", 0..1).await;
@@ -163,7 +163,7 @@ async fn lease_that_is_over_rolls_back() {
     assert_eq!(payloads(&broker.pop("out", "").await), [1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_status_reason_and_trace_id_counts_inside() {
     let broker = Broker::start().await;
     broker.push_numbers("in", "p", 0..2).await;
@@ -205,7 +205,7 @@ async fn every_status_reason_and_trace_id_counts_inside() {
 }
 
 /// A lane can be in the way of another transaction only for a moment.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn transactions_over_the_same_lanes_all_come_to_be() {
     let broker = Arc::new(Broker::start().await);
     let transfers = (0..40u64).map(|number| {
@@ -227,7 +227,7 @@ async fn transactions_over_the_same_lanes_all_come_to_be() {
     assert_eq!(sorted_numbers(&all), wanted);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_bodies_and_empty_ones() {
     let broker = Broker::start().await;
     let post = async |body: Value| broker.post("/api/v1/transaction", &body).await;

@@ -20,7 +20,7 @@ async fn parked(broker: &Broker, pops: u64) {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn push_wakes_a_waiting_pop() {
     let broker = Broker::start().await;
     let started = Instant::now();
@@ -41,7 +41,7 @@ async fn push_wakes_a_waiting_pop() {
 }
 
 /// What others of the group have worked off stays so, and what is pushed at once is waited for.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleted_group_begins_anew_for_its_waiting_pops() {
     let broker = Broker::start().await;
     let target = "/api/v1/pop?namespace=shop&wait=true&timeout=30000&autoAck=true&consumerGroup=g&subscriptionMode=new";
@@ -62,7 +62,7 @@ async fn deleted_group_begins_anew_for_its_waiting_pops() {
     assert_eq!(popped, [0, 1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deletion_of_another_group_changes_nothing_for_a_waiting_pop() {
     let broker = Broker::start().await;
     broker.push_numbers("old", "p", 0..1).await;
@@ -128,7 +128,7 @@ async fn wait_for_a_queue_that_is_deleted_all_the_time_ends_with_nothing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn quiet_queue_holds_a_pop_for_its_timeout() {
     let broker = Broker::start().await;
     let started = Instant::now();
@@ -157,7 +157,7 @@ async fn quiet_queue_holds_a_pop_for_its_timeout() {
     assert!(started.elapsed() < Duration::from_secs(4));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lapsed_lease_redelivers_its_whole_span_uncharged() {
     let broker = Broker::start().await;
     broker
@@ -192,7 +192,7 @@ async fn lapsed_lease_redelivers_its_whole_span_uncharged() {
     assert_eq!(broker.get("/api/v1/dlq").await.json()["total"], 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nack_and_release_wake_a_waiting_pop() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..2).await;
@@ -204,7 +204,7 @@ async fn nack_and_release_wake_a_waiting_pop() {
     assert_eq!(payloads(&answer.expect(200).json()), [0, 1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn gone_client_takes_no_messages_with_it() {
     let broker = Broker::start().await;
     for _ in 0..5 {
@@ -226,7 +226,7 @@ async fn gone_client_takes_no_messages_with_it() {
     assert_eq!(popped["messages"][0]["deliveryAttempt"], 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn delay_and_window_hold_messages_back() {
     let broker = Broker::start().await;
     for (queue, options, least_ms) in [
@@ -253,7 +253,7 @@ async fn delay_and_window_hold_messages_back() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn extension_lengthens_every_lane_of_a_lease_and_never_shortens() {
     let broker = Broker::start().await;
     for lane in 0..12 {
@@ -309,7 +309,7 @@ async fn extension_lengthens_every_lane_of_a_lease_and_never_shortens() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lapsed_lease_cannot_be_extended() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;

@@ -28,7 +28,7 @@ async fn ack_and_pop(broker: &Broker, query: &str, popped: &Value) -> Answer {
 }
 
 /// With one worker thread, nothing can run between the ack and the claim.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tokio::test(start_paused = true)]
 async fn ack_and_claim_of_the_lane_it_frees_are_one_entry() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..5).await;
@@ -51,7 +51,7 @@ async fn ack_and_claim_of_the_lane_it_frees_are_one_entry() {
     assert!(metrics.body.contains("\nlaneway_messages_settled_total 5\n"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn freed_lane_is_claimed_again_through_a_follower() {
     let (_leader, followers) = Broker::start_three().await;
     let broker = &followers[0];
@@ -63,7 +63,7 @@ async fn freed_lane_is_claimed_again_through_a_follower() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn busy_lane_does_not_starve_other_partitions() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "busy", 0..100).await;
@@ -79,7 +79,7 @@ async fn busy_lane_does_not_starve_other_partitions() {
     assert_eq!(others, 12);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_pop_applies_no_ack_and_a_stale_ack_is_reported() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..2).await;
@@ -94,7 +94,7 @@ async fn bad_pop_applies_no_ack_and_a_stale_ack_is_reported() {
     assert_eq!(response["messages"], json!([]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn routing_names_the_slot_and_leader_of_a_lane() {
     let broker = Broker::start().await;
     let routing = async || {

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
-pub use self::machine::simulated;
+pub use self::machine::{TestClock, simulated};
 use self::network::{Endpoint, Network};
 use crate::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError};
 
@@ -65,14 +65,26 @@ pub async fn advance(millis: u64) {
 
 /// Polls until `check` returns a value.
 pub async fn eventually<T>(mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
+    let started = Instant::now();
     loop {
         if let Some(value) = check().await {
             return value;
         }
-        assert!(Instant::now() < deadline, "the condition never held");
+        assert!(started.elapsed() < DEADLINE, "the condition never held");
         advance(20).await;
     }
+}
+
+/// Polls until `condition` holds.
+pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    eventually(async || condition().await.then_some(())).await;
+}
+
+/// A simulated node without peers. `tune` edits its [`options`].
+pub async fn lone_node(tune: impl FnOnce(&mut NodeOptions)) -> Node {
+    let (cluster, mut options) = (TestCluster::new(1, |_| ()), options(Path::new(DATA_DIR)));
+    tune(&mut options);
+    cluster.try_start(0, options).await.expect("the node starts")
 }
 
 /// Splits partitions until there are `target` of them.
@@ -122,8 +134,9 @@ pub struct TestCluster {
     /// Empty in a simulated cluster.
     pub dirs: Vec<TempDir>,
     pub addresses: BTreeMap<u16, String>,
+    /// The clock of all simulated nodes.
+    pub clock: Arc<TestClock>,
     network: Arc<Network>,
-    epoch: Instant,
     tune: fn(&mut NodeOptions),
     _turn: Option<SemaphorePermit<'static>>,
 }
@@ -148,7 +161,7 @@ impl TestCluster {
             dirs: Vec::new(),
             addresses: (1..).take(nodes).map(address).collect(),
             network: Arc::default(),
-            epoch: Instant::now(),
+            clock: Arc::new(TestClock::new(Instant::now())),
             tune,
             _turn: None,
         }
@@ -158,7 +171,7 @@ impl TestCluster {
     pub async fn real(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
         let address = |port| format!("127.0.0.1:{port}");
         Self {
-            _turn: TURNS.acquire().await.ok(),
+            _turn: TURNS.acquire_many((nodes > 1).into()).await.ok(),
             disks: Vec::new(),
             dirs: (0..nodes).map(|_| TempDir::new().expect("a folder")).collect(),
             addresses: (1..).zip(free_ports(nodes).into_iter().map(address)).collect(),
@@ -166,7 +179,7 @@ impl TestCluster {
         }
     }
 
-    async fn start_all(mut self) -> Self {
+    pub async fn start_all(mut self) -> Self {
         for at in 0..self.nodes.len() {
             self.start_node(at).await;
         }
@@ -209,7 +222,8 @@ impl TestCluster {
                 network: Arc::clone(&self.network),
                 node: at,
             }),
-            ..simulated(disk, self.epoch)
+            clock: self.clock.clone(),
+            ..simulated(disk, Instant::now())
         })
     }
 
@@ -224,7 +238,17 @@ impl TestCluster {
 
     /// Starts a node with these options, and leaves it to the caller.
     pub async fn try_start(&self, at: usize, options: NodeOptions) -> Result<Node, StartError> {
-        let start = Node::start_on_with(options, NodeSettings::default(), self.seams(at));
+        self.try_start_with(at, options, NodeSettings::default()).await
+    }
+
+    /// Like [`Self::try_start`], with further settings.
+    pub async fn try_start_with(
+        &self,
+        at: usize,
+        options: NodeOptions,
+        settings: NodeSettings,
+    ) -> Result<Node, StartError> {
+        let start = Node::start_on_with(options, settings, self.seams(at));
         Ok(Box::pin(start).await?.0)
     }
 

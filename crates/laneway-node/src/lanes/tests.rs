@@ -24,6 +24,7 @@ use crate::api::{
     ConfigureRequest, ErrorClass, ErrorCode, PopLanes, PopRequest, PopSource, PushItem, PushRequest,
     QUEUE_MODE_GROUP, RequestError,
 };
+use crate::internal::test_util::lone_node;
 use crate::node::Node;
 use crate::options::{NodeLimits, NodeOptions};
 use crate::routing::{RetryDeadline, RouteError, Target, after_another_attempt};
@@ -420,9 +421,9 @@ async fn transaction_parts_commit_in_prepare_order() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leases_that_come_and_go_leave_no_timers() {
-    let (node, _dir) = start().await;
+    let node = lone_node(|options| options.partitions = 1).await;
     let later = ConfigureRequest {
         queue: "q".into(),
         patch: SettingsPatch {

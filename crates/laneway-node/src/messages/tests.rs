@@ -5,51 +5,24 @@ mod order;
 mod split;
 mod workflows;
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use laneway_replica::clock::Clock;
-use laneway_replica::seams::Seams;
 
 use super::*;
 use crate::Node;
-use crate::internal::test_util::one_partition;
-
-#[derive(Debug)]
-struct SkippingClock {
-    real: Arc<dyn Clock>,
-    skipped_us: AtomicU64,
-}
-
-impl Clock for SkippingClock {
-    fn monotonic_us(&self) -> u64 {
-        self.real.monotonic_us() + self.skipped_us.load(Ordering::Relaxed)
-    }
-
-    fn wall_us(&self) -> u64 {
-        self.real.wall_us() + self.skipped_us.load(Ordering::Relaxed)
-    }
-}
+use crate::internal::test_util::{TestClock, TestCluster, until};
 
 struct Fixture {
     node: Node,
-    clock: Arc<SkippingClock>,
-    _dir: tempfile::TempDir,
+    clock: Arc<TestClock>,
 }
 
 impl Fixture {
     /// Queue `q` dead-letters to `dlq` after one receive. Both have one lane and keep messages for 1,000 s.
     async fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut options = one_partition(dir.path());
-        options.storage.checkpoint_ms_max = 100;
-        let mut seams = Seams::machine();
-        let clock = Arc::new(SkippingClock {
-            real: Arc::clone(&seams.clock),
-            skipped_us: AtomicU64::new(0),
-        });
-        seams.clock = clock.clone();
-        let (node, _) = Node::start_on(options, seams).await.unwrap();
+        let cluster = TestCluster::start_of(1, |options| options.partitions = 1).await;
+        let (node, clock) = (cluster.node(0).clone(), cluster.clock);
         for (name, dead_letter) in [("dlq", None), ("q", Some((QueueKey::parse("dlq"), 1)))] {
             let settings = QueuePatch {
                 retention_seconds: Some(1_000),
@@ -65,11 +38,7 @@ impl Fixture {
             };
             node.message_queues().create_queue(new, None).await.unwrap();
         }
-        Self {
-            node,
-            clock,
-            _dir: dir,
-        }
+        Self { node, clock }
     }
 
     fn api(&self) -> &Messages {
@@ -77,9 +46,7 @@ impl Fixture {
     }
 
     fn skip(&self, seconds: u64) {
-        self.clock
-            .skipped_us
-            .fetch_add(seconds * 1_000_000, Ordering::Relaxed);
+        self.clock.skip(seconds);
     }
 
     async fn send(&self, message: NewMessage, key: Option<&str>) -> SentMessage {
@@ -132,18 +99,7 @@ impl Fixture {
     }
 }
 
-async fn until(condition: impl AsyncFn() -> bool) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), poll)
-        .await
-        .expect("the condition holds");
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retention_counts_from_the_send_in_every_state() {
     let fixture = Fixture::start().await;
     for _ in 0..3 {
@@ -186,7 +142,7 @@ async fn retention_counts_from_the_send_in_every_state() {
     fixture.node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dedup_ids_last_five_minutes_and_idempotency_keys_ten() {
     let fixture = Fixture::start().await;
     let with_id = || NewMessage {

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use futures_util::FutureExt;
 use laneway_node::{ErrorClass, Node, PopLanes};
 
-use crate::support::{item, options, payloads, pop, pop_request, push, start};
+use crate::support::{item, options, payloads, pop, pop_request, push};
+use crate::test_util::lone_node;
 
 async fn auto_pop(node: &Node, queue: &str, lanes_max: u16) -> laneway_node::PopReply {
     let mut request = pop_request(queue);
@@ -97,12 +98,9 @@ async fn damaged_lane_does_not_keep_others_from_being_popped() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn answer_is_cut_and_the_rest_stays() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = options(dir.path());
-    options.limits.pop_bytes_max = 10_000;
-    let (node, _) = Node::start(options).await.unwrap();
+    let node = lone_node(|options| options.limits.pop_bytes_max = 10_000).await;
     let payload = format!("\"{}\"", "x".repeat(2_000));
     let items = (0..12)
         .map(|n| item("q", &format!("lane{}", n % 3), "", &payload))
@@ -126,10 +124,9 @@ async fn answer_is_cut_and_the_rest_stays() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_answer_settles_lanes_of_several_partitions() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let items = (0..12)
         .map(|n| item("q", &format!("lane{n}"), "", &n.to_string()))
         .collect();
@@ -143,10 +140,9 @@ async fn one_answer_settles_lanes_of_several_partitions() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dropped_pop_loses_nothing_or_settles_what_it_took() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let items = (0..50)
         .map(|n| item("q", "Default", "", &n.to_string()))
         .collect();

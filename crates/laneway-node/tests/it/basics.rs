@@ -14,11 +14,11 @@ use laneway_node::{
 use crate::support::{
     SOON, ack, ack_item, configure, item, options, payloads, pop, pop_request, push, start,
 };
+use crate::test_util::{eventually, lone_node, until};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pushed_messages_are_popped_in_order_and_acked_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let items = (0..5)
         .map(|n| item("orders", "eu", &format!("t{n}"), &format!("{{\"n\":{n}}}")))
         .collect();
@@ -38,10 +38,9 @@ async fn pushed_messages_are_popped_in_order_and_acked_once() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn spent_budget_files_a_dead_letter_that_can_be_replayed() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     configure(
         &node,
         "q",
@@ -95,10 +94,9 @@ async fn spent_budget_files_a_dead_letter_that_can_be_replayed() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn waiting_pop_wakes_on_push_and_on_expiry() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let mut request = pop_request("late");
     request.wait = Some(SOON);
     request.lease_ms = Some(300);
@@ -106,9 +104,7 @@ async fn waiting_pop_wakes_on_push_and_on_expiry() {
         let (node, request) = (node.clone(), request.clone());
         async move { node.pop(request).await }
     });
-    while node.status().await.parked_pops == 0 {
-        tokio::task::yield_now().await;
-    }
+    until(async || node.status().await.parked_pops > 0).await;
     push(&node, vec![item("late", "Default", "", "7")]).await;
     let mut first = waiting.await.unwrap().unwrap();
     first.delivered();
@@ -119,22 +115,15 @@ async fn waiting_pop_wakes_on_push_and_on_expiry() {
     assert_eq!(second.lanes[0].attempt, 2);
     drop(second);
     // Given back, not delivered: nobody has to wait for its deadline.
-    let third = tokio::time::timeout(Duration::from_secs(5), async {
-        loop {
-            let reply = pop(&node, "late").await;
-            if !reply.lanes.is_empty() {
-                return reply;
-            }
-        }
-    });
+    let third = eventually(async || Some(pop(&node, "late").await).filter(|reply| !reply.lanes.is_empty()));
+    let third = tokio::time::timeout(Duration::from_secs(5), third);
     assert_eq!(third.await.unwrap().lanes[0].attempt, 2);
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleted_queue_takes_its_messages_along() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     push(&node, vec![item("q", "a", "x", "1")]).await;
     assert!(node.delete_queue("q").await.unwrap());
     assert!(!node.delete_queue("q").await.unwrap());
@@ -145,10 +134,9 @@ async fn deleted_queue_takes_its_messages_along() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn many_new_queues_and_groups_share_entries() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let items = (0..600)
         .map(|n| item(&format!("q{n}"), "Default", "", &n.to_string()))
         .collect();
@@ -176,10 +164,9 @@ async fn many_new_queues_and_groups_share_entries() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_lease_spans_lanes_of_several_partitions() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let items = (0..12)
         .map(|n| item("q", &format!("lane{n}"), "", &n.to_string()))
         .collect();
@@ -204,17 +191,17 @@ async fn one_lease_spans_lanes_of_several_partitions() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pushes_refused_for_their_transaction_ids_are_taken_once_old_ones_expire() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut few_rows = options(dir.path());
-    few_rows.partitions = 1;
-    few_rows.limits.dedup_bytes_max = 4_000;
-    // Rows are kept for as long as a push may be sent again.
-    few_rows.limits.leader_wait_ms = 300;
-    few_rows.limits.outcome_wait_ms = 400;
-    few_rows.storage.checkpoint_ms_max = 100;
-    let (node, _) = Node::start(few_rows).await.unwrap();
+    let node = lone_node(|options| {
+        options.partitions = 1;
+        options.limits.dedup_bytes_max = 4_000;
+        // Rows are kept for as long as a push may be sent again.
+        options.limits.leader_wait_ms = 300;
+        options.limits.outcome_wait_ms = 400;
+        options.storage.checkpoint_ms_max = 100;
+    })
+    .await;
     let short = SettingsPatch {
         dedup_window_seconds: Patch::Set(1),
         ..SettingsPatch::default()
@@ -244,10 +231,9 @@ async fn pushes_refused_for_their_transaction_ids_are_taken_once_old_ones_expire
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn ack_without_a_lease_means_the_first_unsettled_message_of_its_id() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let window = |seconds| SettingsPatch {
         dedup_window_seconds: Patch::Set(seconds),
         ..SettingsPatch::default()
@@ -322,13 +308,13 @@ async fn low_disk_refuses_what_adds_to_it_and_lets_the_backlog_be_worked_off() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn push_with_more_than_its_partition_takes_at_once_is_stored_in_turns() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut little_room = options(dir.path());
-    little_room.partitions = 1;
-    little_room.limits.in_flight_bytes_max = 4_000;
-    let (node, _) = Node::start(little_room).await.unwrap();
+    let node = lone_node(|options| {
+        options.partitions = 1;
+        options.limits.in_flight_bytes_max = 4_000;
+    })
+    .await;
     let payload = format!("\"{}\"", "x".repeat(1_500));
     let lanes: Vec<String> = (0..40).map(|lane| format!("l{lane}")).collect();
     let items = lanes.iter().map(|lane| item("q", lane, lane, &payload));
@@ -340,13 +326,13 @@ async fn push_with_more_than_its_partition_takes_at_once_is_stored_in_turns() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn partly_stored_push_fails_as_a_whole_only_if_it_can_be_repeated() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut one_lane = options(dir.path());
-    one_lane.partitions = 1;
-    one_lane.limits.lanes_max = 1;
-    let (node, _) = Node::start(one_lane).await.unwrap();
+    let node = lone_node(|options| {
+        options.partitions = 1;
+        options.limits.lanes_max = 1;
+    })
+    .await;
     push(&node, vec![item("q", "a", "t0", "0")]).await;
 
     let mut items = vec![
@@ -385,10 +371,9 @@ async fn partly_stored_push_fails_as_a_whole_only_if_it_can_be_repeated() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pop_that_waits_gets_the_first_messages_of_the_queue_that_takes_its_queues_place() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     push(&node, vec![item("q", "a", "", "0")]).await;
     let sources = [
         PopSource::Queue("q".into()),
@@ -406,9 +391,7 @@ async fn pop_that_waits_gets_the_first_messages_of_the_queue_that_takes_its_queu
             let node = node.clone();
             async move { payloads(&node.pop(only_new).await.unwrap()) }
         });
-        while node.status().await.parked_pops == 0 {
-            tokio::task::yield_now().await;
-        }
+        until(async || node.status().await.parked_pops > 0).await;
         node.delete_queue("q").await.unwrap();
         push(&node, vec![item("q", "a", "", "1")]).await;
         assert_eq!(waiting.await.unwrap(), ["1"]);
@@ -416,15 +399,15 @@ async fn pop_that_waits_gets_the_first_messages_of_the_queue_that_takes_its_queu
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn depth_counts_lanes_that_are_not_listed() {
     const LANES: u64 = 10_050;
-    let dir = tempfile::tempdir().unwrap();
-    let mut one = options(dir.path());
-    one.partitions = 1;
-    // They are many commands at once for a build without optimizations.
-    one.limits.leader_wait_ms = 60_000;
-    let (node, _) = Node::start(one).await.unwrap();
+    let node = lone_node(|options| {
+        options.partitions = 1;
+        // They are many commands at once for a build without optimizations.
+        options.limits.leader_wait_ms = 60_000;
+    })
+    .await;
     let items = (0..LANES).map(|n| item("q", &n.to_string(), "", "1"));
     push(&node, items.collect()).await;
     let popped = pop(&node, "q").await;
@@ -443,10 +426,9 @@ async fn depth_counts_lanes_that_are_not_listed() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn transaction_under_a_lease_that_one_lane_lost_changes_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let items = (0..12).map(|n| item("q", &format!("lane{n}"), "", &n.to_string()));
     push(&node, items.collect()).await;
     let mut request = pop_request("q");
@@ -485,13 +467,13 @@ async fn transaction_under_a_lease_that_one_lane_lost_changes_nothing() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn push_whose_kept_answer_is_gone_is_not_stored_twice() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut few_answers = options(dir.path());
-    few_answers.limits.kept_answers_max = 1;
-    few_answers.partitions = 1;
-    let (node, _) = Node::start(few_answers).await.unwrap();
+    let node = lone_node(|options| {
+        options.limits.kept_answers_max = 1;
+        options.partitions = 1;
+    })
+    .await;
     let push = |id: &str| {
         node.push(PushRequest {
             request_id: Some(RequestId(id.into())),
@@ -506,10 +488,9 @@ async fn push_whose_kept_answer_is_gone_is_not_stored_twice() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn end_of_the_wait_is_not_the_end_of_the_pop() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     push(&node, vec![item("q", "a", "t0", "0")]).await;
     let mut request = pop_request("q");
     request.wait = Some(SOON * 10);
@@ -531,11 +512,10 @@ async fn node_without_peers_is_ready_when_it_has_started() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn old_entries_leave_the_cache_and_are_still_delivered() {
     for stays_busy in [false, true] {
-        let dir = tempfile::tempdir().unwrap();
-        let (node, _) = Node::start(options(dir.path())).await.unwrap();
+        let node = lone_node(|_| ()).await;
         let payload = "1".repeat(500_000);
         push(&node, vec![item("q", "a", "t", &payload)]).await;
         assert!(node.wal().stats().cached_bytes >= 500_000);

@@ -5,6 +5,7 @@ use laneway_node::{DeadLetterFilter, DeadLetterRef, ErrorClass, Node, PopLanes, 
 
 use crate::support::*;
 pub(crate) use crate::test_util::grow;
+use crate::test_util::lone_node;
 
 #[tokio::test]
 async fn backlog_and_dedup_rows_survive_splits_recycling_and_a_restart() {
@@ -38,12 +39,9 @@ async fn backlog_and_dedup_rows_survive_splits_recycling_and_a_restart() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lease_and_dead_letter_ids_outlive_splits() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = options(dir.path());
-    options.partitions = 1;
-    let (node, _) = Node::start(options).await.unwrap();
+    let node = lone_node(|options| options.partitions = 1).await;
     push(
         &node,
         (0..24)

@@ -1,30 +1,14 @@
 //! Limits free up again, and reads of many lanes stay exact.
 
-use std::path::Path;
 use std::time::Duration;
 
 use laneway_core::catalog::{Patch, SettingsPatch};
 use laneway_core::ids::Offset;
-use laneway_node::{FetchRead, FetchRequest, Node, NodeLimits, PushReply, PushRequest, Trace};
-use tokio::time::{Instant, sleep};
+use laneway_node::{FetchRead, FetchRequest, Node, NodeOptions, PushReply, PushRequest, Trace};
+use tokio::time::sleep;
 
-use crate::support::{SOON, configure, item, options, payloads, pop, pop_request, push, start};
-
-async fn start_one_partition(dir: &Path, change: impl FnOnce(&mut NodeLimits)) -> Node {
-    let mut options = options(dir);
-    options.partitions = 1;
-    options.storage.checkpoint_ms_max = 200;
-    change(&mut options.limits);
-    Node::start(options).await.expect("the node starts").0
-}
-
-async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "{what}");
-        sleep(Duration::from_millis(50)).await;
-    }
-}
+use crate::support::{configure, item, payloads, pop, pop_request, push};
+use crate::test_util::{TestCluster, lone_node, until};
 
 async fn accepts(node: &Node, queue: &str, lane: &str) -> bool {
     node.push(PushRequest {
@@ -35,10 +19,11 @@ async fn accepts(node: &Node, queue: &str, lane: &str) -> bool {
     .is_ok()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lanes_emptied_by_retention_make_room_and_keep_offsets_and_dedup() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start_one_partition(dir.path(), |limits| limits.lanes_max = 3).await;
+    let tune = |options: &mut NodeOptions| (options.partitions, options.limits.lanes_max) = (1, 3);
+    let mut cluster = TestCluster::start_of(1, tune).await;
+    let node = cluster.node(0).clone();
     push(
         &node,
         ["a", "b", "c"].map(|lane| item("q", lane, "old", "1")).into(),
@@ -53,14 +38,12 @@ async fn lanes_emptied_by_retention_make_room_and_keep_offsets_and_dedup() {
         ..SettingsPatch::keep()
     };
     configure(&node, "q", retention).await;
-    eventually("lanes are reclaimed", async || {
-        node.queues().await.unwrap()[0].lane_count == 0
-    })
-    .await;
+    until(async || node.queues().await.unwrap()[0].lane_count == 0).await;
     configure(&node, "q", SettingsPatch::keep()).await;
-    node.shutdown().await;
+    cluster.stop_node(0).await;
 
-    let node = start_one_partition(dir.path(), |limits| limits.lanes_max = 3).await;
+    cluster.start_node(0).await;
+    let node = cluster.node(0).clone();
     let again = push(&node, vec![item("q", "a", "old", "1")]).await;
     assert!(matches!(&again[0], PushReply::Duplicate(of) if of.offset == Offset(0)));
     push(&node, vec![item("q", "a", "new", "2")]).await;
@@ -84,10 +67,14 @@ async fn lanes_emptied_by_retention_make_room_and_keep_offsets_and_dedup() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleting_a_queue_frees_the_dedup_store() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start_one_partition(dir.path(), |limits| limits.dedup_bytes_max = 20_000).await;
+    let node = lone_node(|options| {
+        options.partitions = 1;
+        options.storage.checkpoint_ms_max = 200;
+        options.limits.dedup_bytes_max = 20_000;
+    })
+    .await;
     for queue in ["kept", "deleted"] {
         configure(
             &node,
@@ -109,16 +96,15 @@ async fn deleting_a_queue_frees_the_dedup_store() {
     .await;
     assert!(!accepts(&node, "kept", "l").await);
     node.delete_queue("deleted").await.unwrap();
-    eventually("the store has room", async || accepts(&node, "kept", "l").await).await;
+    until(async || accepts(&node, "kept", "l").await).await;
     let again = push(&node, vec![item("kept", "l", "first", "1")]).await;
     assert!(matches!(again[0], PushReply::Duplicate(_)));
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn traces_do_not_count_as_pushes() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     push(&node, vec![item("q", "l", "t", "1")]).await;
     let lane = pop(&node, "q").await.lanes[0].lane;
     for names in [0, 8] {
@@ -134,10 +120,9 @@ async fn traces_do_not_count_as_pushes() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn reads_of_many_lanes_stay_exact_across_steps() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start_one_partition(dir.path(), |_| {}).await;
+    let node = lone_node(|options| options.partitions = 1).await;
     push(
         &node,
         (0..2_000)

@@ -4,7 +4,8 @@ use laneway_core::catalog::{Patch, SettingsPatch};
 use laneway_core::command::{AckStatus, REASON_UNACKED};
 use laneway_node::{AckItem, AckRequest, DeadLetterFilter, Node, TransactRequest};
 
-use crate::support::{ack, ack_item, configure, item, payloads, pop, pop_request, push, start};
+use crate::support::{ack, ack_item, configure, item, payloads, pop, pop_request, push};
+use crate::test_util::lone_node;
 
 /// Pushes A, B and C, each with its name as payload and id, to a new queue without retries.
 async fn fill(node: &Node, queue: &str) {
@@ -43,10 +44,9 @@ async fn assert_dead(node: &Node, queue: &str, expected: &[(&str, &str)]) {
     assert_eq!(found, expected, "{queue}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn failing_only_the_second_message_dead_letters_the_first() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     // With 32 lanes a transaction spans partitions.
     for (queue, lanes_pushed) in [("ack", None), ("local", Some(0)), ("distributed", Some(32))] {
         fill(&node, queue).await;
@@ -69,10 +69,9 @@ async fn failing_only_the_second_message_dead_letters_the_first() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn unacked_message_without_a_transaction_id_is_filed_under_its_message_id() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     push(&node, vec![item("q", "l", "", "1"), item("q", "l", "B", "2")]).await;
     let popped = pop(&node, "q").await;
     ack(
@@ -85,10 +84,9 @@ async fn unacked_message_without_a_transaction_id_is_filed_under_its_message_id(
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dead_letter_takes_an_error_from_another_lane_of_the_request() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let mut items = Vec::new();
     for queue in ["q", "other"] {
         fill(&node, queue).await;
@@ -105,10 +103,9 @@ async fn dead_letter_takes_an_error_from_another_lane_of_the_request() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn conflated_messages_are_not_dead_lettered() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     fill(&node, "q").await;
     let mut request = pop_request("q");
     (request.group, request.conflation) = ("latest".into(), Some(true));

@@ -308,7 +308,7 @@ async fn pop_gets_what_is_pushed_to_its_queue_when_that_is_made_anew_as_it_begin
         let (popped, ()) = tokio::join!(cluster.node(1).pop(request), made_anew);
         assert_eq!(payloads(&popped.unwrap()), ["2"], "{queue}");
     };
-    for round in 0..8 {
+    for round in 0..laneway_rig::cases(1, 8) {
         join_all((0..20).map(|place| once(round * 20 + place))).await;
     }
     cluster.stop().await;
@@ -494,8 +494,8 @@ impl TestCluster {
 
 /// Pushes about 5 MB through every node in turn, to 20 lanes.
 pub(crate) async fn push_much(cluster: &TestCluster, tag: &str) {
-    let filler = "x".repeat(4_000);
-    for round in 0..60 {
+    let filler = "x".repeat(20_000);
+    for round in 0..12 {
         let payload = format!("\"{tag}-{round}-{filler}\"");
         let node = cluster
             .nodes
@@ -524,6 +524,8 @@ pub(crate) async fn push_much(cluster: &TestCluster, tag: &str) {
             }
             advance(10).await;
         }
+        // Checkpoints fall between the rounds.
+        advance(30).await;
     }
 }
 
@@ -570,7 +572,7 @@ async fn wiped_node_comes_back_with_everything() {
             assert!(ack(cluster.node(2), item).await.outcome.is_success());
         }
     }
-    assert_eq!(seen + popped.lanes[0].messages.len(), 3 * 60 * 20);
+    assert_eq!(seen + popped.lanes[0].messages.len(), 3 * 12 * 20);
     cluster.agree().await;
     cluster.stop().await;
 }

@@ -5,6 +5,7 @@ use laneway_node::{Node, PopLanes, PopRequest, PopSource, with_positions};
 use tokio::sync::oneshot;
 
 use crate::support::{SOON, item, options, payloads, pop_request, push, start};
+use crate::test_util::lone_node;
 
 fn only_new(source: PopSource) -> PopRequest {
     PopRequest {
@@ -54,10 +55,9 @@ async fn pop_across(node: &Node, source: PopSource, change: impl Future<Output =
     payloads(&reply.expect("the pop succeeds"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn push_and_waiting_pop_share_one_entry() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     push(&node, vec![item("q", "a", "", "0")]).await;
     let shares_entry = async |lane: &str| {
         let (parks, parked) = oneshot::channel();
@@ -130,10 +130,9 @@ async fn namespace_group_gets_the_queue_that_fills_the_catalog() {
     node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn namespace_pop_wakes_for_old_and_new_queues_among_many() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     push(
         &node,
         (0..300)

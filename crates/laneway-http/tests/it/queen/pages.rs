@@ -1,28 +1,22 @@
 //! Pages of listings are full, however large their rows are.
 
-use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::internal::DeadLetterScope;
 use laneway_node::{DeadLetterFilter, DeadLetterRef, Node, TraceFilter};
 use serde_json::{Value, json};
 
 use super::start;
-use crate::broker::{Broker, node_options};
+use crate::broker::{Broker, Setup};
 use crate::metrics::page_with;
 
 const ROW_BYTES: usize = 100_000;
 
 /// Three rows exceed `pop_bytes_max`, and a whole page exceeds the response budget.
 async fn start_small() -> (Broker, Node) {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = node_options(&dir);
-    options.limits.pop_bytes_max = 250_000;
-    let (node, _) = Node::start(options).await.unwrap();
-    let mut settings = HttpSettings::default();
-    settings.responses_bytes_max = 1024 * 1024;
-    (
-        Broker::serve(dir, node.clone(), HttpOptions::default(), settings).await,
-        node,
-    )
+    let set = |it: &mut Setup| {
+        it.node.limits.pop_bytes_max = 250_000;
+        it.http.responses_bytes_max = 1024 * 1024;
+    };
+    Broker::custom(set).await.with_node()
 }
 
 fn payload(number: u64) -> Value {
@@ -55,7 +49,7 @@ fn descending(range: std::ops::Range<u64>) -> Vec<u64> {
     range.rev().collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pages_of_large_dead_letters_and_messages_are_full() {
     let (broker, _) = start_small().await;
     add_dead_letters(&broker, 20).await;
@@ -75,7 +69,7 @@ async fn pages_of_large_dead_letters_and_messages_are_full() {
     page_with(&broker, &["laneway_http_response_bytes 0"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn rows_that_are_deleted_between_parts_are_replaced() {
     let (broker, node) = start_small().await;
     add_dead_letters(&broker, 8).await;
@@ -106,7 +100,7 @@ async fn rows_that_are_deleted_between_parts_are_replaced() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pages_of_large_traces_are_full_and_stable() {
     let (broker, node) = start_small().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -152,7 +146,7 @@ async fn pages_of_large_traces_are_full_and_stable() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dead_letters_are_filtered_by_lane_and_time() {
     let (broker, _) = start().await;
     add_dead_letters(&broker, 6).await;

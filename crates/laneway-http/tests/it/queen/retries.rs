@@ -19,7 +19,7 @@ async fn push_to_lanes(broker: &Broker, queue: &str) {
     broker.push_items(&(0..16).map(item).collect()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn seek_and_extend_count_each_lane_once() {
     let (broker, node) = start().await;
     push_to_lanes(&broker, "q").await;
@@ -48,7 +48,7 @@ async fn seek_and_extend_count_each_lane_once() {
     reused.expect_error(409, "request_id_reused");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn replay_keeps_its_queue_and_lane() {
     let (broker, node) = start().await;
     push_to_lanes(&broker, "q").await;

@@ -11,7 +11,7 @@ async fn post(broker: &Broker, path: &str, body: Value) -> crate::client::Answer
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cut_error_text_is_recorded_on_lane_queues() {
     let broker = Broker::start().await;
     broker
@@ -49,7 +49,7 @@ async fn cut_error_text_is_recorded_on_lane_queues() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cut_error_text_is_recorded_on_message_queues() {
     let broker = Broker::start().await;
     post(&broker, "/v1/queues", json!({"name": "q"}))
@@ -71,7 +71,7 @@ async fn cut_error_text_is_recorded_on_message_queues() {
     assert_eq!(peeked["messages"][0]["lastError"], "cut \u{fffd}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cut_id_is_rejected_by_name() {
     let broker = Broker::start().await;
     let push = json!({"items": [{"queue": "q", "payload": 1, "transactionId": "HALF"}]});

@@ -9,7 +9,7 @@ async fn catalog_index(broker: &Broker) -> u64 {
     broker.applied_indexes().await[0]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn repeated_declarations_write_no_log_entry() {
     const REPEATS: u64 = 20;
     let (broker, _) = start().await;

@@ -1,6 +1,5 @@
 //! Failures that name no lease, in a lane that has none.
 
-use laneway_http::HttpSettings;
 use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
@@ -22,7 +21,7 @@ async fn ack(broker: &Broker, lane: &Value, items: &[(&str, &str)]) -> Value {
     broker.post("/api/v1/ack/batch", &body).await.expect(200).json()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn first_unsettled_message_is_dead_lettered_even_while_paused() {
     let (broker, _) = start().await;
     let lane = pending(&broker).await;
@@ -44,7 +43,7 @@ async fn first_unsettled_message_is_dead_lettered_even_while_paused() {
     assert_eq!(payloads(&broker.pop("q", "").await), [1, 2]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn other_failures_are_rejected_and_settle_nothing() {
     let (broker, _) = start().await;
     let lane = pending(&broker).await;
@@ -71,9 +70,9 @@ async fn other_failures_are_rejected_and_settle_nothing() {
     assert_eq!(result["results"][0]["dlq"], true, "{result}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn before_the_upgrade_is_finalized_it_is_rejected() {
-    let (broker, _) = start_at(FeatureLevel(2), HttpSettings::default()).await;
+    let (broker, _) = start_at(FeatureLevel(2)).await;
     let lane = pending(&broker).await;
     let result = &ack(&broker, &lane, &[("t0", "dlq")]).await[0];
     assert!(result["error"].as_str().unwrap().contains("finalize"), "{result}");

@@ -35,7 +35,7 @@ fn others(value: &Value) -> [(&str, &str, Value); 3] {
     ]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn unsupported_keys_are_rejected_and_change_nothing() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -62,7 +62,7 @@ async fn unsupported_keys_are_rejected_and_change_nothing() {
     assert_eq!(broker.state().await, before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn empty_values_and_payloads_with_those_keys_are_accepted() {
     let broker = Broker::start().await;
     for value in [json!(null), json!([]), json!({}), json!("")] {

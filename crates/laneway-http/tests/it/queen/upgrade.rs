@@ -1,32 +1,32 @@
 //! A program for release 0.2 works during an upgrade and after it, and so does one for 0.3.
 
-use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::messages::NewQueue;
-use laneway_node::{FeatureLevel, Node, NodeSettings};
+use laneway_node::{FeatureLevel, Node};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use crate::broker::{Broker, node_options};
+use crate::broker::{Broker, Setup};
 use crate::client::Answer;
 
-/// A node with room for ten queues. It does not finalize.
-async fn start(dir: TempDir, level_max: FeatureLevel) -> (Broker, Node) {
-    let (mut options, mut settings) = (node_options(&dir), NodeSettings::default());
-    (options.partitions, options.limits.queues_max) = (1, 10);
-    settings.feature_level_max = level_max;
-    let (node, _) = Node::start_with(options, settings).await.unwrap();
-    assert_eq!(node.has_level(FeatureLevel::SCALE_OUT).await, Ok(true));
-    let broker = Broker::serve(dir, node.clone(), HttpOptions::default(), HttpSettings::default()).await;
-    (broker, node)
+/// One partition with room for ten queues.
+fn shrink(it: &mut Setup) {
+    (it.node.partitions, it.node.limits.queues_max) = (1, 10);
+}
+
+/// It does not finalize.
+async fn start(level_max: FeatureLevel) -> Broker {
+    let set = |it: &mut Setup| {
+        shrink(it);
+        it.settings.feature_level_max = level_max;
+    };
+    let broker = Broker::custom(set).await;
+    assert_eq!(broker.node.has_level(FeatureLevel::SCALE_OUT).await, Ok(true));
+    broker
 }
 
 /// Restarts at the latest level and finalizes. Returns the response's notes too.
-async fn upgrade((broker, _): (Broker, Node)) -> (Broker, Node, Value) {
-    let (served, node, dir) = broker.stop_serving();
-    served.await.unwrap().unwrap();
-    node.shutdown().await;
-    drop(node);
-    let (broker, node) = start(dir, FeatureLevel::LATEST).await;
+async fn upgrade(broker: Broker) -> (Broker, Node, Value) {
+    let (broker, node) = broker.restart_with(shrink).await.with_node();
+    assert_eq!(node.has_level(FeatureLevel::SCALE_OUT).await, Ok(true));
     let notes = finalize(&broker).await;
     (broker, node, notes)
 }
@@ -62,17 +62,17 @@ async fn create_queues(node: &Node, project: &str) -> usize {
     created
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn max_wait_from_below_level_3_is_inert_until_it_is_set_again() {
-    let old = start(tempfile::tempdir().unwrap(), FeatureLevel::SCALE_OUT).await;
+    let old = start(FeatureLevel::SCALE_OUT).await;
     let (max_wait, inert) = (
         json!({"maxWaitTimeSeconds": 1}),
         Some("stored but not enforced: maxWaitTimeSeconds"),
     );
     for queue in ["kept", "renewed"] {
-        let response = merge(&old.0, queue, max_wait.clone()).await;
+        let response = merge(&old, queue, max_wait.clone()).await;
         assert_eq!(response.header("laneway-warning"), inert);
-        old.0.push_numbers(queue, "p", 0..3).await;
+        old.push_numbers(queue, "p", 0..3).await;
     }
     let (broker, _, notes) = upgrade(old).await;
     assert!(
@@ -95,10 +95,10 @@ async fn max_wait_from_below_level_3_is_inert_until_it_is_set_again() {
     assert!(notes[0].as_str().unwrap().ends_with("set again: kept"), "{notes}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cluster_from_below_level_3_gets_no_default_quotas() {
     for project in ["shop", "tyo:mq"] {
-        let old = start(tempfile::tempdir().unwrap(), FeatureLevel::SCALE_OUT).await;
+        let old = start(FeatureLevel::SCALE_OUT).await;
         let (broker, node, notes) = upgrade(old).await;
         assert!(
             notes[0].as_str().unwrap().contains("no default quotas"),
@@ -114,12 +114,12 @@ async fn cluster_from_below_level_3_gets_no_default_quotas() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cluster_from_level_3_enforces_what_it_did() {
-    let old = start(tempfile::tempdir().unwrap(), FeatureLevel::RELEASE_0_3).await;
-    merge(&old.0, "q", json!({"maxWaitTimeSeconds": 1})).await;
+    let old = start(FeatureLevel::RELEASE_0_3).await;
+    merge(&old, "q", json!({"maxWaitTimeSeconds": 1})).await;
     let both = r#"{"queues":1,"scheduleRunsPerMinute":1}"#;
-    let early = old.0.request("PATCH", "/v1/quotas/shop", both).await.expect(409);
+    let early = old.request("PATCH", "/v1/quotas/shop", both).await.expect(409);
     assert!(early.body.contains("feature level 4"), "{early:?}");
 
     let (broker, node, notes) = upgrade(old).await;
@@ -129,9 +129,9 @@ async fn cluster_from_level_3_enforces_what_it_did() {
     assert_eq!(create_queues(&node, "shop").await, 5);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn below_level_3_headers_are_ignored_with_a_warning() {
-    let (broker, _) = start(tempfile::tempdir().unwrap(), FeatureLevel::SCALE_OUT).await;
+    let broker = start(FeatureLevel::SCALE_OUT).await;
     for headers in [
         json!({"a": "b"}),
         json!({"a": 1}),
@@ -162,9 +162,9 @@ async fn below_level_3_headers_are_ignored_with_a_warning() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn below_level_3_a_long_delay_names_the_level() {
-    let (broker, _) = start(tempfile::tempdir().unwrap(), FeatureLevel::SCALE_OUT).await;
+    let broker = start(FeatureLevel::SCALE_OUT).await;
     broker.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
     let messages = json!({"messages": [{"body": "a", "delay": 900}, {"body": "b", "delay": "30d"}]});
     let sent = broker
@@ -177,9 +177,9 @@ async fn below_level_3_a_long_delay_names_the_level() {
     assert!(error.contains("needs feature level 3"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn below_level_4_a_transaction_names_the_level_and_makes_no_twin() {
-    let (broker, _) = start(tempfile::tempdir().unwrap(), FeatureLevel::RELEASE_0_3).await;
+    let broker = start(FeatureLevel::RELEASE_0_3).await;
     broker
         .post("/v1/queues", &json!({"name": "emails"}))
         .await

@@ -1,25 +1,10 @@
 //! Roles, projects, queue patterns and the audit trail on the queue routes.
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::access::{AuditAction, KeySpec, MasterKey, Principal};
+use laneway_node::Node;
+use laneway_node::access::{AuditAction, KeySpec, Principal};
 use laneway_node::internal::test_util::eventually;
-use laneway_node::{Node, NodeSettings};
 
 use super::*;
-use crate::broker::node_options;
-
-pub(super) async fn start() -> (Broker, Node) {
-    let dir = tempfile::tempdir().unwrap();
-    let mut settings = NodeSettings::default();
-    settings.master_key = Some(MasterKey::new([7; 32]));
-    let (node, _) = Node::start_with(node_options(&dir), settings).await.unwrap();
-    let mut settings = HttpSettings::default();
-    settings.api_keys = true;
-    (
-        Broker::serve(dir, node.clone(), HttpOptions::default(), settings).await,
-        node,
-    )
-}
 
 /// Creates a key and returns its header line.
 pub(super) async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> String {
@@ -37,9 +22,9 @@ pub(super) async fn key(node: &Node, project: &str, role: &str, pattern: Option<
     format!("authorization: Bearer {token}\r\n")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_route_holds_a_key_to_its_project_and_patterns() {
-    let (broker, node) = &start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = &key(node, "a", "operator", None).await;
     let limited = &key(node, "a", "operator", Some("own*")).await;
     let foreign = &key(node, "b", "operator", None).await;
@@ -104,9 +89,9 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
     .expect(403);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleting_a_dead_letter_needs_the_permission_to_purge() {
-    let (broker, node) = &start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let operator = &key(node, "a", "operator", None).await;
     let writer = &key(node, "a", "read-write", None).await;
     let call = async |line, body| call_with(broker, operator, line, body).await.json();
@@ -123,7 +108,7 @@ async fn deleting_a_dead_letter_needs_the_permission_to_purge() {
     call_with(broker, operator, line, json!({})).await.expect(204);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn peek_purge_and_deletion_are_audited_by_queue_name() {
     let broker = &Broker::start().await;
     let queue = create(broker, json!({"name": "q"})).await;
@@ -138,9 +123,9 @@ async fn peek_purge_and_deletion_are_audited_by_queue_name() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_projects_peeks_do_not_evict_anothers() {
-    let (broker, node) = &start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let (quiet, busy) = (
         &key(node, "a", "operator", None).await,
         key(node, "b", "operator", None).await,
@@ -166,9 +151,9 @@ async fn one_projects_peeks_do_not_evict_anothers() {
     assert_eq!(column(&trail["events"], "/project"), json!(["a"]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn project_admin_cannot_use_up_the_clusters_keys() {
-    let (broker, node) = &start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let admin = &key(node, "a", "admin", None).await;
     for _ in 0..2 {
         futures_util::future::join_all((0..499).map(|_| key(node, "a", "producer", None))).await;
@@ -182,9 +167,9 @@ async fn project_admin_cannot_use_up_the_clusters_keys() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn metrics_name_only_the_queues_that_the_key_may_list() {
-    let (broker, node) = &start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     for project in ["acme", "bolt"] {
         let owner = &key(node, project, "operator", None).await;
         let call = |line, body| call_with(broker, owner, line, body);
@@ -240,9 +225,9 @@ async fn metrics_name_only_the_queues_that_the_key_may_list() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn only_a_key_that_may_delete_makes_a_queue_expire_sooner_and_an_expiry_is_audited() {
-    let (broker, node) = &start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let operator = &key(node, "a", "operator", None).await;
     let writer = &key(node, "a", "read-write", None).await;
     for (key, line, body, status) in [

@@ -3,7 +3,7 @@
 use super::*;
 use crate::metrics::page_with;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn queue_is_created_updated_listed_and_deleted() {
     let broker = &Broker::start().await;
     let queue = create(broker, json!({"name": "b"})).await;
@@ -62,7 +62,7 @@ async fn queue_is_created_updated_listed_and_deleted() {
     assert_ne!(create(broker, json!({"name": "b"})).await["id"], queue["id"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn each_way_to_settle_ends_its_receipt() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "q"})).await;
@@ -107,7 +107,7 @@ async fn each_way_to_settle_ends_its_receipt() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fifo_group_is_ordered_and_deduplicated() {
     let broker = &Broker::start().await;
     create(
@@ -131,7 +131,7 @@ async fn fifo_group_is_ordered_and_deduplicated() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn peek_and_metrics_show_each_state() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "q"})).await;
@@ -172,7 +172,7 @@ async fn peek_and_metrics_show_each_state() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn long_poll_ends_with_a_message_or_at_shutdown() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q", "visibilityTimeout": 3600})).await;
@@ -188,11 +188,11 @@ async fn long_poll_ends_with_a_message_or_at_shutdown() {
     assert_eq!(client.answer("POST").await.json()["messages"][0]["body"], "a");
     client.send_with("POST", path, "", body).await;
     page_with(&broker, &["laneway_parked_pops 1"]).await;
-    let _stopping = broker.stop_serving();
+    broker.stop().await;
     assert_eq!(client.answer("POST").await.json(), json!({"messages": []}));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn retry_with_an_idempotency_key_gets_the_first_response() {
     let broker = &Broker::start().await;
     let twice = async |line: &str, body: Value, other: Option<Value>| {
@@ -218,9 +218,9 @@ async fn retry_with_an_idempotency_key_gets_the_first_response() {
     assert_eq!(twice("POST /q/purge", json!({}), None).await["purged"], 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn receive_shrinks_to_the_response_budget() {
-    let broker = &Broker::start_with_budget(1 << 20).await;
+    let broker = &Broker::custom(|it| it.http.responses_bytes_max = 1 << 20).await;
     create(broker, json!({"name": "q"})).await;
     send(broker, "q", vec![json!({"body": "x".repeat(150_000)}); 10].into()).await;
     let mut left = 10;

@@ -52,7 +52,7 @@ async fn state(broker: &Broker) -> Value {
     ])
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn rejected_requests_name_their_cause_and_change_nothing() {
     let broker = &Broker::start().await;
     for (name, kind) in [("q", "standard"), ("dlq", "standard"), ("fifo", "fifo")] {
@@ -96,7 +96,7 @@ async fn rejected_requests_name_their_cause_and_change_nothing() {
     assert_eq!(state(broker).await, before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_message_fails_alone() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "q", "maxMessageBytes": 1024})).await;
@@ -116,7 +116,7 @@ async fn bad_message_fails_alone() {
     assert_eq!(column(&receive(broker, "q").await, "/body"), json!(["good"]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn burst_of_peeks_is_rate_limited() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "q"})).await;
@@ -144,7 +144,7 @@ async fn low_disk_rejects_sends() {
     assert_eq!(receive(broker, "q").await, json!([]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn commit_that_times_out_has_an_unknown_outcome() {
     let broker = &Broker::start_with_limits(|limits| limits.outcome_wait_ms = 0).await;
     // A fast disk can commit within one tick of the timer.
@@ -157,7 +157,7 @@ async fn commit_that_times_out_has_an_unknown_outcome() {
     panic!("no commit timed out");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn any_node_serves_until_the_quorum_is_lost() {
     let (broker, others) = Broker::start_three().await;
     create(&others[0], json!({"name": "q"})).await;
@@ -165,8 +165,7 @@ async fn any_node_serves_until_the_quorum_is_lost() {
     let receipts = column(&receive(&others[0], "q").await, "/receipt");
     assert_eq!(settle(&others[1], "q/ack", receipts).await[0]["ok"], true);
     for other in others {
-        let (_, node, _dir) = other.stop_serving();
-        node.shutdown().await;
+        other.stop().await;
     }
     page_with(&broker, &["laneway_partition_quorum{partition=\"0\"} 0"]).await;
     assert_error(
@@ -176,9 +175,9 @@ async fn any_node_serves_until_the_quorum_is_lost() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn repeated_limits_take_the_last_value_as_in_release_0_3() {
-    let (broker, _) = start_with(tempfile::tempdir().unwrap(), NodeSettings::default()).await;
+    let broker = Broker::start().await;
     let body = r#"{"name":"q","limits":{"maxInFlight":1},"limits":{"maxInFlight":2}}"#;
     let queue = broker
         .request("POST", "/v1/queues", body)

@@ -1,11 +1,10 @@
 //! What a message and its dead letter keep of their failures.
 
-use laneway_node::{EncryptionKey, FeatureLevel, NodeSettings};
+use laneway_node::{EncryptionKey, FeatureLevel};
 use serde_json::{Value, json};
 
-use super::{call, column, create, receive, send, settle, start_with};
+use super::{call, column, create, receive, send, settle};
 use crate::broker::{Broker, ack_item, messages};
-use crate::encryption::holds;
 
 const MESSAGE_LETTERS: &str = "/v1/dead-letters/messages?kind=message&queue=dead";
 const LANE_LETTERS: &str = "/v1/dead-letters/messages?kind=lane&queue=q";
@@ -49,7 +48,7 @@ async fn looked_up(broker: &Broker, target: &str) -> Value {
     broker.get(target).await.expect(200).json()["progress"][0]["failures"].take()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_dead_letter_keeps_its_last_failures_until_its_replay() {
     let broker = Broker::start().await;
     let target = one_job(&broker, 7, false).await;
@@ -100,7 +99,7 @@ async fn a_dead_letter_keeps_its_last_failures_until_its_replay() {
     assert_eq!(receive(&broker, "jobs").await[0]["attributes"], json!({"k": "v"}));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lane_keeps_failures_and_expired_leases() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -121,9 +120,7 @@ async fn a_lane_keeps_failures_and_expired_leases() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn encrypted_queues_store_no_stack_in_the_clear() {
     const STACK: &str = "in charge(card=4111111111111111)";
-    let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().to_path_buf();
-    let broker = Broker::start_with_keys(dir, &[EncryptionKey([7; 32])]).await;
+    let broker = Broker::start_with_keys(&[EncryptionKey([7; 32])]).await;
     one_job(&broker, 5, true).await;
     fail_job(&broker, "dead-letter", "declined", STACK).await;
     let options = json!({"queue": "q", "options": {"encryptionEnabled": true}});
@@ -133,16 +130,12 @@ async fn encrypted_queues_store_no_stack_in_the_clear() {
     for target in [MESSAGE_LETTERS, LANE_LETTERS] {
         assert_eq!(letter(&broker, target).await["failures"][0]["stack"], STACK);
     }
-    assert!(holds(&folder, b"KeyError") && !holds(&folder, STACK.as_bytes()));
+    assert!(broker.holds(b"KeyError") && !broker.holds(STACK.as_bytes()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn below_level_four_details_are_accepted_and_not_stored() {
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::RELEASE_0_3;
-    let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().to_path_buf();
-    let (broker, _node) = start_with(dir, settings).await;
+    let broker = Broker::start_at(FeatureLevel::RELEASE_0_3).await;
     one_job(&broker, 1, false).await;
     fail_job(&broker, "nack", "boom", "at f").await;
     let letter = letter(&broker, MESSAGE_LETTERS).await;
@@ -150,5 +143,5 @@ async fn below_level_four_details_are_accepted_and_not_stored() {
         [&letter["error"], &letter["failures"]],
         [&json!("boom"), &Value::Null]
     );
-    assert!(!holds(&folder, b"KeyError") && !holds(&folder, b"\0failures"));
+    assert!(!broker.holds(b"KeyError") && !broker.holds(b"\0failures"));
 }

@@ -48,7 +48,7 @@ async fn resolve(broker: &Broker, verb: &str, queue: &str, body: Value) -> Value
     json!([result["done"], result["skipped"]])
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn replaying_an_error_group_keeps_order_and_ids() {
     let broker = with_dead_letters().await;
     let groups = read(&broker, "dead-letters").await["groups"].take();
@@ -81,7 +81,7 @@ async fn replaying_an_error_group_keeps_order_and_ids() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn only_the_selected_dead_letters_are_removed() {
     let broker = with_dead_letters().await;
     for body in [
@@ -126,7 +126,7 @@ async fn only_the_selected_dead_letters_are_removed() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overview_and_console_cover_both_kinds_of_queue() {
     let broker = with_dead_letters().await;
     broker.push_numbers("<orders>", "a", 0..7).await;

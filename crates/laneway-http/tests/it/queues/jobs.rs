@@ -1,13 +1,11 @@
 //! Job controls: sending later, unique messages, expiry, priorities, limits and encryption.
 
-use std::time::Instant;
-
 use futures_util::future::join_all;
 use laneway_node::internal::test_util::eventually;
 use laneway_node::{EncryptionKey, FeatureLevel};
+use tokio::time::Instant;
 
 use super::*;
-use crate::encryption::holds;
 
 async fn receive_soon(broker: &Broker, queue: &str) -> Value {
     let body = json!({"maxMessages": 100, "waitTime": 30, "visibilityTimeout": "1h"});
@@ -27,7 +25,7 @@ fn path(verb: &str, sent: &Value) -> String {
     format!("{verb} /q/messages/{}", sent["messageId"].as_str().unwrap())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn scheduled_message_is_listed_moved_cancelled_and_survives_a_restart() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q", "type": "fifo"})).await;
@@ -74,7 +72,7 @@ async fn scheduled_message_is_listed_moved_cancelled_and_survives_a_restart() {
     assert!(started.elapsed().as_millis() >= 990);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn unique_key_debounces_and_blocks_a_redrive() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "dead"})).await;
@@ -133,7 +131,7 @@ async fn unique_key_debounces_and_blocks_a_redrive() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn expired_message_is_dead_lettered_with_its_priority() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "dead"})).await;
@@ -169,15 +167,17 @@ async fn expired_message_is_dead_lettered_with_its_priority() {
     assert_eq!(changed.expect(200).json()["deadLetterOnExpiry"], false);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn priorities_hold_across_partitions() {
     let (broker, _others) = Broker::start_spread::<4>().await;
     let broker = &broker;
     create(broker, json!({"name": "q"})).await;
-    for priority in (0..30).map(|n| n * 7 % 10) {
-        send(
+    for slot in 0..30 {
+        let priority = slot * 7 % 10;
+        send_to_slot(
             broker,
             "q",
+            slot,
             json!([{"body": priority.to_string(), "priority": priority}]),
         )
         .await;
@@ -206,13 +206,13 @@ async fn priorities_hold_across_partitions() {
     assert!(bodies.iter().rev().is_sorted(), "{bodies:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn limits_bind_a_backlog_through_every_node() {
     let (broker, others) = Broker::start_spread::<4>().await;
     let (broker, nodes) = (&broker, [&broker, &others[0], &others[1]]);
     create(broker, json!({"name": "q"})).await;
-    for _ in 0..30 {
-        send(broker, "q", json!([{"body": "a"}])).await;
+    for slot in 0..30 {
+        send_to_slot(broker, "q", slot, json!([{"body": "a"}])).await;
     }
     let take_all = async || {
         let batches = join_all(nodes.repeat(3).into_iter().map(|node| receive(node, "q"))).await;
@@ -257,7 +257,7 @@ async fn limits_bind_a_backlog_through_every_node() {
     assert!(rest != json!([]) && lifted.json()["limits"].is_null());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn throttled_key_is_named_and_delays_no_other() {
     let broker = &Broker::start().await;
     create(
@@ -294,7 +294,7 @@ async fn throttled_key_is_named_and_delays_no_other() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_input_names_its_field_and_changes_nothing() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "q"})).await;
@@ -364,11 +364,9 @@ async fn bad_input_names_its_field_and_changes_nothing() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn until_an_upgrade_is_finalized_only_a_short_delay_works() {
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::SCALE_OUT;
-    let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), settings).await;
+    let broker = &Broker::start_at(FeatureLevel::SCALE_OUT).await;
     create(broker, json!({"name": "q"})).await;
     let sent = send(
         broker,
@@ -396,13 +394,8 @@ async fn until_an_upgrade_is_finalized_only_a_short_delay_works() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn encrypted_body_stays_off_the_disk_and_a_missing_key_costs_no_attempt() {
     const SECRET: &str = "the moon is made of cheese";
-    let (dir, key) = (tempfile::tempdir().unwrap(), EncryptionKey([7; 32]));
-    let folder = dir.path().to_path_buf();
-    let (serving, node, dir) = Broker::start_with_keys(dir, std::slice::from_ref(&key))
-        .await
-        .stop_serving();
-    drop(serving.await);
-    let broker = &Broker::serve(dir, node.clone(), HttpOptions::default(), HttpSettings::default()).await;
+    let key = EncryptionKey([7; 32]);
+    let broker = &Broker::start_with_keys(std::slice::from_ref(&key)).await;
     create(broker, json!({"name": "dead"})).await;
     let redrive = json!({"deadLetterQueue": "dead", "maxReceiveCount": 1});
     create(
@@ -415,9 +408,9 @@ async fn encrypted_body_stays_off_the_disk_and_a_missing_key_costs_no_attempt() 
         .until("/v1/queues/q", |queue| queue["approximate"]["visible"] == 1)
         .await;
 
-    node.set_encryption_keys(&[]);
+    broker.node.set_encryption_keys(&[]);
     call(broker, "POST /q/receive", json!({})).await.expect(500);
-    node.set_encryption_keys(&[key]);
+    broker.node.set_encryption_keys(&[key]);
     let received = receive_soon(broker, "q").await;
     assert_eq!(
         json!([received[0]["body"], received[0]["receiveCount"]]),
@@ -429,12 +422,12 @@ async fn encrypted_body_stays_off_the_disk_and_a_missing_key_costs_no_attempt() 
         .get("/v1/dead-letters/messages?kind=message&queue=dead")
         .await;
     assert!(letters.expect(200).json().to_string().contains(SECRET));
-    assert!(!holds(&folder, SECRET.as_bytes()));
+    assert!(!broker.holds(SECRET.as_bytes()));
     let forged = send(broker, "dead", json!([{"body": "\0laneway encrypted\0\0"}])).await;
     assert_eq!(forged[0]["error"]["code"], "invalid_request");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn burst_bounds_what_a_rate_delivers_at_once() {
     let broker = &Broker::start().await;
     for (burst, expected) in [(Value::Null, 10), (json!(3), 3), (json!(0), 1)] {
@@ -468,11 +461,9 @@ async fn burst_bounds_what_a_rate_delivers_at_once() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn burst_below_level_4_is_rejected_with_the_text_that_the_libraries_know() {
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::RELEASE_0_3;
-    let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), settings).await;
+    let broker = &Broker::start_at(FeatureLevel::RELEASE_0_3).await;
     let plain = json!({"rate": {"count": 2, "per": 1}});
     create(broker, json!({"name": "q", "limits": plain})).await;
     let rate = json!({"count": 2, "per": 1, "burst": 0});

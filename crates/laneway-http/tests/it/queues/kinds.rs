@@ -80,7 +80,7 @@ async fn only_a_request_without_the_header_creates_a_twin() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_send_to_a_lane_queue_says_what_to_use() {
     let broker = Broker::start().await;
     broker.push_numbers("orders", "a", 0..1).await;
@@ -95,9 +95,9 @@ async fn a_send_to_a_lane_queue_says_what_to_use() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_key_learns_no_kind_outside_its_project_and_patterns() {
-    let (broker, node) = &access::start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = &access::key(node, "default", "operator", None).await;
     let limited = &access::key(node, "default", "operator", Some("own*")).await;
     let foreign = &access::key(node, "a", "operator", None).await;

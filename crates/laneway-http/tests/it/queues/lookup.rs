@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::internal::test_util::eventually;
 use laneway_node::messages::{DEFAULT_PROJECT, QueuePatch, QueueRef};
-use laneway_node::{EncryptionKey, FeatureLevel, Node, NodeSettings};
+use laneway_node::{EncryptionKey, FeatureLevel};
 use serde_json::{Value, json};
 
-use super::{access, assert_error, call, call_with, column, create, get, receive, send, settle, start_with};
-use crate::broker::{Broker, messages, node_options};
+use super::{
+    access, assert_error, call, call_with, column, create, get, receive, send, send_to_slot, settle,
+};
+use crate::broker::{Broker, messages};
 
 fn id_of(sent: &Value) -> &str {
     let id = sent["messageId"].as_str();
@@ -82,7 +83,7 @@ async fn replay(broker: &Broker, queue: &str, sent: &Value) -> u16 {
     broker.post(&target, &json!({})).await.status
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_message_is_found_in_every_state_until_its_ack() {
     let broker = with_dead_letter_queue().await;
     let held = send(&broker, "jobs", json!([{"body": "held"}])).await;
@@ -131,7 +132,7 @@ async fn a_message_is_found_in_every_state_until_its_ack() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_is_found_while_it_moves_to_its_dead_letter_queue() {
     let broker = with_dead_letter_queue().await;
-    for _ in 0..100 {
+    for _ in 0..laneway_rig::cases(10, 100) {
         let sent = send(&broker, "jobs", json!([{"body": "x"}])).await;
         // `find` fails if the message is missing even once.
         let follow = async || while find(&broker, &sent[0]).await["state"] != "deadLetter" {};
@@ -199,9 +200,9 @@ async fn the_id_follows_a_message_through_dead_letters_replays_and_a_restart() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_encrypted_fifo_message_waits_for_its_group() {
-    let broker = Broker::start_with_keys(tempfile::tempdir().unwrap(), &[EncryptionKey([7; 32])]).await;
+    let broker = Broker::start_with_keys(&[EncryptionKey([7; 32])]).await;
     create(
         &broker,
         json!({"name": "q", "type": "fifo", "encryptionEnabled": true}),
@@ -267,18 +268,16 @@ async fn a_lane_message_has_a_state_for_each_consumer_group() {
     assert_eq!(find(&broker, &sent[1]).await["body"], Value::Null);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lookup_needs_feature_level_4() {
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::RELEASE_0_3;
-    let (broker, _) = start_with(tempfile::tempdir().unwrap(), settings).await;
+    let broker = Broker::start_at(FeatureLevel::RELEASE_0_3).await;
     create(&broker, json!({"name": "q"})).await;
     let sent = send(&broker, "q", json!([{"body": "m"}])).await;
     let response = broker.get(&format!("/v1/messages/{}", id_of(&sent[0]))).await;
     assert!(response.expect(409).body.contains("feature level 4"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_redriven_message_keeps_its_place_among_those_of_its_send() {
     let broker = with_dead_letter_queue().await;
     let sent = send(
@@ -300,13 +299,13 @@ async fn a_redriven_message_keeps_its_place_among_those_of_its_send() {
     assert_eq!(column(&listed["messages"], "/body"), json!(["a", "b", "c"]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn messages_are_found_after_a_split() {
     let broker = Broker::start().await;
     let mut expected = Vec::new();
     create_queues(&broker, true).await;
     for body in 0..12 {
-        let sent = send(&broker, "jobs", json!([{"body": body.to_string()}])).await[0].take();
+        let sent = send_to_slot(&broker, "jobs", body, json!([{"body": body.to_string()}])).await[0].take();
         fail(&broker, 1).await;
         until_state(&broker, &sent, "deadLetter").await;
         expected.push((sent, json!(["dead", "deadLetter", null, body.to_string()])));
@@ -316,7 +315,7 @@ async fn messages_are_found_after_a_split() {
         (summary[0], summary[1]) = (json!("jobs"), json!("waiting"));
     }
     for body in 0..12 {
-        let sent = send(&broker, "jobs", json!([{"body": "new"}])).await[0].take();
+        let sent = send_to_slot(&broker, "jobs", 12 + body, json!([{"body": "new"}])).await[0].take();
         expected.push((sent, json!(["jobs", "waiting", null, "new"])));
         let item = json!([{"queue": "lanes", "partition": body.to_string(), "payload": body}]);
         let sent = broker.push_items(&item).await.remove(0);
@@ -330,9 +329,9 @@ async fn messages_are_found_after_a_split() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_key_finds_only_what_it_may_peek_at() {
-    let (broker, node) = &access::start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = &access::key(node, "default", "admin", None).await;
     let request = async |key: &str, method, target: &str, body: Value| {
         let mut client = broker.client().await;
@@ -380,7 +379,7 @@ async fn a_key_finds_only_what_it_may_peek_at() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_lane_message_of_a_timer_or_schedule_is_found_in_its_named_queue() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..3).await;
@@ -422,16 +421,9 @@ async fn the_lane_message_of_a_timer_or_schedule_is_found_in_its_named_queue() {
     assert_error(&response, 409, "search_incomplete");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_search_among_too_many_dead_letters_of_0_3_says_that_it_is_incomplete() {
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::RELEASE_0_3;
-    let (dir, options) = (tempfile::tempdir().unwrap(), HttpOptions::default());
-    let mut one_partition = node_options(&dir);
-    one_partition.partitions = 1;
-    let (node, _) = Node::start_with(one_partition.clone(), settings).await.unwrap();
-    assert_eq!(node.finalize_upgrade().await, Ok(FeatureLevel::RELEASE_0_3));
-    let broker = Broker::serve(dir, node, options.clone(), HttpSettings::default()).await;
+    let (broker, _) = crate::queen::start_at(FeatureLevel::RELEASE_0_3).await;
     create_queues(&broker, true).await;
     let mut ids = Vec::new();
     for _ in 0..21 {
@@ -441,13 +433,8 @@ async fn a_search_among_too_many_dead_letters_of_0_3_says_that_it_is_incomplete(
     fail(&broker, 2_100).await;
     let is_moved = |page: &Value| page["messages"] == json!([]);
     broker.until("/v1/queues/jobs/messages", is_moved).await;
-    let (served, node, dir) = broker.stop_serving();
-    served.await.unwrap().unwrap();
-    node.shutdown().await;
-    drop(node);
-    let (node, _) = Node::start(one_partition).await.unwrap();
-    node.finalize_upgrade().await.unwrap();
-    let broker = Broker::serve(dir, node, options, HttpSettings::default()).await;
+    let broker = broker.restart_with(|it| it.node.partitions = 1).await;
+    broker.node.finalize_upgrade().await.unwrap();
 
     let peeked = get(&broker, "/dead/messages?limit=1").await;
     assert_eq!(find(&broker, &peeked["messages"][0]).await["state"], "deadLetter");

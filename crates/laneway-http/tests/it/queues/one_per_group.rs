@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn receive_takes_the_first_message_of_each_group() {
-    let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), NodeSettings::default()).await;
+    let broker = &Broker::start().await;
     create(broker, json!({"name": "q", "type": "fifo"})).await;
     let message = |n: u32| json!({"body": (n / 20).to_string(), "groupId": (n % 20).to_string(), "dedupId": n.to_string()});
     send(broker, "q", (0..60).map(message).collect()).await;
@@ -29,9 +29,9 @@ async fn receive_takes_the_first_message_of_each_group() {
     assert_eq!(Vec::from_iter(bodies.into_values()), ["012"; 20]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn standard_queue_has_no_groups_to_spread_over() {
-    let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), NodeSettings::default()).await;
+    let broker = &Broker::start().await;
     create(broker, json!({"name": "q"})).await;
     let refused = call(broker, "POST /q/receive", json!({"onePerGroup": true})).await;
     assert!(refused.expect(400).body.contains("FIFO"));

@@ -17,9 +17,9 @@ async fn peek_all(broker: &Broker, queue: &str, limit: usize) -> String {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn send_over_several_lanes_peeks_in_the_order_sent() {
-    let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), NodeSettings::default()).await;
+    let broker = &Broker::start().await;
     create(broker, json!({"name": "dead", "type": "fifo"})).await;
     let policy = json!({"deadLetterQueue": "dead", "maxReceiveCount": 1});
     create(broker, json!({"name": "fifo", "type": "fifo", "redrive": policy})).await;

@@ -33,7 +33,7 @@ async fn dead_letter(broker: &Broker, count: usize) -> Value {
     queue
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dead_letter_gains_attributes_and_a_redrive_removes_them() {
     let broker = &Broker::start().await;
     let queue = dead_letter(broker, 1).await;
@@ -73,7 +73,7 @@ async fn dead_letter_gains_attributes_and_a_redrive_removes_them() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn running_redrive_excludes_another_until_it_is_cancelled() {
     let broker = &Broker::start().await;
     dead_letter(broker, 100).await;
@@ -117,7 +117,7 @@ async fn finished(broker: &Broker, started: &Value) -> Value {
     broker.get(&path).await.json()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn redrive_to_a_destination_leaves_messages_that_are_not_dead_letters() {
     let broker = &Broker::start().await;
     dead_letter(broker, 2).await;
@@ -141,9 +141,9 @@ async fn redrive_to_a_destination_leaves_messages_that_are_not_dead_letters() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn on_expired_chooses_what_happens_to_old_dead_letters() {
-    let (broker, node) = &start_with(tempfile::tempdir().unwrap(), NodeSettings::default()).await;
+    let (broker, node) = &Broker::start().await.with_node();
     dead_letter(broker, 2).await;
     // Clients cannot set a retention this short.
     let new = NewQueue {
@@ -171,11 +171,9 @@ async fn on_expired_chooses_what_happens_to_old_dead_letters() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn redrive_from_before_an_upgrade_finishes_by_its_old_rules() {
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::SCALE_OUT;
-    let (broker, _) = start_with(tempfile::tempdir().unwrap(), settings).await;
+    let broker = Broker::start_at(FeatureLevel::SCALE_OUT).await;
     dead_letter(&broker, 9).await;
     create(&broker, json!({"name": "other"})).await;
     send(&broker, "dlq", json!([{"body": "direct"}])).await;
@@ -186,19 +184,15 @@ async fn redrive_from_before_an_upgrade_finishes_by_its_old_rules() {
     );
     let body = json!({"destinationQueueId": "other", "maxMessagesPerSecond": 2});
     let started = call(&broker, "POST /dlq/redrives", body).await.expect(201).json();
-    let (served, node, dir) = broker.stop_serving();
-    served.await.unwrap().unwrap();
-    node.shutdown().await;
-    let (broker, _node) = &start_with(dir, NodeSettings::default()).await;
+    let broker = &broker.restart().await;
+    assert_eq!(broker.node.finalize_upgrade().await, Ok(FeatureLevel::LATEST));
     assert_eq!(finished(broker, &started).await["moved"], 10);
     assert_eq!(get(broker, "/other").await["approximate"]["visible"], 10);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn attribute_prefix_names_and_reserves_the_attributes() {
-    let mut settings = NodeSettings::default();
-    settings.attribute_prefix = "acme.".to_owned();
-    let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), settings).await;
+    let broker = &Broker::custom(|it| it.settings.attribute_prefix = "acme.".to_owned()).await;
     dead_letter(broker, 1).await;
     for messages in [
         get(broker, "/dlq/messages").await["messages"].take(),

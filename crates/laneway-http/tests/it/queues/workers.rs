@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{assert_error, call, column, create, get, receive, send, settle, start_with};
+use super::{assert_error, call, column, create, get, receive, send, settle};
 use crate::broker::Broker;
 
 async fn fifo_with_three(broker: &Broker, settings: Value) {
@@ -15,7 +15,7 @@ async fn log_entries(broker: &Broker) -> u64 {
     broker.applied_indexes().await.iter().sum()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[tokio::test(start_paused = true)]
 async fn ack_and_receive_of_the_group_it_frees_are_one_entry() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q", "type": "fifo"})).await;
@@ -38,7 +38,7 @@ async fn ack_and_receive_of_the_group_it_frees_are_one_entry() {
     assert_eq!(entries.iter().min(), Some(&1), "{entries:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_receive_applies_no_ack_and_a_bad_receipt_fails_alone() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q"})).await;
@@ -65,9 +65,9 @@ async fn bad_receive_applies_no_ack_and_a_bad_receipt_fails_alone() {
     assert_error(&missing, 404, "queue_not_found");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dead_letter_moves_the_message_of_a_live_receipt() {
-    let (broker, _node) = start_with(tempfile::tempdir().unwrap(), Default::default()).await;
+    let broker = Broker::start().await;
     create(&broker, json!({"name": "dead", "type": "fifo"})).await;
     let redrive = json!({"deadLetterQueue": "dead", "maxReceiveCount": 5});
     fifo_with_three(&broker, json!({"name": "q", "type": "fifo", "redrive": redrive})).await;
@@ -92,7 +92,7 @@ async fn dead_letter_moves_the_message_of_a_live_receipt() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dead_letter_is_a_nack_without_a_dead_letter_queue() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q"})).await;

@@ -5,7 +5,7 @@ mod start;
 
 use laneway_node::EncryptionKey;
 
-use super::access::{key, start};
+use super::access::key;
 use super::*;
 use crate::metrics::page_with;
 
@@ -94,7 +94,7 @@ async fn end(broker: &Broker, queue: &str, how: &str, job: &Value) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn job_keeps_its_progress_and_first_result_through_a_retry_and_a_restart() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q"})).await;
@@ -144,7 +144,7 @@ async fn job_keeps_its_progress_and_first_result_through_a_retry_and_a_restart()
     assert_eq!(read(&broker, job).await, ended);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn job_of_a_transaction_expires_or_is_cancelled_in_flight() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "q"})).await;
@@ -172,7 +172,7 @@ async fn job_of_a_transaction_expires_or_is_cancelled_in_flight() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_end_of_a_message_decides_the_following_steps() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "later"})).await;
@@ -216,7 +216,7 @@ async fn every_end_of_a_message_decides_the_following_steps() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn parked_workflow_continues_with_a_replay_and_fails_with_a_discard() {
     let broker = &Broker::start().await;
     create_pair(broker, "q").await;
@@ -252,7 +252,7 @@ async fn parked_workflow_continues_with_a_replay_and_fails_with_a_discard() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn repeated_creation_pages_and_acks_count_once_through_a_restart() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q"})).await;
@@ -309,7 +309,7 @@ async fn repeated_creation_pages_and_acks_count_once_through_a_restart() {
     assert_eq!(receive(broker, "q").await, json!([]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cancel_and_timeout_end_a_workflow_and_shutdown_ends_a_wait() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q"})).await;
@@ -339,11 +339,11 @@ async fn cancel_and_timeout_end_a_workflow_and_shutdown_ends_a_wait() {
     waiter.write(requests.as_bytes()).await;
     waiter.answer("GET").await.expect(200);
     read(&broker, &flow).await;
-    let _stopping = broker.stop_serving();
+    broker.stop().await;
     assert_eq!(waiter.answer("GET").await.expect(200).json()["state"], "running");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn invalid_requests_name_their_cause_and_create_nothing() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "q"})).await;
@@ -413,9 +413,7 @@ async fn invalid_requests_name_their_cause_and_create_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_and_progress_of_an_encrypted_queue_are_not_stored_in_the_clear() {
     const SECRET: &str = "the moon is made of cheese";
-    let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().to_path_buf();
-    let broker = &Broker::start_with_keys(dir, &[EncryptionKey([7; 32])]).await;
+    let broker = &Broker::start_with_keys(&[EncryptionKey([7; 32])]).await;
     create(broker, json!({"name": "q", "encryptionEnabled": true})).await;
     let step = json!({"name": "a-visible-name", "jobs": [{"queue": "q", "body": SECRET}]});
     begin(broker, &json!({"steps": [step]})).await;
@@ -424,13 +422,13 @@ async fn results_and_progress_of_an_encrypted_queue_are_not_stored_in_the_clear(
     ack(broker, "q", &message, SECRET.into()).await;
     let job = read(broker, &path("jobs", &message["job"]["id"])).await;
     assert_eq!([&message["body"], &job["progress"], &job["result"]], [SECRET; 3]);
-    let holds = |text: &str| crate::encryption::holds(&folder, text.as_bytes());
+    let holds = |text: &str| broker.holds(text.as_bytes());
     assert!(holds("a-visible-name") && !holds(SECRET));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_route_holds_a_key_to_its_project_and_to_all_queues_involved() {
-    let (broker, node) = &start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = &key(node, "a", "operator", None).await;
     let producer = &key(node, "a", "producer", Some("q*")).await;
     let reader = &key(node, "a", "read-only", None).await;
@@ -498,9 +496,9 @@ async fn every_route_holds_a_key_to_its_project_and_to_all_queues_involved() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cancelling_a_dead_lettered_job_needs_the_permission_to_purge() {
-    let (broker, node) = &start().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = &key(node, "a", "operator", None).await;
     let producer = &key(node, "a", "producer", None).await;
     let redrive = json!({"deadLetterQueue": "dead", "maxReceiveCount": 5});

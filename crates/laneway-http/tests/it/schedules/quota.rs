@@ -11,7 +11,7 @@ async fn set(broker: &Broker, limit: Value) -> Value {
     call(broker, 200, "PATCH /v1/quotas/default", json!({QUOTA: limit})).await[QUOTA].take()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn schedule_that_would_exceed_the_quota_is_rejected() {
     let broker = with_queues(Broker::start().await).await;
     let put = async |status, name: &str, changes| {
@@ -55,7 +55,7 @@ async fn schedule_that_would_exceed_the_quota_is_rejected() {
     put(200, "more", json!({})).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lowered_quota_holds_back_runs_until_it_is_raised() {
     let broker = with_queues(Broker::start().await).await;
     call(

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::client::{Sns, decode};
 use crate::broker::Broker;
-use crate::sqs::access::{key, start_with_keys};
+use crate::sqs::access::key;
 
 const TOPIC: &str = "arn:aws:sns:us-east-1:000000000000:t";
 
@@ -24,9 +24,9 @@ async fn signed<'a>(
     Sns { broker, key }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn keys_are_verified_confined_and_audited() {
-    let (broker, node) = &start_with_keys().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = signed(broker, node, "a", "operator", None).await;
     owner.run("CreateTopic (t|other) {}").await;
     let unsigned = Sns { broker, key: None };
@@ -100,9 +100,9 @@ Unsubscribe - {"SubscriptionArn":"($s|RENAMED)"}"#
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn subscribe_url_confirms_without_a_signature() {
-    let (broker, node) = &start_with_keys().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = signed(broker, node, "a", "operator", None).await;
     let (url, mut posts) = endpoint().await;
     let table = r#"

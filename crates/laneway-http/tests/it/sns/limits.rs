@@ -1,29 +1,23 @@
 //! Topics at the limits of quotas, queues and memory.
 
 use futures_util::{StreamExt, stream};
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::internal::test_util::eventually;
+use laneway_node::internal::test_util::{advance, eventually};
 use laneway_node::memory::MemoryKind;
 use laneway_node::{Node, NodeOptions, NodeSettings};
 use serde_json::{Value, json};
 
 use super::client::Sns;
-use crate::broker::{Broker, node_options};
+use crate::broker::{Broker, Setup};
 use crate::client::Answer;
 
 /// One partition, which may POST to loopback.
 pub(super) async fn start(set: impl FnOnce(&mut NodeOptions, &mut NodeSettings)) -> (Broker, Node) {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut options, mut settings) = (node_options(&dir), NodeSettings::default());
-    options.partitions = 1;
-    set(&mut options, &mut settings);
-    let (node, _) = Node::start_with(options, settings).await.unwrap();
-    let mut http = HttpSettings::default();
-    http.webhook_addresses.allow("127.0.0.1").unwrap();
-    (
-        Broker::serve(dir, node.clone(), HttpOptions::default(), http).await,
-        node,
-    )
+    let set = |it: &mut Setup| {
+        it.node.partitions = 1;
+        it.http.webhook_addresses.allow("127.0.0.1").unwrap();
+        set(&mut it.node, &mut it.settings);
+    };
+    Broker::custom(set).await.with_node()
 }
 
 async fn create_topic(broker: &Broker, name: &str) {
@@ -126,7 +120,7 @@ async fn fill(limit: &str, create: impl AsyncFn(usize) -> Answer) -> usize {
     panic!("nothing was refused");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn topics_and_filters_count_towards_the_quota_and_the_memory_account() {
     for limit in ["storedBytes", "memory_bytes_max"] {
         let (broker, node) = &start(|_, settings| settings.memory_bytes_max = 256 << 20).await;
@@ -155,7 +149,7 @@ async fn topics_and_filters_count_towards_the_quota_and_the_memory_account() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn body_that_a_filter_cannot_parse_within_the_memory_is_refused() {
     let (broker, _) = &start(|_, settings| settings.memory_bytes_max = 64 << 20).await;
     create_topic(broker, "t").await;
@@ -167,7 +161,7 @@ async fn body_that_a_filter_cannot_parse_within_the_memory_is_refused() {
     assert!(refusal.body.contains("memory_bytes_max"), "{refusal:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn copies_obey_the_quota_and_each_arrives_once() {
     for topic in ["t", "t.fifo"] {
         let (broker, node) = &start(|_, _| {}).await;
@@ -192,6 +186,8 @@ async fn copies_obey_the_quota_and_each_arrives_once() {
 
         let mut got = vec![String::new(); queues.len()];
         eventually(async || {
+            // Blocked copies are retried after a pause, and each poll costs eight requests.
+            advance(500).await;
             let is_done = held_messages(node).await == 0;
             for (queue, got) in queues.iter().zip(&mut got) {
                 got.push_str(&take(broker, queue).await);
@@ -203,7 +199,7 @@ async fn copies_obey_the_quota_and_each_arrives_once() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn copy_without_a_backlog_is_retried_alone_and_its_bytes_are_shown() {
     let (broker, _) = &start(|options, _| options.limits.queues_max = 4).await;
     create_topic(broker, "t").await;
@@ -244,7 +240,7 @@ async fn copy_without_a_backlog_is_retried_alone_and_its_bytes_are_shown() {
     assert_eq!(take(broker, "q").await, "");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn subscription_that_cannot_be_asked_to_confirm_is_not_stored() {
     let (broker, _) = &start(|options, _| options.limits.queues_max = 1).await;
     create_topic(broker, "t").await;
@@ -257,7 +253,7 @@ async fn subscription_that_cannot_be_asked_to_confirm_is_not_stored() {
     assert_eq!(page["subscriptions"], json!([]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn small_messages_to_the_most_subscribers_are_accepted() {
     let (broker, node) = &start(|_, _| {}).await;
     create_topic(broker, "t").await;

@@ -118,7 +118,7 @@ async fn queues_and_urls_get_signatures_and_the_key_is_stored_encrypted() {
     broker.get("/v1/signing-certificates/other.pem").await.expect(404);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_node_serves_the_same_certificate() {
     let (first, others) = Broker::start_three().await;
     subscribe_queue(&first).await;
@@ -128,7 +128,7 @@ async fn every_node_serves_the_same_certificate() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn key_survives_a_restart() {
     let broker = Broker::start().await;
     subscribe_queue(&broker).await;

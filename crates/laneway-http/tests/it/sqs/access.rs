@@ -6,6 +6,7 @@ use aws_sigv4::http_request::{SignatureLocation, SigningSettings};
 use laneway_node::access::{
     ApiKeyId, AuditAction, AuditFilter, KeySpec, MasterKey, Principal, initial_admin_token,
 };
+use laneway_node::internal::test_util::until;
 
 use serde_json::json;
 
@@ -41,14 +42,6 @@ pub(crate) async fn key(node: &Node, project: &str, role: &str, pattern: Option<
     }
 }
 
-pub(crate) async fn start_with_keys() -> (Broker, Node) {
-    let (mut secrets, mut settings) = (NodeSettings::default(), HttpSettings::default());
-    secrets.master_key = Some(MasterKey::new([7; 32]));
-    settings.api_keys = true;
-    settings.webhook_addresses.allow("127.0.0.1").unwrap();
-    start(secrets, HttpOptions::default(), settings).await
-}
-
 async fn run_as(broker: &Broker, key: &Key, table: &str) {
     for mut sqs in Sqs::both(broker) {
         sqs.key = Some(key.clone());
@@ -56,9 +49,9 @@ async fn run_as(broker: &Broker, key: &Key, table: &str) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn keys_are_verified_confined_and_audited() {
-    let (broker, node) = &start_with_keys().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = &key(node, "a", "operator", None).await;
     run_as(broker, owner, "CreateQueue q {}").await;
     bad_signatures(broker, owner).await;
@@ -222,9 +215,9 @@ CancelMessageMoveTask - {"TaskHandle":"$task"}
     assert_eq!(actions, ["Delete", "Purge", "CancelRedrive", "Redrive"].repeat(2));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn initial_admin_token_signs_before_any_other_use() {
-    let (broker, node) = &start_with_keys().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let (access, admin) = (node.access(), &Principal::anonymous());
     let mut key = Key {
         id: ApiKeyId::INITIAL.to_string(),
@@ -239,9 +232,9 @@ async fn initial_admin_token_signs_before_any_other_use() {
     run_as(broker, &key, "ListQueues - {} => InvalidClientTokenId 403").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn producer_and_consumer_key_makes_the_calls_of_celery() {
-    let (broker, node) = &start_with_keys().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     run_as(
         broker,
         &key(node, "a", "operator", None).await,
@@ -281,9 +274,9 @@ DeleteMessage celery {"ReceiptHandle":"$handle"}
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn long_poll_ends_with_its_key() {
-    let (broker, node) = &start_with_keys().await;
+    let (broker, node) = &Broker::start_with_api_keys().await;
     let owner = &key(node, "a", "operator", None).await;
     run_as(broker, owner, "CreateQueue q {}").await;
     let revoked = key(node, "a", "consumer", None).await;
@@ -305,13 +298,4 @@ async fn long_poll_ends_with_its_key() {
     let output = sqs.decode("ReceiveMessage", &poll.answer("POST").await);
     assert!(output["Messages"][0].is_null(), "{output}");
     sqs.run(r#"ReceiveMessage q {"AttributeNames":["All"]} => {"Messages":[{"Attributes":{"ApproximateReceiveCount":"1"}}]}"#).await;
-}
-
-async fn until(condition: impl AsyncFn() -> bool) {
-    let met = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), met).await.unwrap();
 }

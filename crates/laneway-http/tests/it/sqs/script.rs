@@ -9,9 +9,10 @@
 //! * `(a|b)` runs the line once for each alternative. `«text*3»` repeats text, with `#` as the counter.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::client::Sqs;
 

@@ -3,8 +3,9 @@
 use serde_json::json;
 
 use super::*;
+use crate::broker::Setup;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn raw_requests_long_polls_tenants_and_v1() {
     let broker = &Broker::start().await;
     raw_requests(broker).await;
@@ -141,18 +142,16 @@ async fn quiet_tenant_overtakes_a_backlog(sqs: &Sqs<'_>) {
     panic!("the quiet tenant waited behind the backlog");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn settings_limits_and_a_stopped_node() {
-    let (mut limits, mut settings) = (NodeSettings::default(), HttpSettings::default());
-    limits.messages_in_flight_max = 1;
-    settings.sqs.region = "eu-1".into();
-    settings.sqs.account_id = "42".into();
-    settings.sqs.public_url = Some("https://queues.example/".into());
-    let options = HttpOptions {
-        bodies_bytes_max: 8192,
-        ..HttpOptions::default()
+    let set = |it: &mut Setup| {
+        it.settings.messages_in_flight_max = 1;
+        it.http.sqs.region = "eu-1".into();
+        it.http.sqs.account_id = "42".into();
+        it.http.sqs.public_url = Some("https://queues.example/".into());
+        it.options.bodies_bytes_max = 8192;
     };
-    let (broker, node) = start(limits, options, settings).await;
+    let (broker, node) = Broker::custom(set).await.with_node();
     for sqs in Sqs::both(&broker) {
         sqs.run(
             r##"
@@ -172,7 +171,7 @@ PurgeQueue q {}"##,
     tokio::join!(json.run(line), query.run(line));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn trace_id_header_is_the_default_trace_header() {
     let broker = &Broker::start().await;
     let too_long = format!("x-amzn-trace-id: {}\r\n", "x".repeat(1_025));
@@ -200,7 +199,7 @@ ReceiveMessage q {"AttributeNames":["All"]} => {"Messages":[{"Attributes":{"AWST
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn content_type_chooses_the_protocol() {
     let broker = &Broker::start().await;
     let [json, mut query] = Sqs::both(broker);

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use super::{column, put, with};
 use crate::broker::{Broker, ack_item};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn reads_see_the_writes_of_their_call_but_for_an_earlier_get() {
     let broker = Broker::start().await;
     broker
@@ -75,7 +75,7 @@ async fn concurrent_calls_over_partitions_count_exactly() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn large_reads_are_cut_and_paging_reaches_every_key() {
     let broker = Broker::start().await;
     let keys: Vec<String> = (100..200).map(|number| format!("k{number}")).collect();
@@ -113,7 +113,7 @@ async fn large_reads_are_cut_and_paging_reaches_every_key() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn failed_ack_is_reported_before_the_first_failed_condition() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;
@@ -150,7 +150,7 @@ async fn failed_ack_is_reported_before_the_first_failed_condition() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_operation_refuses_the_whole_call() {
     let (broker, good) = (Broker::start().await, put("a", json!(1)));
     for (changes, status, reason) in [

@@ -4,7 +4,7 @@ use serde_json::json;
 use super::{column, put, with};
 use crate::broker::Broker;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn renewal_invalidates_the_old_token_but_for_its_owner() {
     let broker = Broker::start().await;
     let call = async |changes| {
@@ -74,7 +74,7 @@ async fn transactions_that_overlap_on_a_permit_do_not_starve_its_renewal() {
         }
     };
     let renewals = async {
-        while commits.get() < 200 {
+        while commits.get() < laneway_rig::cases(20, 200) {
             let renew = json!([{"op": "renew", "name": "l", "token": permit["token"], "ttlSeconds": 600}]);
             permit = broker.call("locks", renew).await[0].take();
             assert_eq!(permit["renewed"], true);
@@ -84,7 +84,7 @@ async fn transactions_that_overlap_on_a_permit_do_not_starve_its_renewal() {
     join(renewals, join_all((0..16).map(worker))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_operation_refuses_the_whole_call() {
     let (broker, good) = (
         Broker::start().await,
@@ -112,7 +112,7 @@ async fn bad_operation_refuses_the_whole_call() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn holders_under_a_higher_limit_fill_a_lower_one() {
     let broker = Broker::start().await;
     let call = async |changes| {

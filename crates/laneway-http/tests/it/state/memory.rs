@@ -2,15 +2,13 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::join_all;
-use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::internal::test_util::{TestCluster, eventually};
 use laneway_node::memory::{MemoryAccount, MemoryKind};
-use laneway_node::{ClusterChange, FeatureLevel, Node, NodeSettings};
+use laneway_node::{ClusterChange, FeatureLevel, NodeSettings};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use super::put;
-use crate::broker::{Broker, messages, node_options};
+use crate::broker::{Broker, messages};
 use crate::client::Answer;
 
 const TOTAL: u64 = 1 << 20;
@@ -24,21 +22,13 @@ fn settings(total: u64) -> NodeSettings {
     settings
 }
 
-async fn serve(dir: TempDir, node: Node) -> Broker {
-    Broker::serve(dir, node, HttpOptions::default(), HttpSettings::default()).await
-}
-
 /// Requests keep 8 MiB or more, while stored state gets `stored` bytes.
-async fn start_in(dir: TempDir, stored: u64) -> (Broker, Limited) {
-    let total = 16 * TOTAL;
-    let (node, _) = Node::start_with(node_options(&dir), settings(total))
-        .await
-        .unwrap();
-    node.finalize_upgrade().await.unwrap();
-    let account = node.memory().clone();
-    let taken = account.charge(MemoryKind::Topics, total / 2 - stored);
+async fn limit(broker: Broker, stored: u64) -> (Broker, Limited) {
+    broker.node.finalize_upgrade().await.unwrap();
+    let account = broker.node.memory().clone();
+    let taken = account.charge(MemoryKind::Topics, 8 * TOTAL - stored);
     (
-        serve(dir, node).await,
+        broker,
         Limited {
             account,
             _taken: taken,
@@ -47,7 +37,8 @@ async fn start_in(dir: TempDir, stored: u64) -> (Broker, Limited) {
 }
 
 async fn start(stored: u64) -> (Broker, Limited) {
-    start_in(tempfile::tempdir().unwrap(), stored).await
+    let broker = Broker::custom(|it| it.settings = settings(16 * TOTAL)).await;
+    limit(broker, stored).await
 }
 
 struct Limited {
@@ -153,7 +144,7 @@ async fn consume(broker: &Broker) -> usize {
     receipts.len()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn each_kind_of_state_stops_at_the_memory_limit() {
     const STORED: u64 = 128 * 1024;
     let floods: [Flood; 7] = [
@@ -184,7 +175,7 @@ async fn each_kind_of_state_stops_at_the_memory_limit() {
     flood("memory_bytes_max", async |at| put_schedule(&broker, at).await).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_burst_does_not_pass_the_limit() {
     const STORED: u64 = 128 * 1024;
     let (broker, limited) = start(STORED).await;
@@ -196,7 +187,7 @@ async fn a_burst_does_not_pass_the_limit() {
     assert!(limited.stored() <= STORED, "{}", limited.stored());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_group_needs_room_in_every_lane() {
     let (broker, limited) = start(4 * TOTAL).await;
     let items = (0..2000).map(|lane| json!({"queue": "q", "partition": lane.to_string(), "payload": 1}));
@@ -208,7 +199,7 @@ async fn a_new_group_needs_room_in_every_lane() {
     assert_rejected(&answer, "memory_bytes_max");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn data_beyond_the_limit_opens_and_can_be_consumed_and_deleted() {
     let (broker, limited) = start(4 * TOTAL).await;
     create_queue(&broker, json!({"name": "m"})).await;
@@ -219,11 +210,9 @@ async fn data_beyond_the_limit_opens_and_can_be_consumed_and_deleted() {
     let items = (0..3000).map(|lane| json!({"queue": "q", "partition": lane.to_string(), "payload": 1}));
     broker.push_items(&items.collect()).await;
     assert!(limited.stored() > 1_500_000);
-    let (served, node, dir) = broker.stop_serving();
-    served.await.unwrap().unwrap();
-    node.shutdown().await;
 
-    let (broker, limited) = start_in(dir, 500_000).await;
+    let broker = broker.restart_with(|it| it.settings = settings(16 * TOTAL)).await;
+    let (broker, limited) = limit(broker, 500_000).await;
     eventually(async || (limited.stored() > 1_500_000).then_some(())).await;
     assert_rejected(
         &broker.post("/v1/queues/m/messages", &send).await,
@@ -248,7 +237,7 @@ async fn data_beyond_the_limit_opens_and_can_be_consumed_and_deleted() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn timers_fire_into_a_new_queue_while_memory_and_quota_are_full() {
     let (broker, limited) = start(TOTAL).await;
     broker.call("timers", many(0, |key| timer(&key, 2000))).await;
@@ -260,7 +249,7 @@ async fn timers_fire_into_a_new_queue_while_memory_and_quota_are_full() {
     assert_eq!(broker.pop_all("q", "batch=100").await.len(), 20);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn timers_fire_into_new_lanes_when_the_reserve_is_used_up() {
     let (broker, limited) = start(TOTAL).await;
     broker.push_numbers("q", "first", 0..1).await;
@@ -276,19 +265,19 @@ async fn timers_fire_into_new_lanes_when_the_reserve_is_used_up() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_full_follower_stops_its_leader() {
-    let mut cluster = TestCluster::real(3, |options| options.partitions = 1).await;
+    let mut cluster = TestCluster::new(3, |options| options.partitions = 1);
     for at in 0..3 {
-        let started = Node::start_with(cluster.options(at), settings(64 * TOTAL)).await;
-        cluster.nodes[at] = Some(started.unwrap().0);
+        let started = cluster.try_start_with(at, cluster.options(at), settings(64 * TOTAL));
+        cluster.nodes[at] = Some(started.await.unwrap());
     }
     cluster.ready().await;
     let lead = ClusterChange::TransferLeader(None, 1);
     eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
     let is_final = async || cluster.node(0).finalize_upgrade().await == Ok(FeatureLevel::LATEST);
     eventually(async || is_final().await.then_some(())).await;
-    let broker = serve(tempfile::tempdir().unwrap(), cluster.node(0).clone()).await;
+    let broker = Broker::serve(cluster.node(0)).await;
     let push = async || broker.post("/api/v1/push", &lane(0)).await;
     eventually(async || (push().await.status == 201).then_some(())).await;
     let follower = cluster.node(2).memory().clone();
@@ -323,7 +312,7 @@ async fn a_full_follower_stops_its_leader() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn state_and_schedules_count_in_the_quota() {
     const QUOTA: u64 = 50_000;
     let floods: [Flood; 3] = [
@@ -349,7 +338,7 @@ async fn state_and_schedules_count_in_the_quota() {
     eventually(async || (put_schedule(&broker, 9).await.status == 201).then_some(())).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn rates_of_acknowledged_keys_count_in_the_quota() {
     let (broker, _limited) = start(4 * TOTAL).await;
     let limits = json!({"perKey": {"rate": {"count": 1, "per": "1d"}}});

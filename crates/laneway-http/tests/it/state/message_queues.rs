@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use super::{column, put, with};
 use crate::broker::Broker;
 use crate::client::Answer;
-use crate::encryption::holds;
 
 impl Broker {
     async fn declare(&self, settings: Value) {
@@ -49,7 +48,7 @@ fn ack(queue: &str, message: &Value) -> Value {
     json!({"type": "ackMessage", "queue": queue, "receipt": message["receipt"]})
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn ack_and_send_commit_with_kv_timers_and_lanes_or_not_at_all() {
     // Through a node that leads nothing, so that every part goes to a peer.
     let (_leader, others) = Broker::start_spread::<3>().await;
@@ -111,7 +110,7 @@ async fn ack_and_send_commit_with_kv_timers_and_lanes_or_not_at_all() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn sends_keep_their_options_order_and_dedup_ids() {
     let broker = Broker::start().await;
     broker.declare(json!({"name": "fifo", "type": "fifo"})).await;
@@ -149,7 +148,7 @@ async fn sends_keep_their_options_order_and_dedup_ids() {
     assert!(jobs[0]["expiresAt"].is_string(), "{jobs}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_operations_are_named_and_nothing_is_done() {
     let broker = Broker::start().await;
     broker.declare(json!({"name": "jobs"})).await;
@@ -184,7 +183,7 @@ async fn bad_operations_are_named_and_nothing_is_done() {
     assert_eq!(broker.stored_messages("jobs").await, json!([]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn checked_push_goes_to_the_message_queue_of_its_name() {
     let broker = Broker::start().await;
     broker.declare(json!({"name": "emails"})).await;
@@ -223,9 +222,7 @@ async fn checked_push_goes_to_the_message_queue_of_its_name() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sends_to_an_encrypted_queue_are_not_stored_in_the_clear() {
     const SECRET: &str = "the moon is made of cheese";
-    let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().to_path_buf();
-    let broker = Broker::start_with_keys(dir, &[EncryptionKey([7; 32])]).await;
+    let broker = Broker::start_with_keys(&[EncryptionKey([7; 32])]).await;
     broker
         .declare(json!({"name": "secrets", "encryptionEnabled": true}))
         .await;
@@ -236,5 +233,5 @@ async fn sends_to_an_encrypted_queue_are_not_stored_in_the_clear() {
         .transact(json!({"operations": [send("secrets", &json!({"body": SECRET}))], "kv": kv}))
         .await;
     assert_eq!(broker.take_messages("secrets", 1).await[0]["body"], SECRET);
-    assert!(holds(&folder, b"in the clear") && !holds(&folder, SECRET.as_bytes()));
+    assert!(broker.holds(b"in the clear") && !broker.holds(SECRET.as_bytes()));
 }

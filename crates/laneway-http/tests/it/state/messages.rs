@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{column, put, with};
 use crate::broker::Broker;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn headers_come_back_also_after_a_replay() {
     let (broker, headers) = (Broker::start().await, json!({"a": "<\0>", "b": ""}));
     let item = json!({"queue": "q", "payload": 1});
@@ -44,7 +44,7 @@ async fn headers_come_back_also_after_a_replay() {
     assert_eq!(broker.pop("other", "").await["messages"][0]["headers"], headers);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn position_commits_with_the_rest_of_its_transaction() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..4).await;
@@ -82,7 +82,7 @@ async fn position_commits_with_the_rest_of_its_transaction() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn messages_that_wait_too_long_are_dead_lettered_unless_leased() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "leased", 0..1).await;

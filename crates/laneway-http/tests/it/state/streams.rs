@@ -39,7 +39,7 @@ impl Stream {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cycle_commits_as_a_whole() {
     let stream = Stream::start().await;
     let pushes: Value = (0..8)
@@ -84,7 +84,7 @@ async fn cycle_commits_as_a_whole() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn reset_with_another_hash_and_deletion_drop_the_state() {
     let stream = Stream::start().await;
     let write = json!({"state_ops": [{"key": "b", "value": 1}]});

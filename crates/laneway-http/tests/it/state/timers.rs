@@ -18,7 +18,7 @@ async fn until_all_fired(broker: &Broker) {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn timers_fire_once_with_their_ids_and_in_the_order_of_stream_runners() {
     let broker = Broker::start().await;
     broker
@@ -46,7 +46,7 @@ async fn timers_fire_once_with_their_ids_and_in_the_order_of_stream_runners() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn timers_fire_again_after_their_task_panics() {
     let broker = Broker::start().await;
     let runner = broker.node.background();
@@ -74,7 +74,7 @@ async fn timers_fire_again_after_their_task_panics() {
     assert!(value("last_success_timestamp_seconds") > 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn timer_that_cannot_fire_is_kept_and_delays_no_other() {
     let broker = Broker::start_with_limits(|limits| limits.lanes_max = 1).await;
     for lane in 0..40 {
@@ -107,7 +107,7 @@ async fn timer_that_cannot_fire_is_kept_and_delays_no_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timer_of_an_encrypted_queue_is_stored_encrypted() {
-    let broker = Broker::start_with_keys(tempfile::tempdir().unwrap(), &[EncryptionKey([7; 32])]).await;
+    let broker = Broker::start_with_keys(&[EncryptionKey([7; 32])]).await;
     broker
         .post(
             "/api/v1/configure",
@@ -136,11 +136,10 @@ async fn timer_of_an_encrypted_queue_is_stored_encrypted() {
         broker.pop("q", "wait=true").await["messages"][0]["data"],
         "a secret payload"
     );
-    let (_, _node, dir) = broker.stop_serving();
-    assert!(!crate::encryption::holds(dir.path(), b"a secret payload"));
+    assert!(!broker.holds(b"a secret payload"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_operation_refuses_the_whole_call() {
     let (broker, good) = (Broker::start().await, schedule("a", 600_000));
     for (changes, status, reason) in [

@@ -255,7 +255,7 @@ fn unsafe_and_malformed_changes_are_rejected() {
 
 #[test]
 fn random_histories_keep_the_factor_and_reach_a_fixed_point() {
-    for seed in 0..40 {
+    for seed in 0..laneway_rig::cases(8, 40) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut world = World::new(
             rng.random_range(3..8),

@@ -1,6 +1,7 @@
 //! A simulated disk and clock, on which a node needs no thread of its own.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use laneway_replica::clock::Clock;
 use laneway_replica::seams::{OpenWal, Seams, WalDriver};
@@ -17,18 +18,40 @@ pub fn simulated(disk: &SimVfs, epoch: Instant) -> Seams {
         vfs: vfs.clone(),
         journals: vfs.clone(),
         rows: Arc::new(move |dir| Ok(Arc::new(VfsRowStore::open(vfs.clone(), dir)?))),
-        clock: Arc::new(PausedClock(epoch)),
+        clock: Arc::new(TestClock::new(epoch)),
         wal_driver: Some(Arc::new(TaskDriver)),
         ..Seams::machine()
     }
 }
 
+/// Follows Tokio's clock. No two readings are equal even while that is paused, because sends sort by time.
 #[derive(Debug)]
-struct PausedClock(Instant);
+pub struct TestClock {
+    epoch: Instant,
+    skipped_us: AtomicU64,
+    next_us: AtomicU64,
+}
 
-impl Clock for PausedClock {
+impl TestClock {
+    pub(super) fn new(epoch: Instant) -> Self {
+        Self {
+            epoch,
+            skipped_us: 0.into(),
+            next_us: 0.into(),
+        }
+    }
+
+    /// Jumps ahead without firing Tokio's timers, so that hours cost no CPU time.
+    pub fn skip(&self, seconds: u64) {
+        self.skipped_us.fetch_add(seconds * 1_000_000, Ordering::Relaxed);
+    }
+}
+
+impl Clock for TestClock {
     fn monotonic_us(&self) -> u64 {
-        self.0.elapsed().as_micros().try_into().unwrap_or(u64::MAX)
+        let elapsed_us = u64::try_from(self.epoch.elapsed().as_micros()).expect("a test is short");
+        self.next_us.fetch_max(elapsed_us, Ordering::Relaxed);
+        self.next_us.fetch_add(1, Ordering::Relaxed) + self.skipped_us.load(Ordering::Relaxed)
     }
 
     fn wall_us(&self) -> u64 {

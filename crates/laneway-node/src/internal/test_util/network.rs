@@ -32,12 +32,13 @@ impl Network {
         let mut isolated = self.isolated.subscribe();
         let is_open = move |isolated: &BTreeSet<usize>| !nodes.iter().any(|node| isolated.contains(node));
         tokio::spawn(async move {
-            let mut buffer = vec![0; BUFFER_BYTES];
+            let mut buffer = Vec::with_capacity(BUFFER_BYTES);
             loop {
-                let bytes = source.read(&mut buffer).await.unwrap_or(0);
+                buffer.clear();
+                let bytes = source.read_buf(&mut buffer).await.unwrap_or(0);
                 sleep(LATENCY).await;
                 drop(isolated.wait_for(is_open).await);
-                if bytes == 0 || sink.write_all(&buffer[..bytes]).await.is_err() {
+                if bytes == 0 || sink.write_all(&buffer).await.is_err() {
                     return;
                 }
             }

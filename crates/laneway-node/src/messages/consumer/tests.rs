@@ -9,7 +9,7 @@ use super::*;
 use crate::Node;
 use crate::background;
 use crate::budget::ResponseBudget;
-use crate::internal::test_util::one_partition;
+use crate::internal::test_util::lone_node;
 use crate::messages::{NewMessage, NewQueue, Queue, QueueRef, ReceiveRequest};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -47,13 +47,11 @@ struct Fixture {
     queue: Arc<Queue>,
     consumers: Consumers<Remote>,
     started: mpsc::UnboundedReceiver<Started>,
-    _dir: tempfile::TempDir,
 }
 
 /// A consumer of a queue that has three messages.
 async fn start() -> Fixture {
-    let dir = tempfile::tempdir().unwrap();
-    let (node, _) = Box::pin(Node::start(one_partition(dir.path()))).await.unwrap();
+    let node = lone_node(|options| options.partitions = 1).await;
     let messages = node.message_queues();
     let new = NewQueue {
         name: "q".into(),
@@ -84,7 +82,6 @@ async fn start() -> Fixture {
         queue,
         consumers,
         started,
-        _dir: dir,
     }
 }
 
@@ -94,7 +91,7 @@ impl Fixture {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_consumer_probes_with_one_message_and_ends_when_idle() {
     let mut fixture = start().await;
     let (counts, finish) = fixture.next().await;
@@ -126,7 +123,7 @@ async fn stalled_consumer_probes_with_one_message_and_ends_when_idle() {
     fixture.node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn drain_cancels_a_task_and_costs_its_messages_no_receive() {
     let mut fixture = start().await;
     let (_, finish) = fixture.next().await;

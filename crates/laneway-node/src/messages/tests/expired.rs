@@ -86,7 +86,7 @@ fn identities<'a>(messages: impl IntoIterator<Item = &'a Message>) -> Vec<(Messa
     all
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dry_run_predicts_what_each_policy_does_with_expired_messages() {
     for resets_age in [false, true] {
         for (policy, counts, moved, left) in [
@@ -116,7 +116,7 @@ async fn dry_run_predicts_what_each_policy_does_with_expired_messages() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn renew_restarts_the_retention_of_expired_messages_only() {
     let (fixture, _) = Fixture::with_old_dead_letters(false).await;
     fixture.redrive(OnExpired::Renew, false).await;
@@ -127,7 +127,7 @@ async fn renew_restarts_the_retention_of_expired_messages_only() {
     fixture.node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn single_replay_restarts_retention() {
     let (fixture, sent) = Fixture::with_old_dead_letters(false).await;
     let dlq = fixture.api().queue(&QueueRef::new("", "dlq")).await.unwrap();

@@ -7,7 +7,7 @@ use super::*;
 use crate::messages::leader::Apply;
 use crate::messages::payloads::write_block;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn peek_lists_a_lane_whole_and_in_order_when_sends_overtook_each_other() {
     let fixture = Fixture::start().await;
     let queue = fixture.api().queue(&QueueRef::new("", "q")).await.unwrap();

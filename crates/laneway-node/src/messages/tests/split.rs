@@ -7,7 +7,7 @@ use crate::api;
 use crate::internal::test_util::grow;
 use crate::routing::{Confirm, RouteError};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn split_outdates_a_route_but_not_a_call_to_the_group() {
     let fixture = Fixture::start().await;
     let router = &fixture.api().router;
@@ -29,7 +29,7 @@ async fn split_outdates_a_route_but_not_a_call_to_the_group() {
     fixture.node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn undelivered_messages_are_released_in_both_halves_of_a_split() {
     const SENT: usize = 40;
     let fixture = Fixture::start().await;
@@ -43,13 +43,18 @@ async fn undelivered_messages_are_released_in_both_halves_of_a_split() {
     };
     fixture.api().create_queue(new, None).await.unwrap();
     let name = QueueRef::new("", "spread");
-    // Each send chooses a random slot.
-    for _ in 0..SENT {
+    // The keys scatter the sends over the slots.
+    for key in 0..SENT {
         let message = NewMessage {
             body: "m".into(),
             ..NewMessage::default()
         };
-        fixture.api().send(&name, vec![message], None).await.unwrap();
+        let key = key.to_string();
+        fixture
+            .api()
+            .send(&name, vec![message], Some(&key))
+            .await
+            .unwrap();
     }
     let receive_all = async || {
         let mut receipts = Vec::new();

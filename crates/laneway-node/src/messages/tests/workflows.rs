@@ -8,7 +8,7 @@ use crate::internal::test_util::grow;
 use crate::internal::workflows::{StepRequest, When, WorkflowRequest};
 use crate::internal::{Delivered, Outgoing, ReceiveMode};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn progress_and_results_survive_a_split_and_end_a_wait() {
     let (fixture, pending) = (Fixture::start().await, || Box::pin(std::future::pending()));
     let (api, queue) = (fixture.api(), QueueRef::new("", "spread"));
@@ -21,8 +21,11 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
         keep_seconds: Some(600),
         ..Outgoing::default()
     };
-    for _ in 0..16 {
-        api.send_outgoing(&queue, vec![job.clone()], None).await.unwrap();
+    // The keys scatter the jobs over the slots.
+    for key in 0..16 {
+        api.send_outgoing(&queue, vec![job.clone()], Some(&key.to_string()))
+            .await
+            .unwrap();
     }
     let report = async |receipt: Receipt, action, value: String| {
         let request = SettleRequest {
@@ -74,7 +77,7 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
     fixture.node.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pages_list_each_workflow_of_the_project_once() {
     let fixture = Fixture::start().await;
     grow(&fixture.node, 2).await;

@@ -1,14 +1,14 @@
 use std::time::Duration;
 
 use laneway_core::ids::{Offset, PartitionId};
-use laneway_replica::seams::Seams;
+use laneway_storage::vfs::SimVfs;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::super::runner::{Driver, Leadership};
 use super::*;
 use crate::internal::Annotations;
-use crate::internal::test_util::{TestCluster, eventually, grow, options};
+use crate::internal::test_util::{TestCluster, empty_disk, eventually, grow, options, simulated};
 use crate::messages::{
     NewQueue, QueuePatch, QueueRef, QueueType, ReceiveRequest, SettleAction, SettleRequest,
 };
@@ -36,7 +36,7 @@ impl Clock for HandClock {
 struct Fixture {
     node: Node,
     clock: Arc<HandClock>,
-    dir: tempfile::TempDir,
+    disk: SimVfs,
 }
 
 impl Fixture {
@@ -46,16 +46,16 @@ impl Fixture {
             first: second(time),
             started: Instant::now(),
         });
-        let fixture = Self::start_in(tempfile::tempdir().unwrap(), clock).await;
+        let fixture = Self::start_in(empty_disk(), clock).await;
         create_queues(&fixture.node).await;
         fixture
     }
 
-    async fn start_in(dir: tempfile::TempDir, clock: Arc<HandClock>) -> Self {
-        let (mut options, mut seams) = (options(dir.path()), Seams::machine());
+    async fn start_in(disk: SimVfs, clock: Arc<HandClock>) -> Self {
+        let (mut options, mut seams) = (options("/data".as_ref()), simulated(&disk, clock.started));
         (options.partitions, seams.clock) = (4, clock.clone());
         let (node, _) = Node::start_on(options, seams).await.unwrap();
-        Self { node, clock, dir }
+        Self { node, clock, disk }
     }
 
     /// Restarts the node after it has been down until `second`.
@@ -63,7 +63,7 @@ impl Fixture {
         self.node.shutdown().await;
         self.set(second);
         drop(self.node);
-        Self::start_in(self.dir, self.clock).await
+        Self::start_in(self.disk, self.clock).await
     }
 
     fn now(&self) -> u64 {
@@ -196,7 +196,7 @@ async fn runs(node: &Node, name: &str) -> Vec<u64> {
     times
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn both_daylight_saving_changes_give_one_run_a_day() {
     for expected in [
         [
@@ -235,7 +235,7 @@ async fn both_daylight_saving_changes_give_one_run_a_day() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn missed_decides_what_follows_an_outage() {
     let fixture = Fixture::start("2027-01-01T00:00Z").await;
     let start = fixture.now();
@@ -282,7 +282,7 @@ async fn missed_decides_what_follows_an_outage() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn several_runners_and_a_repeat_after_a_day_store_each_run_once() {
     let fixture = Fixture::start("2027-01-01T00:00Z").await;
     let (node, start, (waker, woken)) = (&fixture.node, fixture.now(), watch::channel(()));
@@ -320,7 +320,7 @@ async fn several_runners_and_a_repeat_after_a_day_store_each_run_once() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pause_is_no_outage_and_deleting_leaves_no_progress() {
     let fixture = Fixture::start("2027-01-01T00:00Z").await;
     let (node, start) = (&fixture.node, fixture.now());
@@ -351,7 +351,7 @@ async fn pause_is_no_outage_and_deleting_leaves_no_progress() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn failing_schedule_keeps_its_error_delays_no_other_and_catches_up() {
     let fixture = Fixture::start("2027-01-01T00:00Z").await;
     let (node, start) = (&fixture.node, fixture.now());
@@ -373,9 +373,9 @@ async fn failing_schedule_keeps_its_error_delays_no_other_and_catches_up() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn each_run_is_sent_once_through_a_split_and_failovers() {
-    let mut cluster = TestCluster::start_real(3, |options| options.partitions = 2).await;
+    let mut cluster = TestCluster::start_of(3, |options| options.partitions = 2).await;
     let node = cluster.node(0);
     eventually(async || node.finalize_upgrade().await.ok()).await;
     create_queues(node).await;
@@ -431,7 +431,7 @@ async fn edit_stored(node: &Node, edit: impl FnOnce(&mut Stored)) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn new_queue_gets_no_run_that_fell_due_while_the_put_was_slow() {
     let fixture = Fixture::start("2027-01-01T00:00Z").await;
     let (node, start) = (&fixture.node, fixture.now());
@@ -454,9 +454,9 @@ async fn new_queue_gets_no_run_that_fell_due_while_the_put_was_slow() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn former_leader_that_stalled_repeats_no_run_in_the_old_queue() {
-    let cluster = TestCluster::start_real(3, |options| options.partitions = 1).await;
+    let cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
     let node = cluster.node(0);
     eventually(async || node.finalize_upgrade().await.ok()).await;
     create_queues(node).await;
@@ -481,7 +481,7 @@ async fn former_leader_that_stalled_repeats_no_run_in_the_old_queue() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn stored_schedule_with_a_long_step_runs_and_can_be_paused() {
     let fixture = Fixture::start("2027-01-01T00:00Z").await;
     let (node, start, long) = (&fixture.node, fixture.now(), cron("*/90 * * * *", "UTC"));
@@ -500,7 +500,7 @@ async fn stored_schedule_with_a_long_step_runs_and_can_be_paused() {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn page_reads_only_its_own_schedules_and_those_that_changed() {
     let fixture = Fixture::start("2027-01-01T00:00Z").await;
     let (schedules, content) = (fixture.node.schedules(), Content::default());

@@ -124,13 +124,14 @@ async fn deleted_file_of_a_pinned_value_is_noticed() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn replica_without_its_file_of_kv_values_copies_from_its_peers() {
-    let mut cluster = TestCluster::start_real(3, |_| ()).await;
+    let mut cluster = TestCluster::start().await;
     fill(cluster.node(0), cluster.node(2), |n| put(&n.to_string())).await;
     cluster.voters_noted(2).await;
     cluster.stop_node(2).await;
-    fs::remove_file(&backlog_files(&cluster.options(2))[0]).unwrap();
+    let file = super::backlog_of(&cluster, 2).await;
+    cluster.vfs(2).remove(&file).unwrap();
     cluster.start_node(2).await;
     cluster.condemned_node_is_replaced(2, "are missing").await;
     let lead = ClusterChange::TransferLeader(None, 3);

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 
 use futures_util::future::join_all;
+use laneway_rig::cases;
 
 use super::*;
 
@@ -30,7 +31,7 @@ async fn consume_with_crashes(
         let client = queue.via(cluster.node((at + 1) % 3));
         let before = deliveries.borrow().len();
         let consumers = (0..16).map(|_| async {
-            for _ in 0..4 {
+            for _ in 0..cases(2, 4) {
                 let batch = client.receive(5).await;
                 deliveries
                     .borrow_mut()
@@ -69,22 +70,23 @@ fn assert_group_order(messages: &[Message]) {
 async fn poison_messages_reach_the_dead_letter_queue_once_each() {
     let mut cluster = TestCluster::start_real(3, |_| ()).await;
     let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Standard, 3).await;
-    for batch in 0..40 {
+    let total: u32 = cases(400, 1_000);
+    for batch in 0..total / 25 {
         q.send((batch * 25..batch * 25 + 25).map(numbered)).await;
     }
     let deliveries =
         consume_with_crashes(&mut cluster, &q, |n| if n % 10 == 0 { nack(n) } else { ack(n) }).await;
-    let expected = (0..1_000).flat_map(|n| vec![n; if n % 10 == 0 { 3 } else { 1 }]);
+    let expected = (0..total).flat_map(|n| vec![n; if n % 10 == 0 { 3 } else { 1 }]);
     assert_eq!(sorted(&deliveries), Vec::from_iter(expected));
     let counts = QueueCounts {
-        dead_lettered: 100,
-        dead_lettered_total: 100,
+        dead_lettered: (total / 10).into(),
+        dead_lettered_total: (total / 10).into(),
         ..QueueCounts::default()
     };
     assert_eq!(q.via(cluster.node(1)).counts().await, counts);
     assert_eq!(
         sorted(&dlq.via(cluster.node(0)).drain(ack).await),
-        Vec::from_iter((0..1_000).step_by(10))
+        Vec::from_iter((0..total).step_by(10))
     );
     cluster.stop().await;
 }

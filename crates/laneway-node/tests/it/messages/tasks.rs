@@ -9,10 +9,12 @@ use laneway_node::controls::{Action, Filter, NewTask, Task, TaskStatus};
 use laneway_node::inspect::Scope;
 use laneway_node::internal::TaskOptions;
 use laneway_node::triage;
+use laneway_rig::cases;
 
 use super::*;
 use crate::growth::grow;
 use crate::support;
+use crate::test_util::lone_node;
 
 async fn start_task(node: &Node, queue: &str, action: Action, rate: u32) -> Task {
     let scope = Scope {
@@ -77,13 +79,13 @@ async fn fail(q: &Client, messages: impl Iterator<Item = NewMessage>, batch: usi
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_task_replays_more_than_a_search_can_read() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = support::options(dir.path());
-    options.partitions = 1;
-    options.storage.wal_segment_bytes = 32 << 20;
-    let (node, _) = Node::start(options).await.unwrap();
+    let node = lone_node(|options| {
+        options.partitions = 1;
+        options.storage.wal_segment_bytes = 32 << 20;
+    })
+    .await;
     let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
     fail(&q, (0..700).map(|number| padded(number, 250_000)), 20).await;
     let task = start_task(&node, "dlq", Action::Replay, 100_000).await;
@@ -101,11 +103,10 @@ async fn discard_cost(node: &Node, queue: &str, letters: u32) -> u64 {
     (node.dead_letter_service().rows_scanned() - before) * 100 / u64::from(letters)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_lane_queue() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = support::start(dir.path()).await;
-    for letters in [10_000, 100_000] {
+    let node = lone_node(|_| ()).await;
+    for letters in cases([1_000, 10_000], [10_000, 100_000]) {
         for lane in 0..letters / 1_000 {
             let item = |n| support::item("q", &format!("{letters}-{lane}"), &format!("t{n}"), "1");
             support::push(&node, (0..1_000).map(item).collect()).await;
@@ -130,13 +131,12 @@ async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_lane_que
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_message_queue() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = support::start(dir.path()).await;
+    let node = lone_node(|_| ()).await;
     let (q, _) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
     // Failing 100,000 messages takes minutes in a debug build.
-    for letters in [1_000, 10_000] {
+    for letters in cases([200, 2_000], [1_000, 10_000]) {
         fail(&q, (0..letters).map(numbered), 100).await;
         assert_eq!(discard_cost(&node, "dlq", letters).await, 200);
     }
@@ -167,13 +167,9 @@ async fn page_cost(node: &Node, queue: &str) -> u64 {
     cost
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_page_of_a_discard_costs_the_same_at_ten_times_the_size_in_a_lane_queue() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(crate::test_util::one_partition(dir.path()))
-        .await
-        .unwrap()
-        .0;
+    let node = lone_node(|options| options.partitions = 1).await;
     let mut costs = Vec::new();
     for lanes in [0..1, 1..10] {
         for lane in lanes {
@@ -200,17 +196,14 @@ async fn a_page_of_a_discard_costs_the_same_at_ten_times_the_size_in_a_lane_queu
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_page_of_a_discard_costs_the_same_at_ten_times_the_size_in_a_message_queue() {
     // Few long lanes in several partitions, and a lane for each letter.
     for (partitions, groups) in [(4, 8), (1, u32::MAX)] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut options = support::options(dir.path());
-        options.partitions = partitions;
-        let (node, _) = Node::start(options).await.unwrap();
+        let node = lone_node(|options| options.partitions = partitions).await;
         let (q, _) = Client::with_dlq(&node, "q", QueueType::Fifo, 1).await;
         let mut costs = Vec::new();
-        for numbers in [0..320, 320..3_200] {
+        for numbers in cases([0..160, 160..1_600], [0..320, 320..3_200]) {
             fail(&q, numbers.map(|number| grouped(number, groups)), 80).await;
             costs.push(page_cost(&node, "dlq").await);
         }

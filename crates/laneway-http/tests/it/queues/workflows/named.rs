@@ -48,7 +48,7 @@ async fn list(broker: &Broker, query: &str) -> Vec<Value> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn job_with_a_chosen_id_fails_by_its_own_limit_and_is_replayed_by_that_id() {
     let (broker, _others) = Broker::start_three().await;
     create_pair(&broker, "q").await;
@@ -122,7 +122,7 @@ async fn job_with_a_chosen_id_fails_by_its_own_limit_and_is_replayed_by_that_id(
     assert_error(&broker.get(&target).await, 404, "job_not_found");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn packed_jobs_read_as_before_also_after_a_restart() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q", "type": "fifo"})).await;
@@ -185,7 +185,7 @@ async fn packed_jobs_read_as_before_also_after_a_restart() {
     assert!(list(&broker, "").await.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn workflows_schedules_and_transactions_make_the_same_records() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q"})).await;
@@ -245,7 +245,7 @@ async fn workflows_schedules_and_transactions_make_the_same_records() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn bad_fields_of_a_job_are_named() {
     let broker = Broker::start().await;
     create(&broker, json!({"name": "q"})).await;
@@ -281,11 +281,9 @@ async fn bad_fields_of_a_job_are_named() {
     assert!(list(&broker, "").await.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn below_level_5_the_new_fields_are_refused_and_health_says_so() {
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::RELEASE_0_4;
-    let (broker, _node) = start_with(tempfile::tempdir().unwrap(), settings).await;
+    let broker = Broker::start_at(FeatureLevel::RELEASE_0_4).await;
     create(&broker, json!({"name": "q"})).await;
     assert_eq!(read(&broker, "/health").await["featureLevel"], 4);
     let messages = json!({"messages": [with(named("a"), json!({"maxAttempts": 1}))]});
@@ -300,9 +298,9 @@ async fn below_level_5_the_new_fields_are_refused_and_health_says_so() {
     assert_eq!(read(&broker, &path("messages", &id)).await["jobName"], "a");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn arguments_and_listings_need_peek_and_stay_in_their_project() {
-    let (broker, node) = start().await;
+    let (broker, node) = Broker::start_with_api_keys().await;
     let owner = key(&node, "shop", "admin", None).await;
     call_with(&broker, &owner, "POST", json!({"name": "q"}))
         .await

@@ -1,6 +1,7 @@
 //! Confirming the start of a last attempt.
 
 use laneway_node::FeatureLevel;
+use laneway_node::internal::test_util::until;
 
 use super::*;
 
@@ -36,20 +37,15 @@ async fn lose_and_start(nodes: [&Broker; 3], queue: &str, mut settings: Value) {
     assert_eq!(column(&job["timeline"], "/outcome"), json!(["leaseExpired"]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lost_last_attempt_returns_until_it_is_started() {
     let (first, others) = Broker::start_three().await;
     let nodes = [&first, &others[0], &others[1]];
     create(&first, json!({"name": "dead"})).await;
     for node in nodes {
         // This fails until the node knows the cluster's feature level.
-        while call(node, "POST /dead/start", json!({"receipts": ["r"]}))
-            .await
-            .status
-            != 200
-        {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
+        let start = || call(node, "POST /dead/start", json!({"receipts": ["r"]}));
+        until(async || start().await.status == 200).await;
     }
     tokio::join!(
         Box::pin(lose_and_start(nodes, "free", json!({}))),
@@ -61,15 +57,13 @@ async fn lost_last_attempt_returns_until_it_is_started() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn start_is_asked_only_of_a_last_attempt_at_level_6() {
     for (level, asked, status) in [
         (FeatureLevel::RELEASE_0_5, Value::Null, 400),
         (FeatureLevel::RELEASE_0_6, json!(true), 200),
     ] {
-        let mut settings = NodeSettings::default();
-        settings.feature_level_max = level;
-        let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), settings).await;
+        let broker = &Broker::start_at(level).await;
         create_pair(broker, "q").await;
         send(
             broker,

@@ -11,7 +11,7 @@ use crate::access::Principal;
 use crate::api::{
     AckItem, AckRequest, PopLanes, PopRequest, PopSource, PushItem, PushRequest, QUEUE_MODE_GROUP,
 };
-use crate::internal::test_util::one_partition;
+use crate::internal::test_util::lone_node;
 use crate::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueueKey, QueuePatch, QueueRef, QueueType, ReceiveRequest,
     SettleAction, SettleRequest,
@@ -84,10 +84,9 @@ async fn park_groups(node: &Node, groups: Range<u32>) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn page_of_parked_groups_costs_the_same_at_ten_times_the_size() {
-    let dir = tempfile::tempdir().unwrap();
-    let (node, _) = Node::start(one_partition(dir.path())).await.unwrap();
+    let node = lone_node(|options| options.partitions = 1).await;
     let mut parks = QueuePatch {
         dead_letter: Some(Some((QueueKey::parse("dlq"), 1))),
         ..QueuePatch::default()
@@ -153,10 +152,9 @@ async fn fail_lane(node: &Node, lane: u32) {
     node.ack(request).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn page_of_stuck_lanes_costs_the_same_at_ten_times_the_size() {
-    let dir = tempfile::tempdir().unwrap();
-    let (node, _) = Node::start(one_partition(dir.path())).await.unwrap();
+    let node = lone_node(|options| options.partitions = 1).await;
     for lanes in [0..10, 10..100] {
         for lane in lanes.clone() {
             fail_lane(&node, lane).await;
