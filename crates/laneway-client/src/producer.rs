@@ -4,6 +4,7 @@ mod batch;
 mod dispatch;
 mod message;
 mod routes;
+mod sticky;
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;

@@ -108,6 +108,17 @@ def test_a_silent_node_stalls_one_send_which_is_repeated_under_its_key(nodes, se
     _, stalled = frozen.sends()
     assert stalled.headers["Idempotency-Key"] == other.sends()[0].headers["Idempotency-Key"]
     assert stalled.headers["x-laneway-fail-fast"] == "1"
+    assert stalled.headers["Idempotency-Key"].startswith("laneway-slot-")
+
+
+def test_a_busy_producer_moves_on_to_the_next_node(nodes, patient, name, monkeypatch):
+    monkeypatch.setattr("laneway._sticky._MESSAGES_PER_NODE", 2)
+    queue = Queue(patient, "standard", name)
+    for number in range(4):
+        queue.api.send(number)
+    for node in nodes:
+        keys = [send.headers["Idempotency-Key"] for send in node.sends()]
+        assert [key.startswith("laneway-slot-") for key in keys] == [False, True]
 
 
 def test_a_silent_node_is_left_even_for_one_that_asks_to_be_avoided(nodes, patient, name):

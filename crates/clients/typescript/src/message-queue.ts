@@ -18,11 +18,13 @@ import { type Context, Queue, WORK_OPTIONS, type WorkOptions, runUntilSignal, to
 import { type Retries, encodeRetries } from './retries.js';
 import { Router } from './routing.js';
 import { type MessageSendOptions, checkJobId } from './send-options.js';
+import { Sticky } from './sticky.js';
 import { withTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
 import type { QueueRequest, SendMessage, SendResult } from './wire.js';
 import type { Worker } from './worker.js';
 import { MessageSource } from './worker/message-source.js';
+import { WANT_HINTS } from './worker/source.js';
 
 const RETENTION_SECONDS_MAX = 14 * 24 * 3600;
 
@@ -298,8 +300,10 @@ export function sendSink(
 ): Sink {
   /** An attempt repeats the first one exactly, even if the feature level has risen meanwhile. */
   const decided = new WeakMap<readonly Outgoing[], boolean | undefined>();
+  const sticky = new Sticky(transport.nodeCount);
   return {
     messagesMax: 100,
+    sticky,
     async store(messages, requestId, node) {
       if (!decided.has(messages) && messages.some(({ retries }) => retries))
         decided.set(messages, await takesRetries?.());
@@ -310,9 +314,10 @@ export function sendSink(
       const response = await transport.attempt(route, {
         parameter: name,
         body: `{"messages":[${items.join(',')}]}`,
-        headers: { 'idempotency-key': requestId },
+        headers: { 'idempotency-key': requestId, ...WANT_HINTS },
         node,
       });
+      if (response.keyPrefix) sticky.noteResponse(node, response.keyPrefix, messages.length);
       return response.messages.map(({ messageId, duplicate, error, jobId }: SendResult) =>
         error
           ? errorOf(error.code, error.message)

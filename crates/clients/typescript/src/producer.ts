@@ -6,6 +6,7 @@ import { InvalidRequestError, LanewayError, OutcomeUnknownError, UnavailableErro
 import { Fifo } from './fifo.js';
 import type { Router } from './routing.js';
 import type { Reservation, SendBuffer } from './send-buffer.js';
+import type { Sticky } from './sticky.js';
 import type { Transport } from './transport.js';
 
 /** First attempts in flight to one node. Sends that find no room form the next request. */
@@ -40,6 +41,7 @@ export interface Outgoing {
 /** The route that stores messages of one kind. */
 export interface Sink {
   readonly messagesMax: number;
+  readonly sticky?: Sticky;
   /** Makes one attempt. Repeating it with the same `requestId` stores nothing twice. */
   store(messages: readonly Outgoing[], requestId: string, node: number): Promise<(Sent | LanewayError)[]>;
 }
@@ -189,17 +191,21 @@ export class Producer {
   /** Finishes every message, and never throws. */
   async #deliver(messages: Pending[], node: number | undefined, onAttempted: () => void): Promise<void> {
     const deadline = Math.max(...messages.map((message) => message.deadline));
-    const requestId = randomUUID();
+    const { sticky } = this.#sink;
+    let requestId: string | undefined;
     try {
       if (performance.now() >= deadline) {
         throw this.#transport.timedOut('the delivery timeout passed behind earlier sends; nothing was stored');
       }
-      await this.#transport.retry({ deadline, node, repeatable: false }, async (picked, outcomeUnknown) => {
+      const retry = { deadline, node: node ?? sticky?.node, repeatable: false };
+      await this.#transport.retry(retry, async (picked, outcomeUnknown) => {
+        requestId ??= (sticky?.keyPrefix(picked) ?? '') + randomUUID();
         try {
           const results = await this.#sink.store(messages, requestId, picked);
           finishAttempt(messages, results, outcomeUnknown, this.#transport.nodeCount > 1);
         } catch (error) {
           this.#router?.noteFailure();
+          sticky?.noteFailure();
           throw error;
         } finally {
           onAttempted();

@@ -1961,6 +1961,7 @@ export interface components {
       messages: components['schemas']['SendMessage'][];
     };
     SendResponse: {
+      keyPrefix?: string | null;
       messages: components['schemas']['SendResult'][];
     };
     SendResult: {

@@ -54,6 +54,18 @@ describe('failover', { concurrency: true }, () => {
     assert(isProbe(first.requests[before]));
   });
 
+  test("a retry keeps its key's slot at another node, and is stored once", async (t) => {
+    const { client, first, second } = await cluster(t);
+    const { queue, send } = await createQueue(client, 'standard');
+    await send(0);
+    first.fault = () => 'lose';
+    await send(1);
+    const [left, repeated] = [first, second].map(({ requests }) => requests.findLast(isSend).headers);
+    assert.match(left['idempotency-key'], /^laneway-slot-/);
+    assert.equal(left['idempotency-key'], repeated['idempotency-key']);
+    assert.equal((await queue.info()).approximate.visible, 2);
+  });
+
   for (const [name, own, other] of [
     ['asks to be avoided', AVOID, undefined],
     ['is silent, also for an unhealthy one', 'hang', AVOID],

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use laneway_wire::queues::{BATCH_MAX, JobBatchResponse, JobSendResult};
 use laneway_wire::{PushItem, PushRequest, PushStatus, Text};
@@ -48,17 +48,24 @@ pub(super) struct Batch {
     bytes: usize,
     /// By position, the results of attempts in which other messages met a full disk.
     decided: Mutex<BTreeMap<usize, SendResult>>,
+    /// The key prefix that the broker offers for the next request.
+    next_prefix: OnceLock<String>,
 }
 
 impl Batch {
-    pub(super) fn new(queue: &Queue) -> Self {
+    pub(super) fn new(queue: &Queue, key_prefix: &str) -> Self {
         Self {
             queue: queue.clone(),
-            id: unique_id(),
+            id: format!("{key_prefix}{}", unique_id()),
             items: Vec::new(),
             bytes: 0,
             decided: Mutex::default(),
+            next_prefix: OnceLock::new(),
         }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.items.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -78,18 +85,22 @@ impl Batch {
         self.items.push(item);
     }
 
-    /// Makes the first attempt. If that fails as a whole, it returns the batch for [`Self::recover`].
-    pub(super) async fn send(self, node: usize) -> Option<(Self, LanewayError)> {
+    /// Makes the first attempt, and returns the key prefix for the next request. If the attempt fails as a
+    /// whole, it returns the batch for [`Self::recover`].
+    pub(super) async fn send(mut self, node: usize) -> Result<Option<String>, Box<(Self, LanewayError)>> {
         match self
             .queue
             .cluster
             .attempt(node, |client| self.request(client))
             .await
         {
-            Ok(results) => self.finish(results),
-            Err(error) => return Some((self, error)),
+            Ok(results) => {
+                let prefix = self.next_prefix.take();
+                self.finish(results);
+                Ok(prefix)
+            }
+            Err(error) => Err(Box::new((self, error))),
         }
-        None
     }
 
     /// Retries until every message has its result. A rejected batch is halved until the message at fault is
@@ -116,7 +127,7 @@ impl Batch {
                         && batch.items.len() > 1
                         && batch.decided().is_empty() =>
                 {
-                    let mut second = Self::new(&batch.queue);
+                    let mut second = Self::new(&batch.queue, "");
                     second.items = batch.items.split_off(batch.items.len() / 2);
                     batch.id = unique_id();
                     pending.extend([(second, None), (batch, None)]);
@@ -141,7 +152,7 @@ impl Batch {
         let client = client.with_request_id(&self.id);
         let results = match self.queue.kind {
             Kind::Lane => self.push(&client).await?,
-            Kind::Message => self.send_messages(&client).await?,
+            Kind::Message => self.send_messages(client).await?,
         };
         if results.len() != self.items.len() {
             return Err(LanewayError::bad_response("the number of results is wrong"));
@@ -193,12 +204,16 @@ impl Batch {
         Ok(results.collect())
     }
 
-    async fn send_messages(&self, client: &Client) -> Result<Vec<SendResult>, LanewayError> {
+    async fn send_messages(&self, mut client: Client) -> Result<Vec<SendResult>, LanewayError> {
         let messages = self.items.iter().map(|item| item.message.encode());
         let request = SendRequest {
             messages: messages.collect(),
         };
+        client.wants_hints = true;
         let response: JobBatchResponse = client.post(&self.queue.path("messages"), &request).await?;
+        if let Some(prefix) = response.key_prefix {
+            self.next_prefix.get_or_init(|| prefix);
+        }
         let results = response
             .messages
             .into_iter()

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::batch::{Batch, Item};
 use super::routes::{self, Routes};
+use super::sticky::Sticky;
 use crate::{LanewayError, Queue};
 
 /// First attempts in flight to one node.
@@ -36,12 +37,13 @@ const YIELDS_MAX: usize = 3;
 type Key = Option<String>;
 
 enum Event {
-    /// A first attempt has ended, perhaps with a batch to retry.
+    /// A first attempt has ended, with the next key prefix or a batch to retry.
     Attempted {
         node: usize,
         round: u64,
         keys: Vec<Key>,
-        failed: Option<(Batch, LanewayError)>,
+        messages: usize,
+        outcome: Result<Option<String>, Box<(Batch, LanewayError)>>,
     },
     Recovered(Vec<Key>),
     Routing(usize, Option<Routing>),
@@ -56,6 +58,7 @@ struct Dispatcher {
     retrying: usize,
     round: Round,
     routes: Routes,
+    sticky: Sticky,
     tasks: JoinSet<Event>,
 }
 
@@ -86,6 +89,7 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
             deadline: Instant::now(),
         },
         routes: Routes::default(),
+        sticky: Sticky::default(),
         tasks: JoinSet::new(),
     };
     loop {
@@ -131,7 +135,9 @@ impl Dispatcher {
             self.lanes.remove(&key);
             return;
         }
-        let leader = key.as_deref().and_then(|lane| self.routes.leader(lane));
+        let leader = key
+            .as_deref()
+            .map_or(self.sticky.node, |lane| self.routes.leader(lane));
         self.nodes[self.queue.cluster.choose(leader)].ready.push_back(key);
     }
 
@@ -141,14 +147,17 @@ impl Dispatcher {
                 node,
                 round,
                 keys,
-                failed,
+                messages,
+                outcome,
             } => {
                 if round == self.round.number {
                     self.round.requests = self.round.requests.saturating_sub(1);
                 }
                 self.nodes[node].requests -= 1;
-                if let Some((batch, error)) = failed {
-                    return self.recover(node, keys, batch, error);
+                match outcome {
+                    Ok(Some(prefix)) => self.sticky.on_response(node, self.nodes.len(), prefix, messages),
+                    Ok(None) => {}
+                    Err(failed) => return self.recover(node, keys, failed.0, failed.1),
                 }
                 keys
             }
@@ -174,6 +183,7 @@ impl Dispatcher {
             Event::Recovered(keys)
         });
         self.routes.suspect();
+        self.sticky = Sticky::default();
         // The lanes that wait for this node may now be better off elsewhere.
         for key in std::mem::take(&mut self.nodes[node].ready) {
             self.schedule(key);
@@ -216,12 +226,14 @@ impl Dispatcher {
             self.round.requests += 1;
             let round = self.round.number;
             self.tasks.spawn(async move {
-                let failed = batch.send(node).await;
+                let messages = batch.len();
+                let outcome = batch.send(node).await;
                 Event::Attempted {
                     node,
                     round,
                     keys,
-                    failed,
+                    messages,
+                    outcome,
                 }
             });
         }
@@ -229,7 +241,9 @@ impl Dispatcher {
 
     /// Fills a request, and returns it with the lanes that must wait for its result.
     fn next_batch(&mut self, node: usize) -> (Batch, Vec<Key>) {
-        let (mut batch, mut keys, now) = (Batch::new(&self.queue), Vec::new(), Instant::now());
+        let now = Instant::now();
+        let mut batch = Batch::new(&self.queue, self.sticky.key_prefix(node, now));
+        let mut keys = Vec::new();
         while !batch.is_full()
             && let Some(key) = self.nodes[node].ready.pop_front()
         {

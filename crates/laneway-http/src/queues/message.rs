@@ -9,8 +9,8 @@ use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{JobContext, NOT_DUE, confirming_starts};
 use laneway_node::internal::{Accepted, ControlView, Due, ReceiveMode, Unchanged};
 use laneway_node::messages::{
-    Message, MessageId, MessageState, PeekedMessage, Queue, QueueRef, ReceiveRequest, ReceivedMessage,
-    WallTime,
+    Message, MessageId, MessageState, Messages, PeekedMessage, Queue, QueueRef, ReceiveRequest,
+    ReceivedMessage, WallTime,
 };
 use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::failover::CONFIRMS_START_HEADER;
@@ -30,6 +30,7 @@ use crate::{json, stamp};
 const MESSAGE_OVERHEAD_BYTES: usize = 400;
 
 pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
     let call = Call::read(gateway, request, &[]).await?;
     let trace_parent = call.trace_parent();
     let body: wire::JobBatch = call.body()?;
@@ -46,6 +47,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     if !ids.is_empty() {
         Box::pin(check_chosen_ids(call.messages(), call.caller(), ids)).await?;
     }
+    let weight = Messages::send_weight(&messages);
     let results = call
         .messages()
         .send_outgoing(&queue, messages, call.idempotency_key()?);
@@ -62,6 +64,9 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     });
     let mut response = wire::JobBatchResponse::default();
     response.messages = results.collect();
+    if wants_hints {
+        response.key_prefix = call.messages().key_prefix(&queue, weight);
+    }
     Ok(json::response(StatusCode::CREATED, &response))
 }
 

@@ -2,6 +2,9 @@
 //!
 //! One partition, chosen by the key, binds it to a hash of its request. Each partition that the request
 //! reaches records its own result under the key.
+//!
+//! A sticky key of a send, such as `laneway-slot-17.abc`, names one of the queue's slots by its index. The
+//! slot is part of the key, so no retry can have the one without the other.
 
 use laneway_core::ids::Slot;
 use laneway_core::messages::{Idempotency, MessageReply, Operation, SendBatch};
@@ -13,6 +16,8 @@ use super::leader::Apply;
 use super::{Error, Messages, Queue, validate};
 
 const KEY_CHARS_MAX: usize = 128;
+
+const STICKY_MARK: &str = "laneway-slot-";
 
 /// A hash that is the same on every node and in every release.
 pub(super) fn hash128(value: &impl Serialize) -> u128 {
@@ -38,6 +43,16 @@ pub(super) fn idempotency(
 
 pub(super) fn slot_of_key(queue: &Queue, idempotency: Idempotency) -> Slot {
     queue.hashed_slot(hash64(&idempotency.key))
+}
+
+pub(super) fn sticky_prefix(index: u8) -> String {
+    format!("{STICKY_MARK}{index}.")
+}
+
+/// The index that a sticky key names. It wraps around, so each is valid in every queue. Retries can span an
+/// upgrade, so this rule never changes.
+pub(super) fn index_in_key(key: &str) -> Option<u8> {
+    key.strip_prefix(STICKY_MARK)?.split_once('.')?.0.parse().ok()
 }
 
 impl Messages {

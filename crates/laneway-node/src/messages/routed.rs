@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 
 use laneway_core::ids::{MessageId, QueueId, Slot};
 use laneway_core::internal::controls::{
-    ControlItem, ControlOp, Flag, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
+    ControlItem, ControlOp, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
 };
 use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId, Keep};
 use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane, Sent, uuid_v7};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 
-use super::controls::request::tenant_hash;
 use super::header::Header;
-use super::idempotency::{hash64, hash128};
+use super::idempotency::hash128;
 use super::jobs::request::Described;
 use super::leader::Apply;
 use super::outgoing::{Accepted, Controls, Outgoing, Unique};
 use super::payloads::write_block;
+use super::placement::{Keys, Placement, place};
 use super::{DedupScope, Error, Messages, NewMessage, Queue, SentMessage, WallTime, send_order, validate};
 use crate::routing::Route;
 
@@ -49,34 +49,31 @@ impl<'a> Routed<'a> {
         let (message, controls) = (&outgoing.message, &outgoing.controls);
         let group = message.group_id.as_deref();
         let chosen_id = outgoing.keep_seconds.and(outgoing.job.chosen_id);
-        let chosen = chosen_id.map(|chosen| JobId::of_chosen(&queue.project, chosen));
         let dedup_id = dedup_id(queue, outgoing);
         let scope = group
             .filter(|_| queue.settings.dedup_scope == DedupScope::Group)
             .unwrap_or_default();
-        let dedup_key = dedup_id
-            .as_ref()
-            .map(|id| hash128(&("dedup", queue.id, scope, id)));
-        let retry_key = idempotency.map(|given| hash128(&(given, index as u64)));
         let key = group.or(message.tenant.as_deref());
-        // It does not depend on the queue, so that a redrive to another one keeps it.
-        let unique_key = controls
-            .unique
-            .as_ref()
-            .map(|unique| hash128(&("unique", key, &unique.key)));
-        let is_keyed = !queue.is_fifo() && key.is_some() && (queue.has(Flag::Keys) || unique_key.is_some());
-        let by_key = unique_key
-            .or(dedup_key)
-            .or_else(|| controls.once.map(|once| once.source));
-        let slot = match (key, by_key, chosen) {
-            _ if queue.is_fifo() => queue.group_slot(group.unwrap_or_default()),
-            (Some(tenant), ..) if is_keyed || by_key.is_none() => queue.hashed_slot(tenant_hash(tenant)),
-            (.., Some(id)) if !queue.single_slot => id.slot(),
-            _ => queue.hashed_slot(by_key.map_or(batch_hash, |key| hash64(&key))),
+        let unique = controls.unique.as_ref();
+        let keys = Keys {
+            group,
+            tenant: message.tenant.as_deref(),
+            chosen: chosen_id.map(|chosen| JobId::of_chosen(&queue.project, chosen)),
+            // It does not depend on the queue, so that a redrive to another one keeps it.
+            unique: unique.map(|unique| hash128(&("unique", key, &unique.key))),
+            dedup: dedup_id
+                .as_ref()
+                .map(|id| hash128(&("dedup", queue.id, scope, id))),
+            source: controls.once.map(|once| once.source),
+            retry: idempotency.map(|given| hash128(&(given, index as u64))),
+            batch_hash,
         };
-        // A dedup row has no room for an id, so a repeat must be able to derive it.
-        let known_seed = chosen.map(|id| id.0).or(unique_key).or(dedup_key).or(retry_key);
-        let id_seed = known_seed.unwrap_or_else(rand::random);
+        let Placement {
+            slot,
+            id_seed,
+            is_keyed,
+        } = place(queue, &keys);
+        let id_seed = id_seed.unwrap_or_else(rand::random);
         let due = controls.due.map(|due| owner.in_cluster_time(due));
         let due = due.filter(|due| {
             let now = owner.now();
@@ -94,14 +91,14 @@ impl<'a> Routed<'a> {
             lane: (slot, group_of(due.is_some(), controls, key.unwrap_or_default())),
             item: SendItem {
                 delay_seconds,
-                dedup_key,
-                retry_key,
+                dedup_key: keys.dedup,
+                retry_key: keys.retry,
                 known: None,
             },
             controls: ControlItem {
                 seed: id_seed,
                 due,
-                unique: controls.unique.as_ref().map(on_duplicate),
+                unique: unique.map(on_duplicate),
                 ttl_ms: controls.ttl_ms,
                 once: controls.once,
             },

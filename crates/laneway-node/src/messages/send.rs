@@ -10,7 +10,7 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::spans::Stage;
 use tokio::time::Instant;
 
-use super::idempotency::{hash64, idempotency, slot_of_key};
+use super::idempotency::{hash64, idempotency, index_in_key, slot_of_key};
 use super::jobs::request;
 use super::outgoing::{Accepted, Controls, Outgoing};
 use super::routed::{Routed, command, sizes};
@@ -51,6 +51,11 @@ impl Messages {
     ) -> BoxFuture<'a, Result<Vec<SendResult>, Error>> {
         Box::pin(async move {
             let too_long = self.fit_to_level(&mut batch).await?;
+            if key.and_then(index_in_key).is_some() {
+                // An older gateway would hash the key, and store a retry in another slot.
+                self.check_level_at(FeatureLevel::RELEASE_0_6, "an Idempotency-Key that names a slot")
+                    .await?;
+            }
             let messages = || batch.iter().map(|outgoing| &outgoing.message);
             validate::batch("messages", batch.len())?;
             let bytes: usize = messages()
@@ -146,13 +151,18 @@ impl Messages {
         let mut queue = self.prepare(queue, batch).await?;
         let mut results = vec![None; batch.len()];
         let mut failures = Vec::new();
+        let named = key.and_then(index_in_key);
+        let batch_hash = self.batch_hash(&queue, batch, idempotency, named);
         let mut table = self.router.slots();
-        let mut parts = self.route(&table, &queue, batch, idempotency, &mut results);
+        let mut parts = self.route(&table, &queue, batch, idempotency, batch_hash, &mut results);
         let _reserved = self.quotas.admit_send(&queue, sizes(&parts)).await?;
-        // The usual send goes to the key's own partition alone, and binds the key in the same command.
-        let bind_inline =
-            idempotency.filter(|given| parts.keys().eq([&table.route(slot_of_key(&queue, *given))]));
-        if bind_inline.is_none() && !parts.is_empty() {
+        // The usual send goes to one partition, and binds the key in the same command. Binding only detects a
+        // key that is reused for other content, so a sticky key, which is random, never pays a commit for it.
+        let bind_inline = idempotency.filter(|given| match named {
+            Some(_) => parts.len() == 1,
+            None => parts.keys().eq([&table.route(slot_of_key(&queue, *given))]),
+        });
+        if bind_inline.is_none() && named.is_none() && !parts.is_empty() {
             self.bind_key(&queue, idempotency).await?;
         }
         let label_time = self.label_time(&parts);
@@ -162,7 +172,7 @@ impl Messages {
                 .map(|(route, part)| self.apply_by(*route, command(&queue, part, bind_inline, label_time)))
                 .collect();
             let replies = join_all(calls).await;
-            for (part, reply) in parts.values().zip(replies) {
+            for ((route, part), reply) in parts.iter().zip(replies) {
                 let sent = match reply.unwrap_or(Ok(MessageReply::Rejected(Rejection::Outdated))) {
                     Ok(MessageReply::Rejected(Rejection::Outdated)) if attempts_left > 0 => continue,
                     Ok(MessageReply::Sent(sent)) if sent.len() == part.len() => Ok(sent),
@@ -170,7 +180,10 @@ impl Messages {
                     Err(error) => Err(error),
                 };
                 record(&queue, part, &sent, &mut results);
-                failures.extend(sent.err());
+                if let Err(error) = sent {
+                    self.leave_partition(&queue, route.partition());
+                    failures.push(error);
+                }
             }
             if results.iter().all(Option::is_some) {
                 break;
@@ -187,7 +200,7 @@ impl Messages {
                 }
             }
             table = self.router.slots();
-            parts = self.route(&table, &queue, batch, idempotency, &mut results);
+            parts = self.route(&table, &queue, batch, idempotency, batch_hash, &mut results);
         }
         if let Some(priority @ 1..) = batch.iter().map(|it| it.controls.priority).max() {
             self.notice_sent(queue.queue_id(), priority);
@@ -196,6 +209,23 @@ impl Messages {
         match Error::worst(failures) {
             Some(error) if results.iter().all(Result::is_err) => Err(error),
             _ => Ok(results),
+        }
+    }
+
+    /// Selects the slot for the messages that have no key of their own. With an idempotency key, only that
+    /// key may decide, because a retry must reach the same slot through any gateway.
+    fn batch_hash(
+        &self,
+        queue: &Arc<Queue>,
+        batch: &[Outgoing],
+        idempotency: Option<Idempotency>,
+        named: Option<u8>,
+    ) -> u64 {
+        let sticky = || self.sticky_index(queue, Self::send_weight(batch));
+        match (named, idempotency) {
+            (Some(index), _) => index.into(),
+            (None, Some(given)) => hash64(&given.key),
+            (None, None) => sticky().map_or_else(rand::random, u64::from),
         }
     }
 
@@ -213,9 +243,9 @@ impl Messages {
         queue: &Queue,
         batch: &'a [Outgoing],
         idempotency: Option<Idempotency>,
+        batch_hash: u64,
         results: &mut [Option<SendResult>],
     ) -> BTreeMap<Route, Vec<Routed<'a>>> {
-        let batch_hash = idempotency.map_or_else(rand::random, |given| hash64(&given.key));
         let mut parts: BTreeMap<_, Vec<Routed<'_>>> = BTreeMap::new();
         for (index, (outgoing, result)) in batch.iter().zip(results).enumerate() {
             if result.is_some() {

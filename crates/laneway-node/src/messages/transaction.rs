@@ -140,7 +140,7 @@ impl Messages {
             self.router.check_gateway_disk().map_err(MessageError::Failed)?;
             let queue = self.prepare(queue, &messages).await?;
             let mut errors = vec![None; sends.len()];
-            let routed = self.route(table, &queue, &messages, None, &mut errors);
+            let routed = self.route(table, &queue, &messages, None, rand::random(), &mut errors);
             if let Some(error) = errors.into_iter().flatten().find_map(Result::err) {
                 return Err(naming(&queue, &error).into());
             }

@@ -11,9 +11,9 @@ use serde_json::json;
 use serde_json::value::to_raw_value;
 use tokio::time::timeout;
 
-use crate::broker::WAIT_MAX;
+use crate::broker::{WAIT_MAX, until};
 use crate::http::{Http, ctl};
-use crate::library_named_jobs::{start, until, working};
+use crate::library_named_jobs::{start, working};
 use crate::proxy::{Action, Proxy};
 
 /// No test passes by waiting for a timeout or the end of a lease.
@@ -113,6 +113,23 @@ async fn sends_and_long_polls_leave_a_frozen_node_which_then_gets_only_probes() 
             .offset,
         1
     );
+}
+
+#[tokio::test]
+async fn retry_of_a_sticky_send_names_its_slot_at_another_node() {
+    let (_dir, broker, _, _) = start().await;
+    let pair = Pair::new(&broker.url).await;
+    let job = pair.cluster.message_queue("q").job::<u8, u8>("echo");
+    ends(job.send(&0)).await.unwrap();
+    pair.first.set_rule(|_, _| Action::Hold);
+    let (heads, seen) = std::sync::mpsc::channel();
+    pair.second.set_rule(move |head, _| {
+        drop(heads.send(head.to_owned()));
+        Action::Forward
+    });
+    ends(job.send(&1)).await.unwrap();
+    let retry = seen.try_iter().find(|head| head.contains("/messages")).unwrap();
+    assert!(retry.contains("idempotency-key: laneway-slot-"), "{retry}");
 }
 
 #[tokio::test]

@@ -13,6 +13,10 @@ use super::{ReceivedMessage, SendResult, SettleResult, WorkerHints};
 pub struct JobBatchResponse {
     /// One result per message, in request order.
     pub messages: Vec<JobSendResult>,
+    /// Begin the random `Idempotency-Key` of the next send to this queue and node with it, which makes that
+    /// send cheaper. Only if the request has the header `x-laneway-want-hints`.
+    #[serde(default, rename = "keyPrefix", skip_serializing_if = "Option::is_none")]
+    pub key_prefix: Option<String>,
 }
 
 /// Result for one message: either `error` or the other fields.

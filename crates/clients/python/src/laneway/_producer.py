@@ -20,7 +20,8 @@ from ._errors import InvalidRequestError, LanewayError
 from ._message import Sent
 from ._nodes import Node
 from ._routing import Router
-from ._transport import Retries, Transport, closed, escape, new_id
+from ._sticky import Sticky, send_headers
+from ._transport import Retries, Transport, closed, escape
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -89,7 +90,8 @@ class _Send:
 class _Request:
     sends: list[_Send]
     retries: Retries
-    id: str = field(default_factory=new_id)
+    # The first attempt chooses it.
+    id: str = ""
 
 
 @dataclass(slots=True)
@@ -107,9 +109,12 @@ class Producer(ABC):
     _kind: str | None
     _messages_max: int
 
-    def __init__(self, transport: Transport, buffer: Buffer, queue: str) -> None:
+    def __init__(
+        self, transport: Transport, buffer: Buffer, queue: str, sticky: Sticky | None = None
+    ) -> None:
         self._transport, self._buffer, self._queue = transport, buffer, queue
         self.router = Router(transport, self._kind, queue)
+        self._sticky = sticky or Sticky(transport.nodes)
         # Has an entry for each lane that is ready or in a request.
         self._lanes: dict[str | None, deque[_Send]] = {}
         self._destinations: defaultdict[Node | None, _Destination] = defaultdict(_Destination)
@@ -190,7 +195,7 @@ class Producer(ABC):
         request = self._request(sends)
         try:
             try:
-                await self._attempt(node, request)
+                await self._attempt(node or self._sticky.node, request)
             finally:
                 destination.first_attempts -= 1
                 self._schedule_flush()
@@ -218,9 +223,11 @@ class Producer(ABC):
     async def _attempt(self, preferred: Node | None, request: _Request) -> None:
         sends = request.sends
         node, items = self._transport.nodes.pick(preferred), b",".join(send.item for send in sends)
+        request.id = request.id or self._sticky.new_key(node)
         try:
             results = await self._post(node, items, request.id, sends[0].traceparent)
         except LanewayError as error:
+            self._sticky.on_failure()
             if error.status == 400 or error.code == "name_too_long":
                 # Every node rejects these bytes, so no earlier attempt has stored them.
                 for send in sends:
@@ -311,9 +318,10 @@ class MessageProducer(Producer):
             f"/v1/{self._collection}/{escape(self._queue)}/messages",
             b'{"messages":[%b]}' % items,
             node=node,
-            headers={"Idempotency-Key": request_id},
+            headers=send_headers(request_id),
             seconds=self._transport.settings.attempt_timeout,
         )
+        self._sticky.on_response(node, response.get("keyPrefix"), len(response["messages"]))
         return [
             _errors.of_detail(error)
             if (error := result.get("error"))

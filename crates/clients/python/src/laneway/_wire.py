@@ -2733,6 +2733,7 @@ class SecurityResponse(TypedDict):
 
 
 class SendResponse(TypedDict):
+    keyPrefix: NotRequired[str | None]
     messages: list[SendResult]
 
 

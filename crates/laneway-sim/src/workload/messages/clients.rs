@@ -226,7 +226,11 @@ async fn send<B: MessageBroker>(
     let messages: Vec<_> = numbers.iter().map(outgoing).collect();
     let mut ids = Vec::new();
     for batch in messages.chunks((messages.len() / 10).clamp(1, 100)) {
-        let key = client.request_id();
+        let mut key = client.request_id();
+        // A sticky key names its slot, which a retry must reach through any node and after any split.
+        if client.chance(50) {
+            key = format!("laneway-slot-{}.{key}", ids.len() % 61);
+        }
         ids.extend(
             retry(client, "send", async |broker| {
                 broker.send_messages(queue, batch, &key).await

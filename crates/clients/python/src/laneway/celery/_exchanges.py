@@ -23,7 +23,8 @@ from xxhash import xxh3_64_hexdigest
 from .._errors import LanewayError, NotFoundError, TransactionError, of_detail
 from .._kv import Entry
 from .._producer import Buffer, MessageProducer
-from .._transport import escape, new_id
+from .._sticky import Sticky, send_headers
+from .._transport import escape
 from ._session import DAY, Operation, Session, commit_request, lasting, operation
 
 _log = logging.getLogger("laneway")
@@ -33,6 +34,7 @@ RETENTION_MAX = 14 * DAY
 _MESSAGE_BYTES_MAX = 4 << 20
 # Events beyond these are dropped, oldest first, while the broker cannot be reached.
 _UNSENT_MAX = 10_000
+_STICKY_QUEUES_MAX = 256
 
 Item = dict[str, Any]
 
@@ -61,6 +63,7 @@ class Exchanges:
         self.queues: dict[str, Queue] = {}
         self._unsent: deque[tuple[str, str, Item]] = deque(maxlen=_UNSENT_MAX)
         self._publisher: asyncio.Task[None] | None = None
+        self._sticky = functools.lru_cache(_STICKY_QUEUES_MAX)(lambda _name: Sticky(session.transport.nodes))
         session.closers.append(self._flush)
 
     async def declare(self, queue: Queue) -> None:
@@ -114,12 +117,16 @@ class Exchanges:
 
     def send(self, queue: str, item: Item) -> None:
         """Blocks until a queue has the message. It is a faster `publish` without an exchange."""
-        path = f"/v1/queues/{self._session.queue_name(queue)}/messages"
+        name = self._session.queue_name(queue)
+        nodes = self._session.transport.nodes
+        sticky = self._sticky(name)
+        headers = send_headers(sticky.new_key(nodes.pick()))
         try:
-            response = self._session.post(path, {"messages": [item]}, {"Idempotency-Key": new_id()})
+            response = self._session.post(f"/v1/queues/{name}/messages", {"messages": [item]}, headers)
         except NotFoundError:
             self._session.run(self.publish("", queue, item, None))
         else:
+            sticky.on_response(nodes.pick(), response.get("keyPrefix"), 1)
             if error := response["messages"][0].get("error"):
                 raise of_detail(error)
 
@@ -193,7 +200,7 @@ class Exchanges:
                 kind = NotFoundError if reason == "queue_not_found" else TransactionError
                 raise kind(response["error"], reason)
             return
-        producer = MessageProducer(self._session.transport, self._buffer, name)
+        producer = MessageProducer(self._session.transport, self._buffer, name, self._sticky(name))
         await asyncio.gather(
             *[await producer.submit(msgspec.json.encode(item), None, None) for item in items]
         )
