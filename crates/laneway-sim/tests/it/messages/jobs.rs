@@ -84,7 +84,11 @@ impl Generator {
                         // Lanes of any queue, also those that are not ready or were purged.
                         let lanes = self.pair.machine.messages().heads().zip((0..4).cycle());
                         let oldest = lanes.map(|((lane, _), count)| (lane, count)).take(64).collect();
-                        if receive.nonce.count_ones().is_multiple_of(2) {
+                        // A leader names no lanes of FIFO groups, where a count would cut the batch short.
+                        let row = self.pair.machine.messages().queue(queue);
+                        if row.is_some_and(|row| !row.is_fifo())
+                            && receive.nonce.count_ones().is_multiple_of(2)
+                        {
                             ControlOp::ReceiveOldest(receive, Some(grant), worker, oldest)
                         } else {
                             ControlOp::ReceiveFor(receive, Some(grant), worker)
