@@ -11,6 +11,7 @@ pub(crate) mod lost;
 mod probe;
 mod proof;
 mod remote;
+mod rounds;
 #[cfg(test)]
 mod tests;
 mod waiter;

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 77] = [
+const FILES: [&str; 78] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -22,6 +22,7 @@ const FILES: [&str; 77] = [
     "catalog-controls-rows-1.bin",
     "controls-entry-1.bin",
     "controls-rows-1.bin",
+    "receive-oldest-entry-1.bin",
     "recovery-entry-1.bin",
     "state-entry-1.bin",
     "state-rows-1.bin",
