@@ -59,6 +59,10 @@ impl Prefetch {
 
     /// The size of the next receive, if one is due. It counts as asked for until [`Self::received`].
     pub(super) fn reserve(&mut self) -> Option<usize> {
+        // Responses can overtake each other, and a single handler should get the oldest message first.
+        if self.concurrency == 1 && self.is_unordered && self.receives > 0 {
+            return None;
+        }
         let (depth, capacity) = match self.fixed {
             Some(extra) => (extra + 1, self.concurrency + extra),
             None => (self.depth(), self.concurrency * self.depth()),
@@ -183,6 +187,19 @@ mod tests {
         assert_eq!(asked(false, 20), [4]);
         assert_eq!(asked(false, 5), [20]);
         assert_eq!(asked(false, 0), [100; 40]);
+    }
+
+    #[test]
+    fn a_single_handler_of_a_standard_queue_makes_one_receive_at_a_time() {
+        for (concurrency, is_ordered, second) in
+            [(1, false, None), (1, true, Some(100)), (2, false, Some(100))]
+        {
+            let mut prefetch = Prefetch::new(concurrency, 100, Some(500));
+            prefetch.run_started(Usage::default(), is_ordered, WorkerHints::default());
+            assert_eq!([prefetch.reserve(), prefetch.reserve()], [Some(100), second]);
+            prefetch.received(100);
+            assert_eq!(prefetch.reserve(), Some(100));
+        }
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::task::{JoinSet, unconstrained};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::confirm::Confirmation;
@@ -57,7 +57,7 @@ pub(super) struct Progress {
 pub(super) struct Shared {
     pub(super) worker: Arc<Worker>,
     pub(super) handler: Handler,
-    pub(super) handlers: Semaphore,
+    pub(super) handlers: Arc<Semaphore>,
     /// Counts the calls of the handler that have ended.
     pub(super) finished: AtomicUsize,
     pub(super) phase: watch::Sender<Phase>,
@@ -76,11 +76,11 @@ impl Run {
 
 impl Shared {
     /// Handles the runs of one response, and renews their leases until all are settled.
-    pub(super) async fn process(
+    pub(super) fn process(
         self: Arc<Self>,
         runs: Vec<Run>,
         stall_timeout: Option<Duration>,
-    ) -> Result<(), LanewayError> {
+    ) -> impl Future<Output = Result<(), LanewayError>> {
         let (mut tasks, mut leases, received) = (JoinSet::new(), Vec::new(), Instant::now());
         for run in runs {
             let runner = Runner {
@@ -96,18 +96,20 @@ impl Shared {
                 details: None,
             };
             leases.push(Arc::clone(&runner.lease));
-            tasks.spawn(runner.run(run.messages));
+            tasks.spawn(runner.run(run.messages, queue_for(&self.handlers)));
         }
-        let settled = async {
+        let settled = async move {
             while let Some(Ok(result)) = tasks.join_next().await {
                 result?;
             }
             Ok(())
         };
-        tokio::select! {
-            biased;
-            result = settled => result,
-            error = Box::pin(self.keep_renewing(&leases, received)) => Err(error),
+        async move {
+            tokio::select! {
+                biased;
+                result = settled => result,
+                error = Box::pin(self.keep_renewing(&leases, received)) => Err(error),
+            }
         }
     }
 
@@ -183,6 +185,18 @@ impl Shared {
     }
 }
 
+/// A place in the queue for a free handler.
+type Turn = BoxFuture<'static, Option<OwnedSemaphorePermit>>;
+
+/// Takes the place at once, because tasks do not start in the order in which they were spawned.
+fn queue_for(handlers: &Arc<Semaphore>) -> Turn {
+    let mut turn = Arc::clone(handlers).acquire_owned().map(Result::ok).boxed();
+    match unconstrained(&mut turn).now_or_never() {
+        Some(handler) => std::future::ready(handler).boxed(),
+        None => turn,
+    }
+}
+
 /// One run in progress.
 struct Runner {
     shared: Arc<Shared>,
@@ -202,9 +216,8 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(mut self, messages: Vec<Content>) -> Result<(), LanewayError> {
-        let shared = Arc::clone(&self.shared);
-        let failure = match self.free_handler(&shared).await {
+    async fn run(mut self, messages: Vec<Content>, turn: Turn) -> Result<(), LanewayError> {
+        let failure = match self.free_handler(turn).await {
             Some(_handler) => self.handle_all(messages).await,
             None => None,
         };
@@ -220,11 +233,11 @@ impl Runner {
         Ok(())
     }
 
-    async fn free_handler<'a>(&self, shared: &'a Shared) -> Option<SemaphorePermit<'a>> {
+    async fn free_handler(&self, turn: Turn) -> Option<OwnedSemaphorePermit> {
         tokio::select! {
             biased;
-            handler = shared.handlers.acquire() => handler.ok(),
-            () = shared.reaches(Phase::Stopping) => None,
+            handler = turn => handler,
+            () = self.shared.reaches(Phase::Stopping) => None,
             () = self.has_waited_too_long() => None,
         }
     }
@@ -386,4 +399,20 @@ fn backoff(first: Duration, attempt: u32) -> Duration {
             .max(first)
             .min(Duration::from_secs(SECONDS_MAX.into())),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_get_a_handler_in_order_whichever_task_starts_first() {
+        let handlers = Arc::new(Semaphore::new(1));
+        let [first, second, mut third] = std::array::from_fn(|_| queue_for(&handlers));
+        for earlier in [first, second] {
+            assert!((&mut third).now_or_never().is_none());
+            assert!(earlier.now_or_never().flatten().is_some());
+        }
+        assert!(third.now_or_never().flatten().is_some());
+    }
 }

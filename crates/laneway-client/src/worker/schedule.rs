@@ -104,7 +104,7 @@ impl Scheduler {
         Self {
             prefetch: Prefetch::new(worker.concurrency, batch_max, worker.prefetch),
             shared: Arc::new(Shared {
-                handlers: Semaphore::new(worker.concurrency),
+                handlers: Arc::new(Semaphore::new(worker.concurrency)),
                 worker: Arc::new(worker),
                 handler,
                 finished: AtomicUsize::new(0),

@@ -66,6 +66,8 @@ export class Prefetch {
    * for each idle handler.
    */
   next(messages: number, batches: number, requested: readonly number[], fillsGroups = false): number {
+    // Responses can overtake each other, and a single handler should get the oldest message first.
+    if (this.#concurrency === 1 && !this.#ordered && requested.length > 0) return 0;
     const perHandler = this.#perHandler();
     const capacity = Math.min(
       this.#fixed === undefined ? Math.min(this.#concurrency * perHandler, HELD_MAX) : this.#concurrency + this.#fixed,
