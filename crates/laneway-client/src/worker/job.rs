@@ -1,9 +1,11 @@
 //! What the handler of a named job gets.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use laneway_wire::queues::ReceivedJob;
 use laneway_wire::workflows::{AddJobsRequest, JOBS_PER_REQUEST_MAX, WorkflowJob};
 use serde::Serialize;
@@ -157,7 +159,10 @@ impl Job {
     pub(super) async fn keep_sending_progress(&self) -> Infallible {
         loop {
             self.0.lease.reports.has_progress.notified().await;
-            Box::pin(self.0.lease.send_progress()).await;
+            let lease = Arc::clone(&self.0.lease);
+            let request = async move { lease.send_progress().await }.boxed().shared();
+            self.0.lease.reports.values().progress_request = Some(request.clone());
+            request.await;
             sleep(PROGRESS_INTERVAL).await;
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::future::{BoxFuture, Shared};
 use serde_json::value::RawValue;
 use tokio::sync::Notify;
 
@@ -21,6 +22,8 @@ pub(super) struct Values {
     /// The latest progress of the running job.
     pub(super) progress: Option<(usize, Arc<RawValue>)>,
     pub(super) is_progress_sent: bool,
+    /// The latest request with progress, which may outlive its handler. It holds the lease.
+    pub(super) progress_request: Option<Shared<BoxFuture<'static, ()>>>,
     pub(super) confirmation: Option<Confirmation>,
 }
 

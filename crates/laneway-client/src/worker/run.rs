@@ -215,6 +215,13 @@ struct Runner {
     details: Option<Details>,
 }
 
+impl Drop for Runner {
+    fn drop(&mut self) {
+        // The request and the lease would keep each other alive.
+        self.lease.reports.values().progress_request = None;
+    }
+}
+
 impl Runner {
     async fn run(mut self, messages: Vec<Content>, turn: Turn) -> Result<(), LanewayError> {
         let failure = match self.free_handler(turn).await {
@@ -309,6 +316,7 @@ impl Runner {
                 }
                 None => return self.interrupt(),
             }
+            lease.reports.values().progress_request = None;
             self.handled = index + 1;
             lease.handled.store(self.handled, SeqCst);
             if is_cancelled {
@@ -359,7 +367,11 @@ impl Runner {
         if let Some(Failure::Error(error) | Failure::DeadLetter(error)) = &failure {
             tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
         }
-        // The next attempt resumes from it.
+        // The next attempt resumes from the last progress, so no earlier request may arrive after it.
+        let earlier = lease.reports.values().progress_request.take();
+        if let Some(request) = earlier {
+            request.await;
+        }
         lease.send_progress().await;
         let delay = match failure {
             Some(Failure::RetryAfter(delay)) => Some(delay),
