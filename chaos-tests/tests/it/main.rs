@@ -92,7 +92,7 @@ async fn three_nodes_lose_nothing_when_a_leader_is_killed() {
         hosts: Hosts::Loopback,
         fault: cluster::Fault::KillLeader,
         workload: Workload::MixedGroups,
-        length: cluster::Length::Rounds(2),
+        length: cluster::Length::Rounds(laneway_rig::cases(1, 2)),
         seconds_per_round: 2.0,
         stop_seconds: 1.0,
         lag_mib: 1,

@@ -188,11 +188,10 @@ fn format_result(result: impl std::fmt::Debug) {
 mod tests {
     use super::*;
 
-    /// About this many positions of each seed are corrupted.
-    const POSITIONS: usize = 128;
-
     #[test]
     fn no_seed_panics_whole_truncated_or_corrupted() {
+        // About this many positions of each seed are corrupted.
+        let positions = laneway_rig::cases(16, 128);
         for target in &TARGETS {
             let seeds = target.seeds();
             assert!(!seeds.is_empty(), "{} has no seeds", target.name);
@@ -200,7 +199,7 @@ mod tests {
                 let seed = fs::read(&path).unwrap();
                 let survives = |input: &[u8]| std::panic::catch_unwind(|| target.run(input)).is_ok();
                 assert!(survives(&seed), "{path:?}");
-                for at in (0..seed.len()).step_by(seed.len() / POSITIONS + 1) {
+                for at in (0..seed.len()).step_by(seed.len() / positions + 1) {
                     assert!(survives(&seed[..at]), "{path:?} truncated to {at} bytes");
                     for byte in [0, 0xff, seed[at] ^ 1] {
                         let mut input = seed.clone();

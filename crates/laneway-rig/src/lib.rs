@@ -4,6 +4,7 @@
 //! depends on none of the broker's crates and on no async runtime, so that xtask builds quickly. All calls
 //! block.
 
+mod cases;
 mod config;
 mod dev;
 mod log;
@@ -12,6 +13,7 @@ mod process;
 mod usage;
 mod wait;
 
+pub use cases::{FULL_TESTS, cases};
 pub use config::{cluster_file, free_port, port_is_free, write_cluster};
 pub use dev::{DevCluster, DevNode, is_ready};
 pub use log::Log;

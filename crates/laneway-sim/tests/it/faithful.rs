@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use laneway_core::settings::QueueSettings;
+use laneway_rig::cases;
 use laneway_sim::oracle::history::{
     AckItem, AckStatus, History, Op, Operation, Outcome, Popped, PushItem, Reply, SeekTo,
 };
@@ -477,7 +478,7 @@ fn a_broker_without_faults_is_judged_sound() {
     let mut unknown = 0;
     let mut filed = 0;
     let mut replayed = 0;
-    for seed in 0..40 {
+    for seed in 0..cases(8, 40) {
         let (history, verdict) = run(seed, Fault::None);
         assert_sound(seed, &history, &verdict);
         for rule in [5, 6, 12, 23] {
@@ -489,7 +490,7 @@ fn a_broker_without_faults_is_judged_sound() {
         replayed += verdict.counts.replayed;
     }
     assert!(
-        unknown > 500 && filed > 200 && replayed > 50,
+        unknown > cases(100, 500) && filed > cases(40, 200) && replayed > cases(10, 50),
         "{unknown} unknown, {filed} filed, {replayed} replayed"
     );
 }
@@ -497,13 +498,13 @@ fn a_broker_without_faults_is_judged_sound() {
 #[test]
 fn a_broker_without_faults_seeks_soundly() {
     let mut sought = 0;
-    for seed in 0..60 {
+    for seed in 0..cases(12, 60) {
         let (history, verdict) = run_with(seed, Fault::None, true);
         assert_sound(seed, &history, &verdict);
         assert_eq!(verdict.undecided(), 0, "seed {seed}: {:?}", verdict.rules);
         sought += verdict.rules[20 - 1].judged;
     }
-    assert!(sought > 2000, "only {sought} seeks were judged");
+    assert!(sought > cases(400, 2000), "only {sought} seeks were judged");
 }
 
 /// The fault is found in some short run, by the rule that names it.

@@ -8,6 +8,7 @@ use laneway_core::partition::{LaneCounts, Limits, PartitionMachine};
 use laneway_core::reply::{Effect, Outcome};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::Stamps;
+use laneway_rig::cases;
 use laneway_sim::model::{Counts, Model};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
@@ -350,7 +351,12 @@ fn check(plan: &Plan, notes: &mut Vec<String>) -> TestCaseResult {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_iters: 0, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: ProptestConfig::default().cases.div_ceil(cases(8, 1)),
+        failure_persistence: None,
+        max_shrink_iters: 0,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn machine_and_model_agree_over_checkpoints_restarts_and_replay(plan in plan()) {

@@ -12,10 +12,12 @@ use laneway_core::internal::workflows::WorkflowReply;
 use laneway_core::messages::{MessageReply, QueueType};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};
+use laneway_rig::cases;
 use rand::Rng;
 
 use self::generator::Generator;
 
+const SEEDS: u64 = 30;
 const STEPS: u32 = 600;
 
 /// Which commands are drawn. Each includes those before it.
@@ -29,12 +31,15 @@ enum Scope {
 
 /// `MESSAGE_MODEL_SEEDS` asks for a longer search. `wanted` are the [`kinds`] of reply that must occur.
 fn run(scope: Scope, wanted: &[&str]) {
-    let seeds = std::env::var("MESSAGE_MODEL_SEEDS").map_or(30, |text| text.parse().expect("a number"));
+    let seeds =
+        std::env::var("MESSAGE_MODEL_SEEDS").map_or(cases(2, SEEDS), |text| text.parse().expect("a number"));
     let mut seen = BTreeSet::new();
-    let failures: Vec<_> = (0..seeds)
-        .filter_map(|seed| run_seed(seed, scope, &mut seen).err())
-        .collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    for seed in 0..SEEDS.max(seeds) {
+        // A short search goes on until it has seen every wanted reply.
+        if seed < seeds || wanted.iter().any(|kind| !seen.contains(*kind)) {
+            run_seed(seed, scope, &mut seen).unwrap_or_else(|failure| panic!("{failure}"));
+        }
+    }
     for kind in wanted {
         assert!(seen.contains(*kind), "no command led to {kind}: {seen:?}");
     }

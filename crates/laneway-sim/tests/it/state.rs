@@ -14,13 +14,14 @@ use laneway_core::reply::{Reply, StoreChange};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::slots::Split;
 use laneway_core::time::Stamps;
+use laneway_rig::cases;
 use laneway_sim::model::{Model, ModelLimits};
 use rand::prelude::*;
 
 /// `STATE_MODEL_SEEDS` asks for a longer search.
 #[test]
 fn state_store_matches_the_model() {
-    let seeds = std::env::var("STATE_MODEL_SEEDS").map_or(30, |text| text.parse().unwrap());
+    let seeds = std::env::var("STATE_MODEL_SEEDS").map_or(cases(6, 30), |text| text.parse().unwrap());
     let mut seen = BTreeSet::new();
     for seed in 0..seeds {
         let mut world = World::new(seed);

@@ -44,14 +44,14 @@ fn script(world: &mut World) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-fn crash_everywhere(options: PayloadOptions, stride: u64) {
+fn crash_everywhere(options: PayloadOptions, stride: usize) {
     let mut world = World::new(options);
     let start = world.vfs.operations();
     script(&mut world).unwrap();
     world.check();
     let end = world.vfs.operations();
     assert!(end - start > 150);
-    for at in (start..=end).step_by(usize::try_from(stride).unwrap()) {
+    for at in (start..=end).step_by(stride * laneway_rig::cases(7, 1)) {
         for crash in [Crash::Process, Crash::Synced, Crash::Torn { seed: at }] {
             let mut world = World::new(options);
             world.vfs.power_off_at(at);

@@ -202,7 +202,7 @@ fn power_loss_at_every_operation_of_a_checkpoint_keeps_every_row() {
     let mut world = World::new();
     let (start, vfs) = (world.vfs.operations(), world.vfs.clone());
     script(&mut world, &vfs).unwrap();
-    for at in start..=vfs.operations() {
+    for at in (start..=vfs.operations()).step_by(laneway_rig::cases(5, 1)) {
         for crash in [Crash::Process, Crash::Synced, Crash::Torn { seed: at }] {
             let mut world = World::new();
             let vfs = world.vfs.clone();

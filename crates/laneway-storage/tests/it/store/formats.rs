@@ -134,7 +134,7 @@ fn read_all(bytes: &[u8]) -> [bool; 4] {
 #[test]
 fn every_changed_bit_is_noticed() {
     let (checkpoint, manifest) = checkpoint_files();
-    let step = |bytes: &[u8]| (bytes.len() / 1500).max(1);
+    let step = |bytes: &[u8]| (bytes.len() / laneway_rig::cases(300, 1500)).max(1);
     for (reader, bytes) in [backlog_file(), checkpoint, manifest, dedup_file(true)]
         .into_iter()
         .enumerate()

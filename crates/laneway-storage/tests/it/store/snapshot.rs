@@ -99,7 +99,7 @@ fn handed_over(options: PayloadOptions, before: Vec<Action>, after: Vec<Action>,
     there.crash(Crash::Process);
     let received = begin();
     assert!(copy(&sent, &received, usize::MAX));
-    assert_eq!(received.check().unwrap(), []);
+    assert!(received.check().unwrap().is_empty());
     let offer = sent.offer();
     Generation::switch(&arc(&there), Path::new(BASE), offer.id, offer.applied).unwrap();
     there.crash(Crash::Synced);
@@ -127,7 +127,7 @@ fn caught_up(mut leader: World, options: PayloadOptions, during: Vec<Op>) -> Wor
     let (there, offer) = (SimVfs::new(), sent.offer());
     let received = IncomingSnapshot::open(arc(&there), PathBuf::from(BASE), offer.clone()).unwrap();
     assert!(copy(&sent, &received, usize::MAX));
-    assert_eq!(received.check().unwrap(), []);
+    assert!(received.check().unwrap().is_empty());
     Generation::switch(&arc(&there), Path::new(BASE), offer.id, offer.applied).unwrap();
     let mut replica = install(&there, options, leader.ops);
     for op in during {
@@ -260,7 +260,7 @@ fn damaged_cut_or_missing_files_are_received_again() {
     there.open(&path(last)).unwrap().set_len(5).unwrap();
     assert_eq!(received.check().unwrap(), [last]);
     assert!(copy(&sent, &received, usize::MAX));
-    assert_eq!(received.check().unwrap(), []);
+    assert!(received.check().unwrap().is_empty());
 }
 
 #[test]
@@ -338,9 +338,9 @@ fn file_whose_sync_failed_is_received_again() {
         there.fail_sync_at(there.syncs() + failing);
         received.check().unwrap_err();
         assert!(copy(&sent, &received, usize::MAX));
-        assert_eq!(received.check().unwrap(), []);
+        assert!(received.check().unwrap().is_empty());
         there.crash(Crash::Synced);
-        assert_eq!(open().check().unwrap(), [], "sync {failing}");
+        assert!(open().check().unwrap().is_empty(), "sync {failing}");
     }
 }
 
@@ -360,7 +360,7 @@ fn ready_to_switch() -> (SimVfs, OutgoingSnapshot, Vec<Op>) {
     there.crash(Crash::Process);
     let received = IncomingSnapshot::open(arc(&there), PathBuf::from(BASE), sent.offer().clone()).unwrap();
     assert!(copy(&sent, &received, usize::MAX));
-    assert_eq!(received.check().unwrap(), []);
+    assert!(received.check().unwrap().is_empty());
     (there, sent, world.ops.clone())
 }
 

@@ -583,8 +583,9 @@ fn take_row(
     }
 }
 
-/// So many random cases, unless `PROPTEST_CASES` says otherwise.
-pub(crate) fn cases(cases: u32) -> ProptestConfig {
+/// So many random cases in a full run, unless `PROPTEST_CASES` says otherwise.
+pub(crate) fn cases(full: u32) -> ProptestConfig {
+    let cases = laneway_rig::cases(full / 5, full);
     let config = ProptestConfig::default();
     if std::env::var_os("PROPTEST_CASES").is_some() {
         config

@@ -260,7 +260,7 @@ fn crash_at_every_byte_of_a_small_drain() {
         let drain = LastDrain::new(SMALL, &[10, 1500, 0, 300, 1700], stale);
         let length = drain.bytes.len();
         assert!((3000..=4096).contains(&length), "{length}");
-        for at in 0..=length {
+        for at in (0..length).step_by(laneway_rig::cases(7, 1)).chain([length]) {
             let found = drain.check(at, length);
             assert_eq!(found == 5, at == length, "byte {at} of {length}, stale {stale}");
             // The other end first.
@@ -285,7 +285,7 @@ fn crash_at_every_sector_of_a_large_drain() {
     let mut cuts = vec![0];
     cuts.extend((lead..length).step_by(SECTOR_BYTES));
     cuts.push(length);
-    for pair in cuts.windows(2) {
+    for pair in cuts.windows(2).step_by(laneway_rig::cases(17, 1)) {
         let found = drain.check(pair[0], pair[1]);
         assert!(found < 16, "a missing sector voids its entry and the rest");
     }

@@ -157,7 +157,7 @@ const OPTIONS: WalOptions = WalOptions {
 };
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: laneway_rig::cases(30, 150), ..ProptestConfig::default() })]
 
     #[test]
     fn log_agrees_with_the_model(acts in acts()) {
