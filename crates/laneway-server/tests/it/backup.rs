@@ -3,47 +3,14 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use laneway_rig::write_cluster;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use crate::broker::{Broker, eventually, laneway};
+use crate::broker::{Broker, eventually};
 use crate::http::Http;
+use crate::site::Site;
 
-/// A directory with the files `1.toml`, `2.toml`, ... of a cluster, whose data is in `1/`, `2/`, ...
-struct Site(TempDir);
-
-impl Site {
-    fn new(nodes: &[u16], replicas: u16) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let cluster = format!("partitions = 2\nreplicas = {replicas}\n");
-        write_cluster(dir.path(), nodes, &cluster, "listen = '127.0.0.1:0'").unwrap();
-        if nodes.len() == 1 {
-            // A standalone node has no `[[nodes]]`.
-            fs::write(dir.path().join("cluster.toml"), cluster).unwrap();
-        }
-        Self(dir)
-    }
-
-    fn start(&self, node: u16) -> Broker {
-        Broker::node(self.0.path(), node)
-    }
-
-    /// Runs a command line, which must exit with `code` and print `expected`.
-    #[track_caller]
-    fn run(&self, line: &str, code: i32, expected: &str) -> String {
-        let output = laneway()
-            .current_dir(&self.0)
-            .args(line.split(' '))
-            .output()
-            .unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(
-            output.status.code() == Some(code) && text.contains(expected),
-            "{line}: {text}"
-        );
-        text
-    }
+fn site(nodes: &[u16], replicas: u16) -> Site {
+    Site::new(nodes, &format!("partitions = 2\nreplicas = {replicas}\n"), "")
 }
 
 async fn ready(broker: &Broker) -> Http {
@@ -70,8 +37,8 @@ async fn payloads(http: &Http) -> Vec<Value> {
 
 #[tokio::test]
 async fn only_an_intact_backup_is_restored_and_only_into_an_empty_directory() {
-    let site = Site::new(&[1], 0);
-    let path = |name: &str| site.0.path().join(name);
+    let site = site(&[1], 0);
+    let path = |name: &str| site.path(name);
     let broker = site.start(1);
     let http = ready(&broker).await;
     let create = |file: &str| format!("ctl --url {} backup create {file}", broker.url);
@@ -130,7 +97,7 @@ async fn only_an_intact_backup_is_restored_and_only_into_an_empty_directory() {
 #[tokio::test]
 async fn survivor_of_a_lost_quorum_becomes_a_new_cluster() {
     // Of two voters, each holds every acknowledged write.
-    let site = Site::new(&[1, 2], 0);
+    let site = site(&[1, 2], 0);
     let (first, second) = (site.start(1), site.start(2));
     ready(&first).await;
     push(&ready(&second).await, "old").await;
@@ -158,7 +125,7 @@ async fn survivor_of_a_lost_quorum_becomes_a_new_cluster() {
     assert_eq!(members(&http).await, [[2]; 3]);
 
     stale.kill();
-    fs::remove_dir_all(site.0.path().join("1")).unwrap();
+    fs::remove_dir_all(site.path("1")).unwrap();
     let replacement = site.start(1);
     eventually(|| (!survivor.data.join("pending-nodes").exists()).then_some(()));
     assert_eq!(members(&http).await, [[1, 2]; 3]);
@@ -167,7 +134,7 @@ async fn survivor_of_a_lost_quorum_becomes_a_new_cluster() {
 
 #[tokio::test]
 async fn spread_partitions_are_restored_without_the_old_members() {
-    let (old, new) = (Site::new(&[1, 2], 1), Site::new(&[3, 4], 2));
+    let (old, new) = (site(&[1, 2], 1), site(&[3, 4], 2));
     let brokers = [old.start(1), old.start(2)];
     push(&ready(&brokers[0]).await, "kept").await;
     for broker in &brokers {
@@ -181,7 +148,7 @@ async fn spread_partitions_are_restored_without_the_old_members() {
     drop(brokers);
     old.run("recover --config 1.toml", 1, "no replica of partition");
 
-    fs::copy(old.0.path().join("copy"), new.0.path().join("copy")).unwrap();
+    fs::copy(old.path("copy"), new.path("copy")).unwrap();
     new.run("restore copy --config 4.toml", 0, "Start node 3");
     let (empty, restored) = (new.start(3), new.start(4));
     eventually(|| (!restored.data.join("pending-nodes").exists()).then_some(()));

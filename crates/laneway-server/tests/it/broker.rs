@@ -18,6 +18,10 @@ use crate::in_process::InProcess;
 pub(crate) fn laneway() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_laneway"));
     command.env_remove("LANEWAY_LOG");
+    // No test needs the system's root certificates, which each node would parse at its start.
+    command
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env_remove("SSL_CERT_DIR");
     command
 }
 
@@ -38,6 +42,24 @@ pub(crate) fn output(args: &[&str]) -> Output {
         stdout: stdout.join().unwrap(),
         stderr: stderr.join().unwrap(),
     }
+}
+
+/// Returns the exit code and all output.
+pub(crate) fn outcome(command: &mut Command) -> (Option<i32>, String) {
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code(), text)
+}
+
+/// The command must exit with `code` and print `expected`. Returns all output.
+#[track_caller]
+pub(crate) fn expect_exit(command: &mut Command, code: i32, expected: &str) -> String {
+    let (found, text) = outcome(command);
+    assert!(
+        found == Some(code) && text.contains(expected),
+        "{command:?}: {text}"
+    );
+    text
 }
 
 fn read_in_thread(mut pipe: impl Read + Send + 'static) -> std::thread::JoinHandle<Vec<u8>> {
@@ -287,6 +309,16 @@ pub(crate) fn wait(child: &mut Child) -> ExitStatus {
 #[track_caller]
 pub(crate) fn eventually<T>(probe: impl FnMut() -> Option<T>) -> T {
     wait_for(WAIT_MAX, probe).expect("the condition was never met")
+}
+
+/// Like [`eventually`], for a condition that awaits.
+pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(40)).await;
+        }
+    };
+    tokio::time::timeout(WAIT_MAX, wait).await.unwrap();
 }
 
 /// How often `text` occurs in the files under `path`.

@@ -5,7 +5,9 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, eventually, output};
+use crate::broker::{Broker, eventually};
+use crate::deployed::run;
+use crate::http::Http;
 
 struct Ctl {
     broker: Broker,
@@ -27,13 +29,7 @@ impl Ctl {
 
     /// Standard output on success, else standard error.
     fn run(&self, line: &str) -> Result<String, String> {
-        let line = format!("ctl --url {} queues {line}", self.broker.url);
-        let output = output(&line.split(' ').collect::<Vec<_>>());
-        if output.status.success() {
-            Ok(String::from_utf8(output.stdout).unwrap())
-        } else {
-            Err(String::from_utf8(output.stderr).unwrap())
-        }
+        run(&mut Http::new(&self.broker.url, "").ctl(&format!("queues {line}")))
     }
 
     #[track_caller]

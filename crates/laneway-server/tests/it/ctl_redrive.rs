@@ -7,17 +7,13 @@ use laneway_node::{FeatureLevel, Node, NodeSettings};
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-use crate::broker::{eventually, output};
+use crate::broker::{eventually, outcome};
+use crate::http::Http;
 
 /// The exit code, and all output.
 fn ctl(url: &str, line: &str) -> (i32, String) {
-    let output = output(
-        &format!("ctl --url {url} queues {line}")
-            .split(' ')
-            .collect::<Vec<_>>(),
-    );
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    (output.status.code().unwrap(), text)
+    let (code, text) = outcome(&mut Http::new(url, "").ctl(&format!("queues {line}")));
+    (code.unwrap(), text)
 }
 
 /// Runs each line with one dead letter in `dead`, which is too old for the queue `brief`.

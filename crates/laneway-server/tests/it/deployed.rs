@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use laneway_client::wire::PushStatus;
 use laneway_client::{Client, Downloader, Pop, Push};
+use laneway_rig::cases;
 use tempfile::TempDir;
 
 use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
@@ -207,7 +208,7 @@ impl Deployed {
                     }
                     failed => errors.push(format!("{failed:?}")),
                 }
-                tokio::time::sleep(Duration::from_millis(15)).await;
+                tokio::time::sleep(Duration::from_millis(cases(80, 15))).await;
             }
             errors
         };
@@ -232,10 +233,10 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Waits for twelve more acknowledged pushes.
+    /// Waits for more acknowledged pushes.
     #[track_caller]
     pub(crate) fn advance(&self) {
-        let goal = self.progress.acked.load(SeqCst) + 12;
+        let goal = self.progress.acked.load(SeqCst) + cases(LANES, 12);
         eventually(|| (self.progress.acked.load(SeqCst) >= goal).then_some(()));
     }
 

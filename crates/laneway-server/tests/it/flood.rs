@@ -10,6 +10,8 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::thread;
 
+use laneway_rig::cases;
+
 use self::node::{MIB, Node, TOTAL_BYTES, status};
 use self::table::{Declaration, Table};
 
@@ -47,7 +49,11 @@ fn every_route_and_action_declares_what_it_charges() {
 fn stalled_bodies_are_refused_on_every_route() {
     let (table, body) = (Table::read(), "x".repeat(MIB));
     let node = Node::with_fixtures(&table, "setup");
-    for route in table.charging("requests").filter(|route| route.is_http()) {
+    for route in table
+        .charging("requests")
+        .filter(|route| route.is_http())
+        .step_by(cases(8, 1))
+    {
         let (request, leased) = (node.request(route, &body), node.prepare_essentials());
         let stall = || {
             let mut socket = node.connect();
@@ -73,7 +79,7 @@ fn stalled_bodies_are_refused_on_every_route() {
 #[test]
 fn slow_readers_are_refused() {
     let table = Table::read();
-    for route in table.charging("slow-readers") {
+    for route in table.charging("slow-readers").step_by(cases(4, 1)) {
         let node = Node::with_fixtures(&table, "setup large");
         let leased = node.prepare_essentials();
         let mut readers: Vec<_> = (0..64).map(|_| node.send(&node.sample(route))).collect();

@@ -37,11 +37,9 @@ pub(crate) fn post(path: &str, body: &Value) -> String {
 }
 
 async fn metric(http: &Http, series: &str) -> u64 {
-    let page = http.page("/metrics/prometheus").await;
-    let sample = page
-        .lines()
-        .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
-    sample.expect(series).parse().unwrap()
+    http.metric("prometheus", &format!("{series} "))
+        .await
+        .expect(series)
 }
 
 pub(crate) async fn push_lanes(http: &Http, queue: &str, lanes: Range<u32>) {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::broker::{WAIT_MAX, laneway};
+use crate::broker::{WAIT_MAX, expect_exit, laneway};
 
 /// A client for plain HTTP on loopback.
 pub(crate) fn client() -> reqwest::Client {
@@ -16,11 +16,20 @@ pub(crate) fn client() -> reqwest::Client {
 /// Runs `laneway ctl`, which must exit with `code` and print `expected`. Returns all that it printed.
 #[track_caller]
 pub(crate) fn ctl(http: &Http, line: &str, code: i32, expected: &str) -> String {
-    let output = http.ctl(line).output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    let is_expected = output.status.code() == Some(code) && text.contains(expected);
-    assert!(is_expected, "{line}: {text}");
-    text
+    expect_exit(&mut http.ctl(line), code, expected)
+}
+
+pub(crate) fn items(list: &Value) -> &[Value] {
+    list.as_array().unwrap()
+}
+
+/// [`Http::metric`], added up over these nodes.
+pub(crate) async fn total(nodes: &[Http], page: &str, name: &str) -> u64 {
+    let mut sum = 0;
+    for node in nodes {
+        sum += node.metric(page, name).await.unwrap_or(0);
+    }
+    sum
 }
 
 #[derive(Clone)]
@@ -66,6 +75,17 @@ impl Http {
         response.text().await.unwrap()
     }
 
+    /// The sum of the samples that start with `name` on `/metrics/{page}`, if there are any.
+    pub(crate) async fn metric(&self, page: &str, name: &str) -> Option<u64> {
+        let text = self.page(&format!("/metrics/{page}")).await;
+        let samples = text
+            .lines()
+            .filter_map(|line| line.strip_prefix(name)?.rsplit(' ').next());
+        samples
+            .map(|value| value.parse::<u64>().unwrap())
+            .reduce(|a, b| a + b)
+    }
+
     /// Sends `METHOD /path`, or `METHOD /path body`.
     pub(crate) async fn send(&self, line: &str) -> (u16, Value) {
         let (method, rest) = line.split_once(' ').unwrap();
@@ -96,14 +116,26 @@ impl Http {
 
     /// Repeats a request until it gets `status` and a body that contains `text`.
     pub(crate) async fn until(&self, status: u16, text: &str, line: &str) -> Value {
-        let deadline = Instant::now() + WAIT_MAX;
+        self.poll(status, line, |body| body.to_string().contains(text))
+            .await
+    }
+
+    /// Polls a route until its response meets the condition.
+    pub(crate) async fn get_until(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        self.poll(200, &format!("GET {path}"), condition).await
+    }
+
+    async fn poll(&self, status: u16, line: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        let started = Instant::now();
         loop {
             let (found, body) = self.send(line).await;
-            if found == status && body.to_string().contains(text) {
+            if found == status && condition(&body) {
                 return body;
             }
-            assert!(Instant::now() < deadline, "{line}: {found} {body}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            assert!(started.elapsed() < 2 * WAIT_MAX, "{line}: {found} {body}");
+            // A short wait ends promptly, and a long one costs little CPU.
+            let pause = (started.elapsed() / 8).clamp(Duration::from_millis(20), Duration::from_millis(500));
+            tokio::time::sleep(pause).await;
         }
     }
 }

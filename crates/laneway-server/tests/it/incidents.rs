@@ -7,44 +7,35 @@ mod schedules;
 use std::fs;
 use std::process::{Child, Stdio};
 
-use laneway_rig::{Signal, free_port, write_cluster};
+use laneway_rig::{Signal, free_port};
 use serde_json::json;
-use tempfile::TempDir;
 
 use self::relay::Relay;
 use crate::broker::{Broker, eventually};
 use crate::deployed::{assert_fails, run};
 use crate::http::Http;
+use crate::site::Site;
 
 /// The files of three nodes with three partitions.
-struct Site(TempDir);
+fn site(cluster_lines: &str, node_lines: &str) -> Site {
+    let cluster = format!("partitions = 3\ngeneration_takeover_ms = 1000\n{cluster_lines}");
+    Site::new(&[1, 2, 3], &cluster, node_lines)
+}
 
 impl Site {
-    fn new(cluster_lines: &str, node_lines: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let cluster = format!("partitions = 3\ngeneration_takeover_ms = 1000\n{cluster_lines}");
-        let node = format!("listen = '127.0.0.1:0'\n{node_lines}");
-        write_cluster(dir.path(), &[1, 2, 3], &cluster, &node).unwrap();
-        Self(dir)
-    }
-
-    fn start(&self, node: u16) -> Broker {
-        Broker::node(self.0.path(), node)
-    }
-
     /// Starts node 3 on another data directory and peer port.
     fn start_machine(&self, name: &str, peer: &str) -> Broker {
-        let data = self.0.path().join(name);
+        let data = self.path(name);
         let environment = [
             ("LANEWAY_DATA_DIR", data.to_str().unwrap()),
             ("LANEWAY_PEER_LISTEN", peer),
         ];
-        Broker::serve(&self.0.path().join("3.toml"), &data, &environment)
+        Broker::serve(&self.path("3.toml"), &data, &environment)
     }
 
     /// Takes the address of node 3.
     fn relay(&self) -> Relay {
-        let cluster = fs::read_to_string(self.0.path().join("cluster.toml")).unwrap();
+        let cluster = fs::read_to_string(self.path("cluster.toml")).unwrap();
         Relay::listen(cluster.rsplit('"').nth(1).unwrap())
     }
 }
@@ -105,7 +96,7 @@ async fn votes_everywhere(broker: &Broker, witness: &Broker) {
 
 #[tokio::test]
 async fn hung_node_is_replaced_and_stays_out_when_it_wakes() {
-    let site = Site::new("", "");
+    let site = site("", "");
     let [one, two, old] = [1, 2, 3].map(|node| site.start(node));
     ready(&[&one, &two, &old]).await;
     push(&old, "before").await;
@@ -150,7 +141,7 @@ async fn hung_node_is_replaced_and_stays_out_when_it_wakes() {
 
 #[tokio::test]
 async fn address_of_a_hung_node_may_lead_to_its_replacement() {
-    let site = Site::new("", "");
+    let site = site("", "");
     let (relay, first, second) = (site.relay(), free_address(), free_address());
     relay.lead_to(&first);
     let (one, two, old) = (site.start(1), site.start(2), site.start_machine("old", &first));
@@ -166,7 +157,7 @@ async fn address_of_a_hung_node_may_lead_to_its_replacement() {
 
 #[tokio::test]
 async fn node_that_its_peers_cannot_reach_neither_leads_nor_passes_its_probe_after_a_restart() {
-    let site = Site::new("", "");
+    let site = site("", "");
     let (relay, address) = (site.relay(), free_address());
     relay.lead_to(&address);
     let (one, two, three) = (site.start(1), site.start(2), site.start_machine("3", &address));
@@ -190,7 +181,7 @@ async fn node_that_its_peers_cannot_reach_neither_leads_nor_passes_its_probe_aft
 
 #[tokio::test]
 async fn survivors_pass_their_own_probe_while_other_partitions_are_down() {
-    let site = Site::new("replicas = 1", "");
+    let site = site("replicas = 1", "");
     let [one, two, three] = [1, 2, 3].map(|node| site.start(node));
     spread(&one).await;
 

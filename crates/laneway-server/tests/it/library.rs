@@ -1,8 +1,7 @@
 //! The producer and worker of `laneway-client`, against a real node. `cargo xtask libraries` adds faults of a
 //! cluster.
 
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -18,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::broker::{Broker, WAIT_MAX};
 use crate::http::Http;
+use crate::proxy::{Action, Proxy};
 
 /// A node with the lane queue `q`, which does not deduplicate, and the FIFO queue `q`.
 async fn start() -> (TempDir, Broker) {
@@ -90,40 +90,12 @@ async fn drain(
     all
 }
 
-/// A proxy that closes every connection in place of its third response.
-fn lossy_proxy(url: &str) -> String {
-    let (listener, target) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        url.replace("http://", ""),
-    );
-    let address = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
-        for mut caller in listener.incoming().flatten() {
-            let mut node = TcpStream::connect(&target).unwrap();
-            let (mut requests, mut upstream) = (caller.try_clone().unwrap(), node.try_clone().unwrap());
-            std::thread::spawn(move || io::copy(&mut requests, &mut upstream));
-            std::thread::spawn(move || {
-                let (mut buffer, mut responses) = (vec![0; 1 << 16], 0);
-                while let Ok(length @ 1..) = node.read(&mut buffer) {
-                    responses += usize::from(buffer.starts_with(b"HTTP/1.1"));
-                    if responses == 3 || caller.write_all(&buffer[..length]).is_err() {
-                        break;
-                    }
-                }
-                drop(caller.shutdown(Shutdown::Both));
-            });
-        }
-    });
-    address
-}
-
 #[tokio::test]
 async fn lost_responses_and_failed_handlers_repeat_and_reorder_nothing() {
     let (_dir, broker) = start().await;
-    for (lossy, direct) in both_kinds(&lossy_proxy(&broker.url))
-        .iter()
-        .zip(both_kinds(&broker.url))
-    {
+    let mut faults = [None, None, Some(Action::LoseResponse)].into_iter().cycle();
+    let url = Proxy::faulty(&broker.url, move |_| faults.next().flatten()).await;
+    for (lossy, direct) in both_kinds(&url).iter().zip(both_kinds(&broker.url)) {
         let mut options = ProducerOptions::default();
         options.buffer_bytes = 16 << 10;
         let (producer, mut pending) = (lossy.producer_with(options), Vec::new());

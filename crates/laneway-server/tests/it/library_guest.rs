@@ -8,13 +8,12 @@ use laneway_client::Expiry::Forever;
 use laneway_client::wire::schedules::ScheduleSpec;
 use laneway_client::{Client, Cluster, HeldLock, Message, NewMessage};
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::broker::{Broker, WAIT_MAX};
 use crate::http::Http;
+use crate::proxy::{Action, Proxy};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -35,45 +34,11 @@ fn connect(urls: &[&str]) -> Cluster {
     Cluster::new(clients).unwrap().with_request_timeout(WAIT_MAX)
 }
 
-/// A proxy that passes on each request, given as `METHOD /path body`, for which `refuse` has no response.
+/// A proxy that passes on each request for which `refuse` has no response.
 async fn proxy(node: &Http, refuse: impl Fn(&str) -> Refusal + Send + 'static) -> String {
-    let (node, listener) = (node.clone(), TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move {
-        while let Ok((mut caller, _)) = listener.accept().await {
-            let Some(line) = read_request(&mut caller).await else {
-                continue;
-            };
-            let (status, body) = match refuse(&line) {
-                Some((status, text)) => (status, text.to_owned()),
-                None => {
-                    let (status, body) = node.send(&line).await;
-                    (status, body.to_string())
-                }
-            };
-            let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}");
-            drop(caller.write_all(response.as_bytes()).await);
-        }
-    });
-    url
-}
-
-async fn read_request(caller: &mut TcpStream) -> Option<String> {
-    let (mut reader, mut head) = (BufReader::new(caller), String::new());
-    while !head.ends_with("\r\n\r\n") {
-        reader
-            .read_line(&mut head)
-            .await
-            .ok()
-            .filter(|bytes| *bytes > 0)?;
-    }
-    let length = head
-        .lines()
-        .find_map(|line| line.strip_prefix("content-length: "));
-    let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
-    reader.read_exact(&mut body).await.ok()?;
-    let (target, _) = head.split_once(" HTTP/")?;
-    Some(format!("{target} {}", String::from_utf8_lossy(&body)))
+    let respond =
+        move |request: &str| refuse(request).map(|(status, body)| Action::Respond(status, body.into()));
+    Proxy::faulty(&node.url, respond).await
 }
 
 #[tokio::test]

@@ -6,43 +6,24 @@ use std::time::{Duration, Instant};
 
 use laneway_client::wire::queues::{Backoff, QueueSettings};
 use laneway_client::wire::workflows::{self, JobState, OnFailure, StepState, When, WorkflowState};
-use laneway_client::{Client, Cluster, Failure, Job, JobError, JobHandle, JobWorker, NewMessage, Step};
+use laneway_client::{Client, Cluster, Failure, Job, JobError, JobHandle, NewMessage, Step};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::broker::{Broker, WAIT_MAX};
 use crate::ctl_lanes::Ctl;
-use crate::http::Http;
+use crate::library_named_jobs::{start, working};
 
 #[derive(Serialize, Deserialize)]
 struct Number {
     n: u64,
 }
 
-async fn start() -> (TempDir, Broker, Client, Cluster) {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::in_process(&dir.path().join("data"));
-    Http::ready(&broker.url, "").await;
-    let client = Client::new(&broker.url).unwrap();
-    (dir, broker, client.clone(), Cluster::new([client]).unwrap())
-}
-
 fn start_with_ctl() -> (Ctl, Cluster) {
     let ctl = Ctl::start();
     let client = Client::new(&ctl.broker.url).unwrap();
     (ctl, Cluster::new([client]).unwrap())
-}
-
-/// Runs the worker until `test` has ended.
-async fn working(worker: JobWorker, test: impl Future<Output = ()>) {
-    let (stop, stopped) = oneshot::channel::<()>();
-    let worker = tokio::spawn(worker.run(async { drop(stopped.await) }));
-    timeout(WAIT_MAX, Box::pin(test)).await.unwrap();
-    drop(stop);
-    worker.await.unwrap().unwrap();
 }
 
 async fn unsuccessful<R: serde::de::DeserializeOwned>(handle: &JobHandle<R>) -> workflows::Job {

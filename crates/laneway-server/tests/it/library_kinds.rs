@@ -10,18 +10,12 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::broker::{Broker, WAIT_MAX};
-use crate::http::Http;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// A node with the FIFO queue `jobs` and the standard queue `emails`.
 async fn start() -> (TempDir, Broker, Cluster) {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::in_process(&dir.path().join("data"));
-    Http::new(&broker.url, "")
-        .until(200, "", "GET /api/v1/kv/n/k")
-        .await;
-    let cluster = Cluster::new([Client::new(&broker.url).unwrap()]).unwrap();
+    let (dir, broker, _, cluster) = crate::library_named_jobs::start().await;
     for (name, kind) in [("jobs", QueueType::Fifo), ("emails", QueueType::Standard)] {
         let settings = &QueueRequest {
             name: Some(name.into()),
@@ -31,7 +25,7 @@ async fn start() -> (TempDir, Broker, Cluster) {
         let create = |client: Client| async move { client.create_message_queue(settings).await };
         cluster.request(create).await.unwrap();
     }
-    (dir, broker, cluster.with_request_timeout(WAIT_MAX))
+    (dir, broker, cluster)
 }
 
 fn number(n: u64) -> NewMessage {

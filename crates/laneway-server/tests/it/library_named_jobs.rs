@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::broker::{Broker, WAIT_MAX};
+use crate::broker::{Broker, WAIT_MAX, until};
 
 const ID: &str = "0b0e7f0c-52a1-4a3e-9a57-3f1b6c2d8e47";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -36,15 +36,6 @@ pub(crate) async fn start() -> (TempDir, Broker, Client, Cluster) {
     until(async || client.ready().await.is_ok()).await;
     let cluster = Cluster::new([client.clone()]).unwrap();
     (dir, broker, client, cluster.with_request_timeout(WAIT_MAX))
-}
-
-pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !condition().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(WAIT_MAX, wait).await.unwrap();
 }
 
 /// Runs the worker until `test` has ended.

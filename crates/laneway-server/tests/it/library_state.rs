@@ -1,30 +1,19 @@
 //! KV, locks and timers of `laneway-client`, against a real node.
 
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
 use laneway_client::Expiry::{Forever, Ttl};
 use laneway_client::{Client, Cluster, ConflictReason, Failure, Message, NewMessage, NewTimer, Push};
 use serde_json::Value;
-use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::broker::{Broker, WAIT_MAX};
+use crate::broker::WAIT_MAX;
 use crate::http::Http;
+use crate::library_named_jobs::start;
+use crate::proxy::{Action, Proxy};
 
 const HOUR: Duration = Duration::from_secs(3600);
-
-async fn start() -> (TempDir, Broker, Cluster) {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::in_process(&dir.path().join("data"));
-    Http::new(&broker.url, "")
-        .until(200, "", "GET /api/v1/kv/n/k")
-        .await;
-    let cluster = connect(&broker.url);
-    (dir, broker, cluster)
-}
 
 fn connect(url: &str) -> Cluster {
     Cluster::new([Client::new(url).unwrap()])
@@ -61,37 +50,9 @@ where
     all
 }
 
-/// A proxy that closes the connection in place of each response that reports an `incr`.
-fn lose_increments(url: &str) -> String {
-    let (listener, target) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        url.replace("http://", ""),
-    );
-    let address = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
-        for mut caller in listener.incoming().flatten() {
-            let mut node = TcpStream::connect(&target).unwrap();
-            let (mut requests, mut upstream) = (caller.try_clone().unwrap(), node.try_clone().unwrap());
-            std::thread::spawn(move || io::copy(&mut requests, &mut upstream));
-            std::thread::spawn(move || {
-                let mut buffer = vec![0; 1 << 16];
-                while let Ok(length @ 1..) = node.read(&mut buffer) {
-                    let bytes = &buffer[..length];
-                    if String::from_utf8_lossy(bytes).contains("\"incr\"") || caller.write_all(bytes).is_err()
-                    {
-                        break;
-                    }
-                }
-                drop(caller.shutdown(Shutdown::Both));
-            });
-        }
-    });
-    address
-}
-
 #[tokio::test]
 async fn kv_reports_conflicts_and_bad_input() {
-    let (_dir, _broker, cluster) = start().await;
+    let (_dir, _broker, _, cluster) = start().await;
     let kv = cluster.kv("shop");
     let version = kv.put_if_absent("a/1", "x", Ttl(HOUR)).await.unwrap().unwrap();
     let lost = kv.put_if_absent("a/1", "y", Forever).await.unwrap().unwrap_err();
@@ -131,7 +92,7 @@ async fn kv_reports_conflicts_and_bad_input() {
 
 #[tokio::test]
 async fn semaphore_has_its_limit_and_a_lost_permit_shows() {
-    let (_dir, broker, cluster) = start().await;
+    let (_dir, broker, _, cluster) = start().await;
     let lock = cluster.lock("export").limit(2);
     let first = lock.acquire(HOUR).await.unwrap().unwrap();
     let mut second = lock.acquire(HOUR).await.unwrap().unwrap();
@@ -153,7 +114,7 @@ async fn semaphore_has_its_limit_and_a_lost_permit_shows() {
 
 #[tokio::test]
 async fn timers_are_read_and_cancelled() {
-    let (_dir, _broker, cluster) = start().await;
+    let (_dir, _broker, _, cluster) = start().await;
     let timers = cluster.timers("next");
     for key in ["a/b", "old"] {
         timers
@@ -181,7 +142,7 @@ async fn timers_are_read_and_cancelled() {
 
 #[tokio::test]
 async fn transaction_carries_keys_timers_and_a_guard() {
-    let (_dir, _broker, cluster) = start().await;
+    let (_dir, _broker, _, cluster) = start().await;
     let (timers, old) = (cluster.timers("next"), NewTimer::new("old", HOUR, &7).unwrap());
     timers.schedule(old).await.unwrap();
     let producer = cluster.lane_queue("q").producer();
@@ -239,8 +200,14 @@ async fn transaction_carries_keys_timers_and_a_guard() {
 
 #[tokio::test]
 async fn increment_is_not_repeated_after_a_lost_response() {
-    let (_dir, broker, cluster) = start().await;
-    let lossy = connect(&lose_increments(&broker.url));
+    let (_dir, broker, _, cluster) = start().await;
+    // A repeated request gets its response.
+    let mut seen = std::collections::BTreeSet::new();
+    let lose = move |request: &str| {
+        let (_, body) = request.split_once("\r\n\r\n")?;
+        (body.contains("\"incr\"") && seen.insert(body.to_owned())).then_some(Action::LoseResponse)
+    };
+    let lossy = connect(&Proxy::faulty(&broker.url, lose).await);
     assert!(
         lossy
             .kv("n")

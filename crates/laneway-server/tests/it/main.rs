@@ -1,13 +1,17 @@
 //! The `laneway` server: as a process for faults and the command line, and otherwise in the test's process.
+//!
+//! Tests start in the order of their names, so a module whose tests wait long needs a name that sorts early.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, its helpers too")]
 
 mod access;
 mod archive;
+mod availability;
 mod backup;
 mod broker;
 mod build_notice;
 mod clients_page;
+mod compatibility;
 mod controls;
 mod ctl;
 mod ctl_apply;
@@ -46,7 +50,6 @@ mod logging;
 mod metrics_reference;
 mod new_fields;
 mod otlp;
-mod outage;
 mod outbox;
 mod overrides;
 mod proxy;
@@ -59,12 +62,12 @@ mod refusals;
 mod restart;
 mod rolling;
 mod security;
+mod site;
 mod slow_links;
 mod stuck;
 mod stuck_lanes;
 mod tls;
 mod topics;
 mod tyo;
-mod upgrade;
 mod webhooks;
 mod zones;

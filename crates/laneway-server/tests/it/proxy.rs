@@ -23,7 +23,7 @@ pub(crate) enum Action {
     Respond(u16, String),
 }
 
-/// Gets a request's head and the length of its body.
+/// Gets a request's text and the length of its body.
 type Rule = Box<dyn FnMut(&str, usize) -> Action + Send>;
 
 pub(crate) struct Proxy {
@@ -60,6 +60,16 @@ impl Proxy {
             }
         });
         proxy
+    }
+
+    /// Starts one that applies `fault` where it gives an action, and returns its URL.
+    pub(crate) async fn faulty(
+        node: &str,
+        mut fault: impl FnMut(&str) -> Option<Action> + Send + 'static,
+    ) -> String {
+        let proxy = Self::start(node, |_| ()).await;
+        proxy.set_rule(move |text, _| fault(text).unwrap_or(Action::Forward));
+        proxy.url.clone()
     }
 
     pub(crate) fn set_rule(&self, rule: impl FnMut(&str, usize) -> Action + Send + 'static) {
@@ -99,8 +109,9 @@ impl Proxy {
         let json = serde_json::from_slice(&body).unwrap_or_default();
         self.requests.lock().push((path.to_owned(), json));
 
+        let text = format!("{head}{}", String::from_utf8_lossy(&body));
         let action = loop {
-            let action = self.rule.lock()(&head, body.len());
+            let action = self.rule.lock()(&text, body.len());
             match action {
                 Action::Hold => tokio::time::sleep(Duration::from_millis(20)).await,
                 action => break action,

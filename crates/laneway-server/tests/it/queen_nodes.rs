@@ -44,7 +44,7 @@ async fn client_of(url: &str) -> Queen {
     let queen = Queen::connect(Config::new(url).retry_attempts(1)).unwrap();
     let healthy = async {
         while queen.admin().health().await.is_err() {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     tokio::time::timeout(WAIT_MAX, healthy).await.unwrap();

@@ -1,19 +1,19 @@
 //! Recovering from a lost quorum on real processes, under load.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use laneway_core::time::WallTime;
 use laneway_node::access::{MasterKey, bootstrap_token};
-use laneway_rig::write_cluster;
+use laneway_rig::cases;
 use serde_json::{Value, json};
 use tokio::task::{JoinHandle, block_in_place};
 
-use crate::broker::{Broker, WAIT_MAX, laneway};
-use crate::http::Http;
+use crate::broker::WAIT_MAX;
+use crate::http::{Http, items};
+use crate::site::Site;
 
 const LANES: usize = 24;
 
@@ -42,7 +42,7 @@ impl Writer {
                 &self.errors
             };
             counter.fetch_add(1, SeqCst);
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(cases(500, 100))).await;
         }
     }
 }
@@ -103,37 +103,21 @@ impl Load {
 
 /// Runs `ctl`, which must exit with `code` and print `expected`.
 #[track_caller]
-fn ctl(dir: &Path, http: &Http, line: &str, code: i32, expected: &str) {
-    let mut command = laneway();
-    command
-        .current_dir(dir)
-        .args(["ctl", "--url", &http.url])
-        .args(line.split(' '));
-    let output = block_in_place(|| command.output()).unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(
-        output.status.code() == Some(code) && text.contains(expected),
-        "{line}: {text}"
-    );
+fn ctl(site: &Site, http: &Http, line: &str, code: i32, expected: &str) {
+    block_in_place(|| site.run(&format!("ctl --url {} {line}", http.url), code, expected));
 }
 
 /// Waits until every group has three voters, and returns those of the catalog.
 async fn fully_replicated(http: &Http) -> Vec<u16> {
-    let deadline = Instant::now() + 2 * WAIT_MAX;
-    loop {
-        let (_, placement) = http.send("GET /api/v1/cluster/placement").await;
-        let groups = placement["partitions"].as_array().cloned().unwrap_or_default();
-        let has_three = |group: &Value| group["voters"].as_array().is_some_and(|voters| voters.len() == 3);
-        if placement["settled"] == true && groups.len() == 5 && groups.iter().all(has_three) {
-            let catalog = groups
-                .iter()
-                .find(|group| group["partition"] == "catalog")
-                .unwrap();
-            return serde_json::from_value(catalog["voters"].clone()).unwrap();
-        }
-        assert!(Instant::now() < deadline, "{placement}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let has_three = |group: &Value| group["voters"].as_array().is_some_and(|voters| voters.len() == 3);
+    let is_settled = |now: &Value| {
+        let groups = items(&now["partitions"]);
+        now["settled"] == true && groups.len() == 5 && groups.iter().all(has_three)
+    };
+    let placement = http.get_until("/api/v1/cluster/placement", is_settled).await;
+    let mut groups = items(&placement["partitions"]).iter();
+    let catalog = groups.find(|group| group["partition"] == "catalog").unwrap();
+    serde_json::from_value(catalog["voters"].clone()).unwrap()
 }
 
 /// Pops until each lane has delivered its last acknowledged message.
@@ -157,44 +141,48 @@ async fn consume(http: &Http, acknowledged: &[u64]) -> Vec<Vec<u64>> {
 
 /// The `healthy` lanes must see no error. Returns what was acknowledged before the recovery.
 async fn recover_by_ctl(
-    dir: &Path,
+    site: &Site,
     http: &Http,
     load: &Load,
     healthy: &[usize],
     [first, second]: [u16; 2],
 ) -> Vec<u64> {
     let recover = format!("--master-key-file master.key cluster recover --lost {first}");
-    ctl(dir, http, &recover, 1, &format!("node {second} does not respond"));
+    ctl(
+        site,
+        http,
+        &recover,
+        1,
+        &format!("node {second} does not respond"),
+    );
     let recover = format!("{recover},{second}");
     ctl(
-        dir,
+        site,
         http,
         &format!("{recover} --dry-run"),
         0,
         "3 of 5 groups lost their quorum",
     );
-    ctl(dir, http, &recover, 2, "What may be lost");
+    ctl(site, http, &recover, 2, "What may be lost");
     let (errors, at_recovery) = (load.read(|writer| &writer.errors), load.acknowledged());
-    ctl(dir, http, &format!("{recover} --yes"), 0, "Recovered");
+    ctl(site, http, &format!("{recover} --yes"), 0, "Recovered");
     let errors_after = load.read(|writer| &writer.errors);
     assert!(
         healthy.iter().all(|lane| errors[*lane] == errors_after[*lane]),
         "{errors:?} {errors_after:?}"
     );
     load.advance(LANES, 3).await;
-    ctl(dir, http, &recover, 0, "nothing to recover");
+    ctl(site, http, &recover, 0, "nothing to recover");
     at_recovery
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_four_nodes_are_lost_for_good_while_the_other_partitions_serve() {
-    let temporary = tempfile::tempdir().unwrap();
-    let dir = temporary.path();
-    std::fs::write(dir.join("master.key"), "07".repeat(32)).unwrap();
     let cluster = "partitions = 4\nreplicas = 3\ngeneration_takeover_ms = 1000\n";
-    let node = "listen = '127.0.0.1:0'\nmaster_key_file = 'master.key'\nhttp.api_keys = true\ntrust_local_keys = true\n";
-    write_cluster(dir, &[1, 2, 3, 4], cluster, node).unwrap();
-    let mut brokers: BTreeMap<_, _> = (1..=4).map(|node| (node, Broker::node(dir, node))).collect();
+    let node = "master_key_file = 'master.key'\nhttp.api_keys = true\ntrust_local_keys = true\n";
+    let site = &Site::new(&[1, 2, 3, 4], cluster, node);
+    std::fs::write(site.path("master.key"), "07".repeat(32)).unwrap();
+    let mut brokers: BTreeMap<_, _> = (1..=4).map(|node| (node, site.start(node))).collect();
     let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed().unwrap().as_secs());
     let token = bootstrap_token(&MasterKey::new([7; 32]), now);
 
@@ -210,7 +198,7 @@ async fn two_of_four_nodes_are_lost_for_good_while_the_other_partitions_serve() 
     let load = Load::start(&Http::new(&http.url, key["token"].as_str().unwrap()));
     load.advance(LANES, 3).await;
     let before_loss = load.acknowledged();
-    load.advance(LANES, 10).await;
+    load.advance(LANES, cases(4, 10)).await;
     for node in [first, second] {
         brokers.remove(&node).unwrap().kill();
     }
@@ -219,13 +207,13 @@ async fn two_of_four_nodes_are_lost_for_good_while_the_other_partitions_serve() 
     http.until(200, r#""healthyGroups":2"#, &dry_run).await;
     http.expect(400, &format!(r#"{path} {{"lostNodes":[{first},{second}]}}"#))
         .await;
-    let healthy = load.advance(1, 30).await;
+    let healthy = load.advance(1, cases(8, 30)).await;
     assert!(healthy.len() < LANES);
 
-    let at_recovery = recover_by_ctl(dir, &http, &load, &healthy, [first, second]).await;
+    let at_recovery = recover_by_ctl(site, &http, &load, &healthy, [first, second]).await;
 
     // One lost node comes back with its old data, and the other is replaced.
-    let returned = Broker::node(dir, first);
+    let returned = site.start(first);
     let stops = "the data of this node is corrupt: it stops, and the next start moves it aside";
     let event = block_in_place(|| returned.wait_for_log(stops));
     assert!(
@@ -235,8 +223,8 @@ async fn two_of_four_nodes_are_lost_for_good_while_the_other_partitions_serve() 
             .contains("declared this node's data lost")
     );
     drop(returned);
-    std::fs::remove_dir_all(dir.join(second.to_string())).unwrap();
-    brokers.extend([first, second].map(|node| (node, Broker::node(dir, node))));
+    std::fs::remove_dir_all(site.path(&second.to_string())).unwrap();
+    brokers.extend([first, second].map(|node| (node, site.start(node))));
     fully_replicated(&http).await;
     load.advance(LANES, 3).await;
 

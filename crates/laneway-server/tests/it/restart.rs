@@ -11,8 +11,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::broker::{Broker, output};
 use crate::http::Http;
 
-/// A stop signal must have ended the process by then, also with requests that wait.
-const STOP_MAX: Duration = Duration::from_secs(8);
+/// Less than the minute that the waiting pop would take by itself.
+const STOP_MAX: Duration = Duration::from_secs(50);
 
 fn push(queue: &str, n: u32) -> Push {
     Push::new(queue, &n)
@@ -119,7 +119,11 @@ async fn messages_leases_and_dead_letters_survive_kill() {
 #[tokio::test]
 async fn stop_signal_answers_waiting_pops_and_ends_soon() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(&dir.path().join("data"));
+    let broker = Broker::start_on(
+        &dir.path().join("data"),
+        &[],
+        "[http]\nshutdown_timeout_ms = '10m'",
+    );
     let client = Client::new(&broker.url).unwrap();
     let waiting = Pop {
         wait: Some(Duration::from_secs(60)),
@@ -129,9 +133,7 @@ async fn stop_signal_answers_waiting_pops_and_ends_soon() {
         let client = client.clone();
         async move { client.pop(&waiting).await }
     });
-    while client.status().await.unwrap().parked_pops == 0 {
-        tokio::task::yield_now().await;
-    }
+    crate::broker::until(async || client.status().await.unwrap().parked_pops > 0).await;
     let stopping = tokio::task::spawn_blocking(move || broker.stop());
     assert!(stopping.await.unwrap() < STOP_MAX);
     let answer = popping.await.unwrap();

@@ -198,7 +198,7 @@ async fn only_allowed_pages_reach_the_node_through_a_browser() {
         &dir.path().join("data"),
         "[http]\nallowed_origins = ['https://app.example']",
     );
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let client = crate::http::client();
     let send = async |method: Method, path: &str, headers: &[(&str, &str)]| {
         let mut request = client.request(method.clone(), format!("{}{path}", broker.url));
         if method == Method::POST {

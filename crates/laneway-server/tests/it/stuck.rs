@@ -7,8 +7,7 @@ use laneway_rig::write_cluster;
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, output};
-use crate::http::Http;
-use crate::outage::{items, until};
+use crate::http::{Http, items};
 use crate::tyo::{connect, message, subscription};
 
 async fn start(dir: &Path, settings: &str) -> (Broker, Http) {
@@ -24,21 +23,18 @@ async fn restart(dir: &Path) -> (Broker, Http) {
 }
 
 async fn metric(http: &Http, series: &str) -> Option<u64> {
-    let page = http.page("/metrics/detailed").await;
-    let mut values = page
-        .lines()
-        .filter_map(|line| line.strip_prefix(series)?.rsplit(' ').next());
-    values.next().map(|value| value.parse().unwrap())
+    http.metric("detailed", series).await
 }
 
 /// Waits until the overview has this one queue under attention, with a message that has been unsettled for a
 /// second.
 async fn attention(http: &Http, reasons: &[&str]) -> Value {
-    let mut overview = until(http, "/v1/overview", |overview| {
-        let queue = &overview["attention"]["queues"][0];
-        queue["reasons"] == json!(reasons) && queue["oldestUnsettledAgeMs"].as_u64() > Some(1_000)
-    })
-    .await;
+    let mut overview = http
+        .get_until("/v1/overview", |overview| {
+            let queue = &overview["attention"]["queues"][0];
+            queue["reasons"] == json!(reasons) && queue["oldestUnsettledAgeMs"].as_u64() > Some(1_000)
+        })
+        .await;
     assert_eq!(overview["attention"]["total"], 1);
     overview["attention"]["queues"][0].take()
 }
@@ -235,7 +231,9 @@ async fn realm_lists_its_durable_subscriptions_with_their_backlogs() {
     consumer.take("CONSUME");
 
     let is_measured = |page: &Value| page["subscriptions"][0]["stuckLanes"].is_u64();
-    let page = until(&http, "/v1/overview/subscriptions?queue=default", is_measured).await;
+    let page = http
+        .get_until("/v1/overview/subscriptions?queue=default", is_measured)
+        .await;
     let [row] = items(&page["subscriptions"]) else {
         panic!("{page}")
     };

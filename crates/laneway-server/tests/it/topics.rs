@@ -11,8 +11,8 @@ use std::time::Instant;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, StartNode, WAIT_MAX, start_with_api_keys};
-use crate::http::Http;
+use crate::broker::{Broker, StartNode, WAIT_MAX, start_with_api_keys, until};
+use crate::http::{Http, total};
 
 struct Cluster {
     brokers: Vec<Broker>,
@@ -99,20 +99,7 @@ impl Cluster {
 
     /// Waits until the samples of `series` on all nodes add up to `expected`.
     async fn await_total(&self, series: &str, expected: u64) {
-        let deadline = Instant::now() + WAIT_MAX;
-        loop {
-            let mut sum = 0;
-            for node in 0..self.admins.len() {
-                let page = self.metrics(node, "prometheus").await;
-                let value = page.lines().find_map(|line| line.strip_prefix(series)).unwrap();
-                sum += value.trim().parse::<u64>().unwrap();
-            }
-            if sum == expected {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{series} is {sum}, not {expected}");
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
+        until(async || total(&self.admins, "prometheus", &format!("{series} ")).await == expected).await;
     }
 }
 

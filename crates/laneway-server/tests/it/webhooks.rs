@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, StartNode, eventually, laneway, occurrences, output, start_with_api_keys};
-use crate::http::Http;
+use crate::broker::{Broker, StartNode, eventually, laneway, occurrences, start_with_api_keys, until};
+use crate::http::{Http, total};
 
 const FAILED: &str = "webhook delivery failed";
 
@@ -53,32 +53,12 @@ impl Cluster {
     }
 
     fn ctl(&self, args: &[&str]) -> String {
-        let admin = &self.admins[0];
-        let start = [
-            "ctl",
-            "--url",
-            &admin.url,
-            "--token",
-            &admin.token,
-            "queues",
-            "subscriptions",
-        ];
-        let output = output(&[&start, args].concat());
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        crate::deployed::run(self.admins[0].ctl("queues subscriptions").args(args)).unwrap()
     }
 
     /// The sum over all nodes of the samples that start with `name`.
     async fn metric(&self, page: &str, name: &str) -> u64 {
-        let mut sum = 0;
-        for admin in &self.admins {
-            let text = admin.page(&format!("/metrics/{page}")).await;
-            let samples = text.lines().filter(|line| line.starts_with(name));
-            sum += samples
-                .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
-                .sum::<u64>();
-        }
-        sum
+        total(&self.admins, page, name).await
     }
 }
 
@@ -251,25 +231,13 @@ async fn silent_receiver_stays_within_its_files_and_the_shared_budget() {
     }
     // 236 files are spare, which is 118 requests. Two subscriptions of one project get between a half and two
     // thirds.
-    let deadline = std::time::Instant::now() + crate::broker::WAIT_MAX;
-    while cluster
-        .metric("prometheus", "laneway_webhook_requests_in_flight")
-        .await
-        < 59
-    {
-        assert!(std::time::Instant::now() < deadline);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let in_flight = || cluster.metric("prometheus", "laneway_webhook_requests_in_flight");
+    until(async || in_flight().await >= 59).await;
     // These need new WAL segments.
     for _ in 0..3 {
         cluster.send(&"a".repeat(200_000), 10).await;
     }
-    assert!(
-        cluster
-            .metric("prometheus", "laneway_webhook_requests_in_flight")
-            .await
-            < 80
-    );
+    assert!(in_flight().await < 80);
     assert!(cluster.metric("prometheus", "laneway_http_response_bytes").await >= 59_000);
     assert!(!cluster.brokers[0].logged_at("ERROR"));
 }

@@ -319,7 +319,7 @@ async fn a_retried_replay_gets_its_first_response_even_if_it_was_redirected_or_e
     ] {
         let row = fail_in_lane(admin, "g", json!(7)).await;
         let replay = async |body: &Value| {
-            let request = reqwest::Client::new().post(format!("{}/api/v1/dlq/{row}/replay", admin.url));
+            let request = crate::http::client().post(format!("{}/api/v1/dlq/{row}/replay", admin.url));
             let request = request
                 .bearer_auth(&admin.token)
                 .header("x-laneway-request-id", queue);

@@ -1,11 +1,9 @@
 //! The records of jobs and workflows: their quota, their deletion, and who may list them.
 
-use std::time::{Duration, Instant};
-
 use serde_json::{Value, json};
 
 use super::{Cluster, column, serve};
-use crate::broker::{Broker, WAIT_MAX};
+use crate::broker::Broker;
 use crate::http::Http;
 
 /// A record with the frame of its arguments.
@@ -69,16 +67,11 @@ async fn fill(caller: &Http) -> (u64, String) {
 
 /// Waits until the project uses exactly this much of its quota.
 async fn used(caller: &Http, bytes: u64) {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        let (_, quotas) = caller.send("GET /v1/quotas").await;
+    let is_exact = |quotas: &Value| {
         let project = &quotas["projects"][0];
-        if project["complete"] == true && project["storedBytes"]["used"] == bytes {
-            return;
-        }
-        assert!(Instant::now() < deadline, "expected {bytes} bytes: {quotas}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        project["complete"] == true && project["storedBytes"]["used"] == bytes
+    };
+    caller.get_until("/v1/quotas", is_exact).await;
 }
 
 /// Checks the exit code, and returns all that was printed.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant, SystemTime};
 
+use laneway_rig::cases;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
@@ -126,7 +127,8 @@ async fn write(
             steps.fetch_add(1, SeqCst);
         }
         // A point needs a moment without slow commits, so a slow machine gets longer pauses.
-        let pause = (3 * started.elapsed()).clamp(Duration::from_millis(40), Duration::from_secs(3));
+        let pause =
+            (3 * started.elapsed()).clamp(Duration::from_millis(cases(250, 40)), Duration::from_secs(3));
         tokio::time::sleep(pause).await;
     }
     times

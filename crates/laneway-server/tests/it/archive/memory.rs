@@ -64,11 +64,8 @@ async fn point_of_twice_the_memory_is_archived_restored_and_followed() {
             .await;
     }
     let serving = peak_mib(&node).unwrap();
-    live.run(
-        &format!("ctl --url {} --timeout 60 --yes archive hand-over", http.url),
-        0,
-        "",
-    );
+    // It responds with 503 while the last point is still being uploaded.
+    http.until(200, "", "POST /admin/v1/archive/hand-over").await;
     let archiver = peak_mib(&node).unwrap().saturating_sub(serving);
     let newest = http.expect(200, "GET /admin/v1/archive").await["newestPointAt"].take();
     drop(node);

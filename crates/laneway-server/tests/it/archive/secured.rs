@@ -6,15 +6,13 @@ use std::path::Path;
 
 use laneway_rig::{Process, free_port, wait_for};
 
-use crate::broker::{WAIT_MAX, laneway};
+use crate::broker::{WAIT_MAX, laneway, outcome};
 
 const NODE: &str = "--config site/node-1/node.toml";
 
 /// The exit code and all output.
 fn run(dir: &Path, line: &str) -> (Option<i32>, String) {
-    let output = laneway().current_dir(dir).args(line.split(' ')).output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    (output.status.code(), text)
+    outcome(laneway().current_dir(dir).args(line.split(' ')))
 }
 
 /// Repeats a command until it exits with `code` and prints `expected`.

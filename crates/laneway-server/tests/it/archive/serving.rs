@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::bucket::{Bucket, files_under};
 use super::site::{Node, Site};
-use crate::broker::{eventually, occurrences};
+use crate::broker::{eventually, occurrences, until};
 use crate::tyo::socket::Socket;
 
 const MIB: f64 = 1_048_576.0;
@@ -58,8 +58,7 @@ async fn every_replica_holds_the_log_through_an_outage_and_a_restart() {
     for node in &nodes {
         node.http.until(200, "failing", "GET /admin/v1/archive").await;
         // A follower may still be catching up.
-        node.wait_for_metric("laneway_archive_held_bytes", |bytes| bytes > 12.0 * MIB)
-            .await;
+        until(async || node.metric("laneway_archive_held_bytes").await > 12.0 * MIB).await;
     }
     site.ctl(&nodes[0], "archive hand-over", 1, "no_archive");
 

@@ -2,21 +2,27 @@
 
 use std::fs;
 use std::net::TcpStream;
-use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
-use laneway_rig::{Process, Signal, free_port, write_cluster};
+use laneway_rig::{Process, Signal, free_port};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use super::bucket::Bucket;
-use crate::broker::{WAIT_MAX, laneway};
+use crate::broker::laneway;
 use crate::http::Http;
 
 pub(super) const PUSH: &str = r#"POST /api/v1/push {"items":[{"queue":"probe","payload":1}]}"#;
 
-/// A directory with the files `1.toml`, `2.toml`, ... whose data is in `1/`, `2/`, ...
-pub(super) struct Site(TempDir);
+/// A site that archives to a bucket. Its nodes' logs are printed if the test fails.
+pub(super) struct Site(crate::site::Site);
+
+impl std::ops::Deref for Site {
+    type Target = crate::site::Site;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
 
 /// Killed when dropped.
 pub(super) struct Node {
@@ -26,24 +32,9 @@ pub(super) struct Node {
 
 impl Site {
     pub(super) fn new(nodes: u16, bucket: &Bucket, more: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
         let settings = format!("limits.leader_wait_ms = '20s'\n{}{more}", bucket.settings());
-        write_cluster(
-            dir.path(),
-            &Vec::from_iter(1..=nodes),
-            "partitions = 2",
-            &settings,
-        )
-        .unwrap();
-        if nodes == 1 {
-            // A standalone node has no `[[nodes]]`.
-            fs::write(dir.path().join("cluster.toml"), "partitions = 2").unwrap();
-        }
-        Self(dir)
-    }
-
-    pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        let nodes = Vec::from_iter(1..=nodes);
+        Self(crate::site::Site::new(&nodes, "partitions = 2", &settings))
     }
 
     /// Runs `serve` or `standby`, with any flags, and waits until it listens.
@@ -51,7 +42,7 @@ impl Site {
     pub(super) fn start(&self, line: &str, node: u16) -> Node {
         let address = format!("127.0.0.1:{}", free_port().unwrap());
         let mut command = laneway();
-        command.current_dir(&self.0).args(line.split(' '));
+        command.current_dir(self.dir()).args(line.split(' '));
         command.args(["--config", &format!("{node}.toml"), "--listen", &address]);
         let mut process = Process::spawn(&mut command, &self.path(&format!("{node}.log"))).unwrap();
         process
@@ -70,26 +61,6 @@ impl Site {
             node.http.until(200, "", "GET /readyz").await;
         }
         nodes
-    }
-
-    /// Returns the exit code and all output of a command line.
-    pub(super) fn try_run(&self, line: &str) -> (Option<i32>, String) {
-        let mut command = laneway();
-        let output = command
-            .current_dir(&self.0)
-            .args(line.split(' '))
-            .output()
-            .unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        (output.status.code(), text)
-    }
-
-    /// Runs a command line, which must exit with `code` and print `expected`.
-    #[track_caller]
-    pub(super) fn run(&self, line: &str, code: i32, expected: &str) -> String {
-        let (found, text) = self.try_run(line);
-        assert!(found == Some(code) && text.contains(expected), "{line}: {text}");
-        text
     }
 
     #[track_caller]
@@ -127,7 +98,7 @@ impl Drop for Site {
                 let log = fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default();
                 let lines: Vec<_> = log.lines().collect();
                 let tail = lines[lines.len().saturating_sub(15)..].join("\n");
-                eprintln!("{}/{node}.log:\n{tail}", self.0.path().display());
+                eprintln!("{}/{node}.log:\n{tail}", self.dir().display());
             }
         }
     }
@@ -154,20 +125,8 @@ impl Node {
     }
 
     pub(super) async fn reaches(&self, path: &str, state: &str, field: &str, at: SystemTime) -> SystemTime {
-        let started = Instant::now();
-        loop {
-            let (_, status) = self.http.send(&format!("GET {path}")).await;
-            if let Some(found) = time(&status[field]).filter(|found| *found > at && status["state"] == state)
-            {
-                return found;
-            }
-            assert!(
-                started.elapsed() < WAIT_MAX,
-                "{path} after {}: {status}",
-                format_time(at)
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let is_reached = |status: &Value| status["state"] == state && time(&status[field]) > Some(at);
+        time(&self.http.get_until(path, is_reached).await[field]).unwrap()
     }
 
     /// Every API must refuse reads and writes with this code.
@@ -190,18 +149,6 @@ impl Node {
 
     pub(super) async fn page(&self, path: &str) -> String {
         self.http.page(path).await
-    }
-
-    pub(super) async fn wait_for_metric(&self, name: &str, is_expected: impl Fn(f64) -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let value = self.metric(name).await;
-            if is_expected(value) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{name} stays at {value}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
     }
 
     pub(super) async fn metric(&self, name: &str) -> f64 {

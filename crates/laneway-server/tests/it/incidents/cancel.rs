@@ -33,7 +33,7 @@ async fn idle(broker: &Broker) {
 
 #[tokio::test]
 async fn changes_of_members_are_undone() {
-    let site = Site::new("", "");
+    let site = site("", "");
     let [one, two, three] = [1, 2, 3].map(|node| site.start(node));
     ready(&[&one, &two, &three]).await;
     assert_fails(ctl(&one, "cluster cancel"), "no operation is running");
@@ -93,7 +93,7 @@ async fn changes_of_members_are_undone() {
 
 #[tokio::test]
 async fn growth_stops_early() {
-    let site = Site::new("", "");
+    let site = site("", "");
     let [one, two, three] = [1, 2, 3].map(|node| site.start(node));
     ready(&[&one, &two, &three]).await;
     http(&three).until(200, "", "GET /readyz/node").await;
@@ -122,11 +122,11 @@ async fn growth_stops_early() {
 
 #[tokio::test]
 async fn backup_that_waits_for_a_partition_is_not_retried() {
-    let site = Site::new("replicas = 1", "limits.leader_wait_ms = '10m'");
+    let site = site("replicas = 1", "limits.leader_wait_ms = '10m'");
     let [one, two, three] = [1, 2, 3].map(|node| site.start(node));
     spread(&one).await;
     three.kill();
-    let file = site.0.path().join("backup");
+    let file = site.path("backup");
     let creating = spawn(&one, &format!("backup create {}", file.display()));
     assert_eq!(waits_for(&two, "the snapshot of partition").await["node"], 1);
     ctl(&two, "cluster cancel backup").unwrap();

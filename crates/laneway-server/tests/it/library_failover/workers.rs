@@ -9,8 +9,9 @@ use laneway_client::{Client, Cluster};
 use tokio::sync::{Barrier, mpsc};
 
 use super::{HOUR, ends, message, only};
+use crate::broker::until;
 use crate::http::Http;
-use crate::library_named_jobs::{failed, start, until, working};
+use crate::library_named_jobs::{failed, start, working};
 use crate::proxy::{Action, Proxy};
 
 async fn proxied(url: &str) -> (Arc<Proxy>, Cluster) {
@@ -132,4 +133,36 @@ async fn declared_limit_holds_for_a_job_that_ended_its_workers() {
         );
     };
     working(queue.worker().job(&job.max_attempts(2), |_, ()| pending()), test).await;
+}
+
+#[tokio::test]
+async fn last_progress_does_not_overtake_a_slow_earlier_one() {
+    let (_dir, broker, _, direct) = start().await;
+    let (proxy, cluster) = proxied(&broker.url).await;
+    let job = direct.message_queue("q").job::<(), u64>("job");
+    // The first report is slow, and the nack is slower still.
+    let (mut first, mut nack) = (0..10, 0..20);
+    let mut first_bytes = None;
+    proxy.set_rule(move |head, bytes| {
+        let is_first = head.contains("/visibility") && *first_bytes.get_or_insert(bytes) == bytes;
+        let holds = is_first && first.next().is_some() || head.contains("/nack") && nack.next().is_some();
+        if holds { Action::Hold } else { Action::Forward }
+    });
+    let worker = cluster.message_queue("q").worker().lease(HOUR);
+    let worker = worker.job(&job, move |job, ()| {
+        let proxy = Arc::clone(&proxy);
+        async move {
+            if let Some(last) = job.last_progress()? {
+                return Ok(last);
+            }
+            job.progress(&1)?;
+            while proxy.count("/visibility") == 0 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            job.progress(&100)?;
+            Err("boom".into())
+        }
+    });
+    let test = async { assert_eq!(job.send(&()).await.unwrap().result().await.unwrap(), 100) };
+    working(worker, test).await;
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use laneway_rig::write_cluster;
+use laneway_rig::cases;
 use serde_json::{Value, json};
 
 use super::{ack, column, create_parking_queue, push};
-use crate::broker::{Broker, WAIT_MAX};
+use crate::broker::WAIT_MAX;
 use crate::http::Http;
+use crate::site::Site;
 
 const POP: &str = "GET /api/v1/pop/queue/q?batch=200&partitions=64&leaseSeconds=10&wait=true&timeout=500";
 const PARKED: &str = "GET /v1/lanes/parked";
@@ -43,39 +44,27 @@ async fn drain(http: &Http, seen: &mut BTreeMap<String, Vec<Value>>, count: usiz
 }
 
 async fn leader_of_partition_1(http: &Http) -> u16 {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        let status = http.expect(200, "GET /admin/v1/status").await;
-        let groups = status["groups"].as_array().unwrap();
-        let group = groups.iter().find(|group| group["partition"] == "1");
-        if let Some(leader) = group.and_then(|group| group["leader"].as_u64()) {
-            return leader.try_into().unwrap();
-        }
-        assert!(Instant::now() < deadline, "no leader: {status}");
-    }
+    let leader = |status: &Value| {
+        let mut groups = status["groups"].as_array()?.iter();
+        groups.find(|group| group["partition"] == "1")?["leader"].as_u64()
+    };
+    let status = http.get_until("/admin/v1/status", |status| leader(status).is_some());
+    leader(&status.await).unwrap().try_into().unwrap()
 }
 
 #[tokio::test]
-async fn thousand_parked_lanes_resume_in_order_through_a_leader_kill_and_a_split() {
-    let dir = tempfile::tempdir().unwrap();
-    write_cluster(
-        dir.path(),
-        &[1, 2, 3],
-        "partitions = 2\n",
-        "listen = '127.0.0.1:0'",
-    )
-    .unwrap();
-    let mut brokers: BTreeMap<_, _> = (1..=3)
-        .map(|node| (node, Broker::node(dir.path(), node)))
-        .collect();
+async fn many_parked_lanes_resume_in_order_through_a_leader_kill_and_a_split() {
+    let half: usize = cases(100, 500);
+    let site = Site::new(&[1, 2, 3], "partitions = 2", "");
+    let mut brokers: BTreeMap<_, _> = (1..=3).map(|node| (node, site.start(node))).collect();
     let http = Http::ready(&brokers[&1].url, "").await;
     create_parking_queue(&http).await;
-    let lanes: Vec<_> = (0..1_000)
+    let lanes: Vec<_> = (0..2 * half)
         .map(|n| format!("{}-{n}", ["slow", "bad"][n % 2]))
         .collect();
     push(&http, &lanes, 0..1).await;
     let deadline = Instant::now() + WAIT_MAX;
-    while http.send(PARKED).await.1["parkedLanes"] != 1_000 {
+    while http.send(PARKED).await.1["parkedLanes"] != 2 * half {
         assert!(Instant::now() < deadline, "the lanes do not park");
         let error = |lane: &str| {
             if lane.starts_with("slow") {
@@ -92,11 +81,13 @@ async fn thousand_parked_lanes_resume_in_order_through_a_leader_kill_and_a_split
     let leader = leader_of_partition_1(&http).await;
     brokers.remove(&leader).unwrap().kill();
     let http = Http::new(&brokers.values().next().unwrap().url, "");
-    let parked = http.until(200, r#""parkedLanes":1000"#, PARKED).await;
-    assert_eq!(column(&parked["groups"], "count"), json!([500, 500]));
+    let parked_lanes =
+        |count: usize| http.get_until("/v1/lanes/parked", move |now| now["parkedLanes"] == count);
+    let parked = parked_lanes(2 * half).await;
+    assert_eq!(column(&parked["groups"], "count"), json!([half, half]));
     let correct = r#"POST /v1/lanes/resume-corrected?queue=q&lane=bad-1&offset=0 {"payload":"12"}"#;
     http.until(200, "", correct).await;
-    brokers.insert(leader, Broker::node(dir.path(), leader));
+    brokers.insert(leader, site.start(leader));
 
     // One error group resumes while the partitions split, and the other stays parked until afterwards.
     let mut groups = parked["groups"].as_array().unwrap().iter();
@@ -110,13 +101,13 @@ async fn thousand_parked_lanes_resume_in_order_through_a_leader_kill_and_a_split
         .await;
     assert_eq!(growth["partitions"], 4);
     let mut seen = BTreeMap::new();
-    drain(&http, &mut seen, 501 * 3).await;
-    assert_eq!(seen.len(), 501);
-    let parked = http.until(200, r#""parkedLanes":499"#, PARKED).await;
+    drain(&http, &mut seen, (half + 1) * 3).await;
+    assert_eq!(seen.len(), half + 1);
+    let parked = parked_lanes(half - 1).await;
     assert_eq!(column(&parked["groups"], "error"), json!(["Invalid total"]));
 
     http.until(200, "", "POST /v1/lanes/parked/resume?queue=q").await;
-    drain(&http, &mut seen, 1_000 * 3).await;
+    drain(&http, &mut seen, 2 * half * 3).await;
     for lane in &lanes {
         let first = if lane == "bad-1" { 12 } else { 0 };
         assert_eq!(seen[lane], [first, 1, 2], "{lane}");

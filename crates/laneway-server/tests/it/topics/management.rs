@@ -145,9 +145,5 @@ async fn backlogs_count_against_the_quota_and_go_with_their_subscription() {
     assert!(cluster.metrics(0, "detailed").await.contains("to-queue-"));
 
     admin.expect(204, &format!("DELETE {path}")).await;
-    let deadline = std::time::Instant::now() + crate::broker::WAIT_MAX;
-    while cluster.metrics(0, "detailed").await.contains("to-queue-") {
-        assert!(std::time::Instant::now() < deadline, "the backlog stays");
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
+    crate::broker::until(async || !cluster.metrics(0, "detailed").await.contains("to-queue-")).await;
 }

@@ -6,20 +6,18 @@ use std::time::{Duration, Instant};
 use laneway_client::{Client, ClientError, MissingPartitions};
 use laneway_core::ids::LaneId;
 use laneway_core::slots::SlotTable;
-use laneway_rig::write_cluster;
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::broker::{Broker, WAIT_MAX, output};
-use crate::http::Http;
+use crate::http::{Http, items};
+use crate::site::Site;
 
 const LANES: usize = 40;
 
 /// A request that waited for a partition without a quorum would take this long, and fail by the client's
 /// timeout.
-const SETTINGS: &str =
-    "listen = '127.0.0.1:0'\nlimits.leader_wait_ms = '10m'\nlimits.disk_free_bytes_min = 0\n";
+const SETTINGS: &str = "limits.leader_wait_ms = '10m'\nlimits.disk_free_bytes_min = 0\n";
 
 fn request(url: &str, path: &str) -> RequestBuilder {
     crate::http::client().get(format!("{url}{path}"))
@@ -48,54 +46,30 @@ async fn list_json(http: &Http, path: &str, missing: &[&str]) -> Value {
     serde_json::from_str(&list(http, path, missing).await).unwrap()
 }
 
-/// Polls a route until its response meets the condition.
-pub(crate) async fn until(http: &Http, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + 2 * WAIT_MAX;
-    loop {
-        let (status, body) = http.send(&format!("GET {path}")).await;
-        if status == 200 && condition(&body) {
-            return body;
-        }
-        assert!(Instant::now() < deadline, "{path}: {status} {body}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-}
-
-pub(crate) fn items(list: &Value) -> &[Value] {
-    list.as_array().unwrap()
-}
-
 struct Cluster {
     nodes: BTreeMap<u16, Broker>,
     /// The voters of each group, by its name.
     voters: BTreeMap<String, BTreeSet<u16>>,
-    dir: TempDir,
+    site: Site,
 }
 
 impl Cluster {
     /// Four nodes, and four partitions of three replicas.
     async fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        write_cluster(
-            dir.path(),
-            &[1, 2, 3, 4],
-            "partitions = 4\nreplicas = 3",
-            SETTINGS,
-        )
-        .unwrap();
+        let site = Site::new(&[1, 2, 3, 4], "partitions = 4\nreplicas = 3", SETTINGS);
         let mut cluster = Self {
-            nodes: (1..=4)
-                .map(|node| (node, Broker::node(dir.path(), node)))
-                .collect(),
+            nodes: (1..=4).map(|node| (node, site.start(node))).collect(),
             voters: BTreeMap::new(),
-            dir,
+            site,
         };
         let is_placed =
             |group: &Value| items(&group["voters"]).len() == 3 && group["leader"] == group["targetLeader"];
-        let placement = until(&cluster.http(1), "/api/v1/cluster/placement", |now| {
-            now["settled"] == true && items(&now["partitions"]).iter().all(is_placed)
-        })
-        .await;
+        let placement = cluster
+            .http(1)
+            .get_until("/api/v1/cluster/placement", |now| {
+                now["settled"] == true && items(&now["partitions"]).iter().all(is_placed)
+            })
+            .await;
         for group in items(&placement["partitions"]) {
             let voters = serde_json::from_value(group["voters"].clone()).unwrap();
             cluster
@@ -289,13 +263,13 @@ async fn listings_name_the_lost_partitions_and_autoscalers_get_no_partial_figure
 
     // Restarted without the long wait, so that the routes that need every partition can be seen to fail.
     let (node, _) = cluster.nodes.pop_first().unwrap();
-    let file = cluster.dir.path().join(format!("{node}.toml"));
+    let file = cluster.site.path(&format!("{node}.toml"));
     std::fs::write(
         &file,
         std::fs::read_to_string(&file).unwrap().replace("'10m'", "'3s'"),
     )
     .unwrap();
-    cluster.nodes.insert(node, Broker::node(cluster.dir.path(), node));
+    cluster.nodes.insert(node, cluster.site.start(node));
     let missing = cluster.lost_with(dead);
     list(&cluster.survivor(), "/v1/overview", &missing).await;
     check_whole_or_nothing(&cluster.survivor(), &missing).await;
@@ -312,14 +286,17 @@ async fn listings_and_history_outlive_the_catalog_and_the_sampling_node() {
         samples.any(|point| point["backlog"] == backlog && point["partial"] == partial)
     };
     for node in 1..=4 {
-        until(&cluster.http(node), history, |now| has_sample(now, LANES, false)).await;
+        cluster
+            .http(node)
+            .get_until(history, |now| has_sample(now, LANES, false))
+            .await;
     }
     // The two lowest voters of the catalog. Node 1 samples, and is normally one of them.
     let catalog = Vec::from_iter(cluster.voters["catalog"].iter().copied());
     let lanes = kill_and_check(&mut cluster, [catalog[0], catalog[1]]).await;
 
     let http = cluster.survivor();
-    let points = until(&http, history, |now| has_sample(now, lanes, true)).await;
+    let points = http.get_until(history, |now| has_sample(now, lanes, true)).await;
     assert!(has_sample(&points, LANES, false), "{points}");
     let overview = http.expect(200, "GET /v1/overview").await;
     let last_whole = items(&overview["timeline"]).last().unwrap();

@@ -1,0 +1,50 @@
+//! A directory with the files of a cluster, and the commands that its operator runs there.
+
+use std::path::{Path, PathBuf};
+
+use laneway_rig::write_cluster;
+use tempfile::TempDir;
+
+use crate::broker::{Broker, expect_exit, laneway, outcome};
+
+/// It has the files `1.toml`, `2.toml`, ... whose data is in `1/`, `2/`, ...
+pub(crate) struct Site(TempDir);
+
+impl Site {
+    pub(crate) fn new(nodes: &[u16], cluster_lines: &str, node_lines: &str) -> Self {
+        let site = Self(tempfile::tempdir().unwrap());
+        let node_lines = format!("listen = '127.0.0.1:0'\n{node_lines}");
+        write_cluster(site.dir(), nodes, cluster_lines, &node_lines).unwrap();
+        if nodes.len() == 1 {
+            // A standalone node has no `[[nodes]]`.
+            std::fs::write(site.path("cluster.toml"), cluster_lines).unwrap();
+        }
+        site
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir().join(name)
+    }
+
+    #[track_caller]
+    pub(crate) fn start(&self, node: u16) -> Broker {
+        Broker::node(self.dir(), node)
+    }
+
+    /// Returns the exit code and all output of a command line.
+    pub(crate) fn try_run(&self, line: &str) -> (Option<i32>, String) {
+        outcome(laneway().current_dir(self.dir()).args(line.split(' ')))
+    }
+
+    /// Runs a command line, which must exit with `code` and print `expected`.
+    #[track_caller]
+    pub(crate) fn run(&self, line: &str, code: i32, expected: &str) -> String {
+        let mut command = laneway();
+        command.current_dir(self.dir()).args(line.split(' '));
+        expect_exit(&mut command, code, expected)
+    }
+}
