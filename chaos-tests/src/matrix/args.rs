@@ -32,7 +32,7 @@ const SMOKE: [Fault; 10] = [
 ];
 
 /// How long each of them goes on.
-const SMOKE_LENGTH: Duration = Duration::from_secs(8);
+const SMOKE_LENGTH: Duration = Duration::from_secs(4);
 
 /// Longest time of one run's faults.
 const MINUTES_MAX: f64 = 600.0;

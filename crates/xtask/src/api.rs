@@ -63,29 +63,16 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
-/// Where both versions are compiled, so that they share their dependencies.
-pub(crate) fn target_dir() -> PathBuf {
-    repo::target_dir().join("api")
-}
-
 /// Writes rustdoc's JSON for the workspace at `root`, and returns its directory.
 fn document(root: &Path) -> Result<PathBuf> {
-    let output = target_dir().join("doc");
+    let output = repo::target_dir().join("doc");
     if output.exists() {
         fs::remove_dir_all(&output)?;
     }
     let mut cargo = repo::cargo();
-    cargo.args([
-        "doc",
-        "--quiet",
-        "--locked",
-        "--lib",
-        "--no-deps",
-        "--all-features",
-    ]);
-    for name in USER_CRATES.into_iter().chain(INTERNAL_CRATES) {
-        cargo.args(["--package", name]);
-    }
+    // With the packages, features, profile and flags of CI's clippy, both versions reuse its dependencies.
+    cargo.args("doc --quiet --locked --lib --no-deps --workspace --all-features --profile ci".split(' '));
+    cargo.env("RUSTFLAGS", crate::sim::rustflags());
     cargo.env("RUSTDOC", repo::root().join(RUSTDOC));
     cargo.env(
         "RUSTDOCFLAGS",
@@ -93,7 +80,7 @@ fn document(root: &Path) -> Result<PathBuf> {
     );
     run(cargo
         .env("CARGO_INCREMENTAL", "0")
-        .env("CARGO_TARGET_DIR", target_dir())
+        .env("CARGO_TARGET_DIR", repo::target_dir())
         .current_dir(root))?;
     Ok(output)
 }
@@ -151,21 +138,42 @@ mod tests {
         pub trait Sink { fn put(&self); }
         pub fn find(id: Id) -> u32 { 0 }";
 
-    fn listing(source: &str) -> Listing {
+    /// rustdoc is slow to start, so all versions are in one crate, and a suffix keeps their names apart.
+    fn listings(versions: &[String]) -> Vec<Listing> {
+        let suffixes = Vec::from_iter((0..versions.len()).map(|at| format!("V{at}V")));
+        let (mut source, mut manual) = (String::new(), GROWING_ENUMS_START.to_owned());
+        for (version, suffix) in versions.iter().zip(&suffixes) {
+            let names = "inner moved Id Plain Open Opaque Mode Command Sink New find new".split(' ');
+            source += &names.fold(version.clone(), |text, name| {
+                text.replace(name, &format!("{name}{suffix}"))
+            });
+            manual = format!("{manual} `Command{suffix}`");
+        }
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("laneway_x.rs"), source).unwrap();
         let mut rustdoc = Command::new(repo::root().join(RUSTDOC));
         rustdoc.args("laneway_x.rs --edition 2024 -Z unstable-options --output-format json -o".split(' '));
         rustdoc.arg(dir.path());
         run(rustdoc.current_dir(&dir)).unwrap();
-        let growing = growing_enums(&format!("{GROWING_ENUMS_START} `Command`.\n\n`Mode`")).unwrap();
-        Listing::read(&dir.path().join("laneway_x.json"), &growing).unwrap()
+        let growing = growing_enums(&format!("{manual}\n\n`ModeV0V`")).unwrap();
+        let all = Listing::read(&dir.path().join("laneway_x.json"), &growing).unwrap();
+        let version = |suffix: &String| {
+            let own = |item: &String| item.contains(suffix).then(|| item.replace(suffix, ""));
+            let exhaustive = all.exhaustive.iter();
+            Listing {
+                items: all.items.iter().filter_map(own).collect(),
+                named: all.named.iter().filter_map(own).collect(),
+                exhaustive: exhaustive
+                    .filter_map(|(item, members)| Some((own(item)?, members.clone())))
+                    .collect(),
+            }
+        };
+        suffixes.iter().map(version).collect()
     }
 
     #[test]
     fn breaking_changes_are_rejected_and_others_pass() {
-        let old = listing(RELEASED);
-        for (from, to, is_for_users, expected) in [
+        let changes = [
             ("pub fn find", "fn find", true, "removed or changed"),
             ("-> u32", "-> u64", true, "removed or changed"),
             (
@@ -209,9 +217,11 @@ mod tests {
             ("inner", "moved", false, ""),
             ("Opaque(u16);", "Opaque { d: u16 }", true, ""),
             ("Id(pub u8)", "Id(u8)", true, "removed or changed"),
-        ] {
-            let new = listing(&RELEASED.replace(from, to));
-            let problems = compare(&old, &new, is_for_users).join("\n");
+        ];
+        let changed = changes.map(|(from, to, ..)| RELEASED.replace(from, to));
+        let listings = listings(&[&[RELEASED.to_owned()], &changed[..]].concat());
+        for ((_, to, is_for_users, expected), new) in changes.into_iter().zip(&listings[1..]) {
+            let problems = compare(&listings[0], new, is_for_users).join("\n");
             assert!(
                 problems.contains(expected) && problems.is_empty() == expected.is_empty(),
                 "{to}: {problems}"

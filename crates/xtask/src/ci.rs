@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::Phase::{Background, Build, Heavy, Light, Lint, Source};
-use self::Program::{Cargo, Check, Measure, Xtask};
+use self::Program::{Cargo, Measure, Xtask};
 use self::output::{StepFailure, run_step};
 use crate::repo::{self, say};
 
@@ -55,9 +55,6 @@ enum Phase {
 #[derive(Clone, Copy)]
 enum Program {
     Cargo(&'static str),
-    /// `cargo check` of one package. It reuses the dependencies that `api` compiles, which have the same
-    /// features.
-    Check(&'static str),
     Xtask(&'static str),
     /// A task that measures, and so needs a release build instead of the shared one.
     Measure(&'static str),
@@ -91,22 +88,26 @@ pub(crate) fn run_all(task: &str, all: &[Step], args: &CiArgs) -> Result<()> {
             .map(Step::run)
             .collect()
     };
-    let mut reports = run(&[Source])?;
-    let build = run(&[Build])?;
-    let is_built = build.iter().all(|report| report.failure.is_none());
-    reports.extend(build);
-    if is_built {
-        let series = if args.serial {
-            SERIES.map(run)
+    let run_series = |series: &[&[Phase]]| -> Result<Vec<Report>> {
+        let reports: Result<Vec<_>> = if args.serial {
+            series.iter().copied().map(run).collect()
         } else {
             std::thread::scope(|scope| {
-                let threads = SERIES.map(|phases| scope.spawn(move || run(phases)));
-                threads.map(|thread| thread.join().expect("steps do not panic"))
+                let threads = Vec::from_iter(series.iter().map(|phases| scope.spawn(move || run(phases))));
+                threads
+                    .into_iter()
+                    .map(|thread| thread.join().expect("steps do not panic"))
+                    .collect()
             })
         };
-        for finished in series {
-            reports.extend(finished?);
-        }
+        Ok(reports?.into_iter().flatten().collect())
+    };
+    let mut reports = run_series(&[&[Source], &[Build]])?;
+    if reports
+        .iter()
+        .all(|report| report.name != "build" || report.failure.is_none())
+    {
+        reports.extend(run_series(&SERIES)?);
     }
     summarize(task, &reports, started)?;
     if args.fuzz_seconds > 0 {
@@ -180,6 +181,9 @@ impl Step {
         let yields = matches!(self.phase, Background | Lint);
         command.args(["-n", if yields { "19" } else { "0" }]);
         command.env(repo::PREBUILT, repo::target_dir().join("ci"));
+        command.env(laneway_rig::FULL_TESTS, "1");
+        // Fewer than in a plain run, because other steps run beside the tests.
+        command.env("RUST_TEST_THREADS", "4");
         match self.program {
             Cargo(arguments) => {
                 let mut arguments = arguments.split(' ');
@@ -188,12 +192,6 @@ impl Step {
                 command.env("RUSTFLAGS", crate::sim::rustflags());
                 let wrapper = repo::root().join("crates/xtask/scripts/ci-rustc");
                 command.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
-            }
-            Check(package) => {
-                command.arg(repo::cargo().get_program());
-                command.args(["check", "--package", package]);
-                command.env("CARGO_INCREMENTAL", "0");
-                command.env("CARGO_TARGET_DIR", crate::api::target_dir());
             }
             Xtask(arguments) | Measure(arguments) => {
                 if matches!(self.program, Measure(_)) {
@@ -223,14 +221,14 @@ mod tests {
         assert_eq!(names(steps::CI, "tidy"), ["tidy"]);
         assert_eq!(names(steps::CI, "clippy"), ["clippy"]);
         assert_eq!(names(steps::CI, "sim"), ["build", "sim"]);
-        assert_eq!(names(steps::RELEASE, "api"), ["api"]);
-        assert_eq!(names(steps::RELEASE, "chaos"), ["build", "chaos"]);
+        assert_eq!(names(steps::CI, "api"), ["api"]);
+        assert_eq!(names(steps::CI, "chaos"), ["build", "chaos"]);
         assert_eq!(chosen(steps::CI, &[]).unwrap().len(), steps::CI.len());
     }
 
     #[test]
     fn unknown_step_is_refused() {
-        let error = chosen(steps::CI, &["chaos".to_owned()]).err().unwrap();
+        let error = chosen(steps::CI, &["mutants".to_owned()]).err().unwrap();
         assert!(error.to_string().contains("the steps are tidy, "), "{error}");
     }
 }

@@ -3,7 +3,7 @@
 
 mod patch;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -41,12 +41,16 @@ pub(crate) fn run_all(args: &MutantsArgs) -> Result<()> {
     }
     let tree = scratch_copy()?;
     say("running the tests without mutants");
-    let baselines: Vec<_> = mutants
-        .iter()
-        .map(|mutant| baseline(&tree, &mutant.test))
-        .collect();
+    let mut baselines = BTreeMap::new();
+    for Mutant { test, .. } in &mutants {
+        let entry = baselines.entry((&test.target, &test.name));
+        entry.or_insert_with(|| baseline(&tree, test).map_err(|error| format!("{error:#}")));
+    }
     let mut missed = Vec::new();
-    for (mutant, baseline) in mutants.iter().zip(baselines) {
+    for mutant in &mutants {
+        let baseline = baselines[&(&mutant.test.target, &mutant.test.name)]
+            .clone()
+            .map_err(anyhow::Error::msg);
         let started = Instant::now();
         match baseline.and_then(|()| catch(&tree, mutant)) {
             Ok(()) => say(format_args!(
@@ -178,6 +182,7 @@ fn test_command(tree: &Path, test: &Test) -> Command {
         // mutated crates are not.
         .env("RUSTC_WORKSPACE_WRAPPER", "env")
         .env("CARGO_INCREMENTAL", "1")
+        .env(laneway_rig::FULL_TESTS, "1")
         .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
         .env("PROPTEST_MAX_SHRINK_ITERS", "0");
     // This test program is empty without the simulation's flag.

@@ -1,7 +1,7 @@
 //! What `.ci/run` and `cargo xtask release-check` run.
 
 use super::Phase::{Background, Build, Heavy, Light, Lint, Source};
-use super::Program::{Cargo, Check, Measure, Xtask};
+use super::Program::{Cargo, Measure, Xtask};
 use super::Step;
 
 /// Packages and features must match those of `test`, or cargo compiles again.
@@ -23,16 +23,12 @@ pub(crate) const CI: &[Step] = &[
         Cargo("test --workspace --features failpoints,queen-client --no-fail-fast"),
     ),
     Step::new("libraries", Heavy, Xtask("libraries")),
+    Step::new("chaos", Heavy, Xtask("chaos --smoke")),
     Step::new("walkthrough", Light, Xtask("walkthrough")),
     Step::new("clients", Light, Xtask("clients --nodes 1")),
     Step::new("deploy", Light, Xtask("deploy-check")),
     Step::new("dist", Light, Xtask("dist --check")),
     Step::new("console", Light, Xtask("console")),
-    Step::new(
-        "clippy",
-        Lint,
-        Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
-    ),
     // Fixed seeds, so that a failure comes from the change and not from the draw.
     simulation("sim", "sim 20 --seed 1 --seconds 20"),
     simulation(
@@ -47,19 +43,24 @@ pub(crate) const CI: &[Step] = &[
         "archive",
         "sim 4 --seed 1 --seconds 20 --archive --skip-regressions",
     ),
+    // Last, because they hold the lock of the build directory, which `test` needs at its start.
+    Step::new(
+        "clippy",
+        Lint,
+        Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
+    ),
+    Step::new("api", Lint, Xtask("api")),
 ];
 
 /// What a release must pass besides: checks that take long, and seldom find a fault.
 pub(crate) const RELEASE: &[Step] = &[
     BUILD,
-    Step::new("chaos", Heavy, Xtask("chaos --smoke")),
     Step::new("clients", Heavy, Xtask("clients")),
     Step::new("celery", Heavy, Xtask("celery")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
-    Step::new("api", Lint, Xtask("api")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
-    Step::new("default-features", Lint, Check("laneway-server")),
+    Step::new("default-features", Lint, Cargo("check --package laneway-server")),
     Step::new("platforms", Lint, Xtask("platforms")),
     // With 100 seeds, it also fails if some kind of fault never occurred.
     simulation("sim", "sim 100 --seed 1 --seconds 30"),
