@@ -25,6 +25,8 @@ const DELAY_SECONDS_MAX = 12 * 3600;
 const TOO_LARGE_DELAY_SECONDS = 60;
 /** Keeps the results in one request to a few megabytes. */
 const RESULT_CHARS_PER_WEIGHT = 10_000;
+/** How long a job's failure waits for a renewal with earlier progress, whose node may hang. */
+const STALE_PROGRESS_WAIT_MS = 5_000;
 
 /** The items of one request, and the index of the batch that each belongs to. */
 class Items<T> {
@@ -66,6 +68,8 @@ export class MessageSource implements Source<string> {
   readonly #transport: Transport;
   readonly #identity: Record<string, string>;
   readonly #lost = new LostReceives();
+  /** The progress that each renewal in flight carries, and when it was sent. */
+  readonly #progressInFlight = new Map<Map<Delivery<string>, string>, number>();
   /** The queue's limit, which is infinite without a dead-letter queue, or nothing if it cannot be read. */
   readonly #attemptLimit = remember(() =>
     this.#transport.request('GET /v1/queues/{id}', { parameter: this.queue }).then(
@@ -120,8 +124,28 @@ export class MessageSource implements Source<string> {
     };
   }
 
-  /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
+  /** The next attempt resumes from the last progress, so a failure is put off while earlier progress can overwrite it. */
   async settle(settlements: readonly Settlement<string>[]): Promise<Verdict[]> {
+    const mustWait = settlements.map(({ batch, to, ending }) => {
+      const delivery = batch.deliveries[to];
+      return ending && delivery && this.#hasStaleRenewal(delivery);
+    });
+    const verdicts = await this.#settleNow(settlements.filter((_, at) => !mustWait[at]));
+    let next = 0;
+    return mustWait.map((waits) => (waits ? 'retry' : (verdicts[next++] ?? 'retry')));
+  }
+
+  #hasStaleRenewal(delivery: Delivery<string>): boolean {
+    if (delivery.progress === undefined) return false;
+    for (const [sent, sentAt] of this.#progressInFlight) {
+      const isStale = sent.has(delivery) && sent.get(delivery) !== delivery.progress;
+      if (isStale && performance.now() < sentAt + STALE_PROGRESS_WAIT_MS) return true;
+    }
+    return false;
+  }
+
+  /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
+  async #settleNow(settlements: readonly Settlement<string>[]): Promise<Verdict[]> {
     await this.#saveProgress(settlements);
     const { ack, release, fail, deadLetter } = encode(settlements);
     const verdicts = settlements.map((): Verdict => 'ok');
@@ -156,14 +180,18 @@ export class MessageSource implements Source<string> {
   async renew(batches: readonly Batch<string>[], node: number): Promise<Verdict[]> {
     const items = new Items<string>();
     const places: { batch: Batch<string>; index: number; progress: string | undefined }[] = [];
+    const sent = new Map<Delivery<string>, string>();
     for (const [owner, batch] of batches.entries()) {
       for (const [index, delivery] of batch.deliveries.entries()) {
         if (index < batch.confirmed) continue;
         items.add(owner, this.#renewal(delivery));
-        places.push({ batch, index, progress: delivery.progress });
+        if (delivery.progress !== undefined) sent.set(delivery, delivery.progress);
+        // Progress that an earlier renewal can overwrite does not count as stored.
+        places.push({ batch, index, progress: this.#hasStaleRenewal(delivery) ? undefined : delivery.progress });
       }
     }
-    const results = await this.#extend(items.receipts, node);
+    if (sent.size > 0) this.#progressInFlight.set(sent, performance.now());
+    const results = await this.#extend(items.receipts, node).finally(() => this.#progressInFlight.delete(sent));
     for (const [at, { batch, index, progress }] of places.entries()) {
       const delivery = batch.deliveries[index];
       if (delivery && results[at]?.ok && delivery.progress === progress) delivery.progress = undefined;
