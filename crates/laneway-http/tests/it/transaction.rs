@@ -1,6 +1,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use laneway_node::internal::test_util::{TestCluster, eventually, until};
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, ack_item, messages, payloads, sorted_numbers};
@@ -250,4 +252,36 @@ async fn bad_bodies_and_empty_ones() {
     assert_eq!(misspelt.expect(200).json()["reason"], "bad_request");
     let empty = post(json!({"operations": null})).await;
     assert_eq!(empty.expect(200).json()["success"], true);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_over_eight_partitions_commits_although_it_takes_seconds() {
+    let cluster = TestCluster::start_of(3, |options| {
+        options.partitions = 8;
+        (options.raft.election_ms_min, options.raft.election_ms_max) = (3_000, 4_000);
+    })
+    .await;
+    let mut gateways = Vec::new();
+    for at in 0..3 {
+        eventually(async || cluster.node(at).finalize_upgrade().await.ok()).await;
+        gateways.push(Broker::serve(cluster.node(at)).await);
+    }
+    // A change of leader may abort a transaction, so wait until the leaders are spread.
+    for node in cluster.nodes.iter().flatten() {
+        until(async || node.status().await.groups.iter().filter(|it| it.leads).count() == 3).await;
+    }
+    let commit = async |at: usize, id: &str| {
+        // So many lanes that every partition takes part.
+        let pushes = (0..64).map(|lane| push(&format!("q{at}"), &lane.to_string(), lane, id));
+        let started = tokio::time::Instant::now();
+        let result = transact(&gateways[at], &Vec::from_iter(pushes)).await;
+        assert_eq!(result["success"], true, "{result}");
+        started.elapsed()
+    };
+    join_all((0..3).map(|at| commit(at, "near"))).await;
+
+    cluster.set_extra_latency(Duration::from_millis(300));
+    for elapsed in join_all((0..3).map(|at| commit(at, "far"))).await {
+        assert!(elapsed > Duration::from_secs(2), "{elapsed:?}");
+    }
 }

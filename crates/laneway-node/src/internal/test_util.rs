@@ -272,6 +272,12 @@ impl TestCluster {
             .send_replace(nodes.iter().copied().collect());
     }
 
+    /// Delays the traffic between simulated nodes by this much in each direction.
+    pub fn set_extra_latency(&self, latency: Duration) {
+        assert!(self.dirs.is_empty(), "a real network cannot be delayed");
+        self.network.extra_latency.send_replace(latency);
+    }
+
     /// Waits until every running replica has applied its group's whole log, and no log has grown since the
     /// last poll. On a paused clock, each background round that was due has begun by then.
     pub async fn settle(&self) {

@@ -63,7 +63,6 @@ mod restart;
 mod rolling;
 mod security;
 mod site;
-mod slow_links;
 mod stuck;
 mod stuck_lanes;
 mod tls;

@@ -10,7 +10,7 @@ use laneway_raft::{PeerListener, PeerStream, PeerTransport};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::{mpsc, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -23,6 +23,8 @@ pub(super) struct Network {
     listeners: Mutex<BTreeMap<String, (usize, mpsc::UnboundedSender<PeerStream>)>>,
     /// Data from and to these nodes is held back.
     pub(super) isolated: watch::Sender<BTreeSet<usize>>,
+    /// Added to [`LATENCY`], without limiting the rate.
+    pub(super) extra_latency: watch::Sender<Duration>,
 }
 
 impl Network {
@@ -31,6 +33,8 @@ impl Network {
         let ((writer, mut source), (mut sink, reader)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
         let mut isolated = self.isolated.subscribe();
         let is_open = move |isolated: &BTreeSet<usize>| !nodes.iter().any(|node| isolated.contains(node));
+        let extra_latency = self.extra_latency.subscribe();
+        let (sender, mut in_transit) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             let mut buffer = Vec::with_capacity(BUFFER_BYTES);
             loop {
@@ -38,7 +42,18 @@ impl Network {
                 let bytes = source.read_buf(&mut buffer).await.unwrap_or(0);
                 sleep(LATENCY).await;
                 drop(isolated.wait_for(is_open).await);
-                if bytes == 0 || sink.write_all(&buffer).await.is_err() {
+                let due = Instant::now() + *extra_latency.borrow();
+                if bytes == 0 || sender.send((due, buffer.clone())).is_err() {
+                    return;
+                }
+            }
+        });
+        tokio::spawn(async move {
+            while let Some((due, chunk)) = in_transit.recv().await {
+                if due > Instant::now() {
+                    sleep_until(due).await;
+                }
+                if sink.write_all(&chunk).await.is_err() {
                     return;
                 }
             }
