@@ -23,8 +23,7 @@ fn laneway() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .expect("a member is in a workspace");
-    let sources = changed(&root.join("crates")).max(changed(&root.join("Cargo.lock")));
-    if std::env::var_os("XTASK_PREBUILT").is_some() || changed(&binary) > sources {
+    if std::env::var_os("XTASK_PREBUILT").is_some() || changed(&binary) > sources_changed(root) {
         return binary;
     }
     let mut build = Command::new(env!("CARGO"));
@@ -47,11 +46,35 @@ fn laneway() -> PathBuf {
     binary
 }
 
-/// The newest change at or below a path; `None` when there is nothing.
+/// The newest change to what the broker is built from.
+fn sources_changed(root: &Path) -> Option<SystemTime> {
+    const TOOLS: [&str; 5] = [
+        "laneway-bench",
+        "laneway-fuzz",
+        "laneway-rig",
+        "laneway-sim",
+        "xtask",
+    ];
+    const INPUTS: [&str; 5] = ["Cargo.toml", "build.rs", "src", "assets", "templates"];
+    std::fs::read_dir(root.join("crates"))
+        .expect("the workspace has crates")
+        .flatten()
+        .filter(|entry| !TOOLS.iter().any(|tool| entry.file_name() == *tool))
+        .flat_map(|entry| INPUTS.map(|input| entry.path().join(input)))
+        .chain(["Cargo.toml", "Cargo.lock"].map(|file| root.join(file)))
+        .filter_map(|path| changed(&path))
+        .max()
+}
+
+/// The newest change to a file at or below a path, except for unit tests; `None` when there is nothing.
 fn changed(path: &Path) -> Option<SystemTime> {
-    let below = std::fs::read_dir(path).into_iter().flatten().flatten();
-    let newest = below.filter_map(|entry| changed(&entry.path())).max();
-    newest.max(path.metadata().ok()?.modified().ok())
+    if path.file_stem()? == "tests" {
+        return None;
+    }
+    match std::fs::read_dir(path) {
+        Ok(below) => below.flatten().filter_map(|entry| changed(&entry.path())).max(),
+        Err(_) => path.metadata().ok()?.modified().ok(),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
