@@ -207,7 +207,9 @@ fn errors_name_their_line_and_change_nothing() {
 #[test]
 fn yaml_and_json_errors_name_their_cause() {
     let ctl = Ctl::start();
-    let mut bomb = "a0: &a0 [x, x]\n".to_owned();
+    // A long value reaches the limit on text much sooner than short ones reach the limit on values.
+    let value = "x".repeat(laneway_rig::cases(65_536, 1));
+    let mut bomb = format!("a0: &a0 ['{value}', x]\n");
     for level in 1..40 {
         bomb += &format!("a{level}: &a{level} [*a{0}, *a{0}]\n", level - 1);
     }

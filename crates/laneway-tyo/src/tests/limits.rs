@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use laneway_node::memory::{MemoryAccount, MemoryKind};
 use laneway_node::messages::{ErrorCode, ReceiveRequest};
 
+use laneway_node::internal::test_util::{advance, until};
+
 use super::socket::http;
 use super::*;
 use crate::broker::lock;
@@ -199,16 +201,29 @@ fn frames_count_in_the_memory_account_and_wait_when_it_is_full() {
 
 #[test]
 fn ping_timeout_during_a_pause_is_counted() {
-    let server = start_with_token();
-    let (paused, silent) = (
-        server.login(&json!({"token": "t"})),
-        server.login(&json!({"token": "t"})),
-    );
+    let mut server = start_with_token();
+    // Only a runtime with one thread can pause its clock, so the adapter moves to one.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let _node_runtime = std::mem::replace(&mut server.runtime, runtime.unwrap());
+    server.restart();
+    let [paused, silent] = std::thread::scope(|scope| {
+        let logins = scope.spawn(|| [(); 2].map(|()| server.login(&json!({"token": "t"}))));
+        server.runtime.block_on(until(async || logins.is_finished()));
+        logins.join().unwrap()
+    });
     // This one's pongs vanish in its own unfinished frame, which is no fault of the node.
     silent.write_raw(frame(TEXT, 60_000, 0));
     let _full = server.broker.budget.charge(BUFFERS_BYTES_MIN);
     paused.write_raw(frame(TEXT, 200_000, 70_000));
-    eventually(|| server.broker.all_clients().is_empty());
+    server.runtime.block_on(async {
+        let clients = || server.broker.all_clients();
+        until(async || clients().iter().any(|it| lock(&it.flow.paused_at).is_some())).await;
+        // Skips the ping's interval and timeout.
+        tokio::time::pause();
+        advance(15_000).await;
+        tokio::time::resume();
+        until(async || clients().is_empty()).await;
+    });
     let metrics = server.runtime.block_on(server.broker.render_metrics());
     assert!(
         metrics.contains("tyo_mq_paused_disconnects_total{realm=\"r\"} 1\n"),

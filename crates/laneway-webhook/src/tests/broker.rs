@@ -27,6 +27,12 @@ pub(super) fn options(dir: &Path) -> NodeOptions {
     options
 }
 
+pub(super) fn settings(master_key: u8) -> NodeSettings {
+    let mut settings = NodeSettings::default();
+    settings.master_key = Some(MasterKey::new([master_key; 32]));
+    settings
+}
+
 pub(super) fn to(receiver: &Receiver) -> SubscribeRequest {
     SubscribeRequest {
         url: receiver.url(),
@@ -48,9 +54,11 @@ impl Broker {
     }
 
     pub(super) async fn start_with(options: NodeOptions, master_key: u8) -> Self {
-        let mut settings = NodeSettings::default();
-        settings.master_key = Some(MasterKey::new([master_key; 32]));
-        let (node, _) = Box::pin(Node::start_with(options, settings)).await.unwrap();
+        let start = Node::start_with(options, settings(master_key));
+        Self::on(Box::pin(start).await.unwrap().0)
+    }
+
+    pub(super) fn on(node: Node) -> Self {
         Self {
             dispatcher: Dispatcher::start(node.clone(), allow_loopback()),
             node,

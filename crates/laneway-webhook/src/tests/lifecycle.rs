@@ -6,7 +6,7 @@ use std::path::Path;
 use laneway_node::internal::test_util::TestCluster;
 use laneway_node::messages::ErrorCode;
 
-use super::broker::{Broker, SECRET, options, text, to};
+use super::broker::{Broker, SECRET, options, settings, text, to};
 use super::receiver::Receiver;
 use super::{allow_loopback, eventually};
 
@@ -81,21 +81,26 @@ async fn secret_is_stored_encrypted_and_a_wrong_master_key_costs_no_attempt() {
     broker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn another_node_takes_over_when_the_assigned_node_fails() {
-    let cluster = TestCluster::real(3, |options| {
+    // The receiver's socket is real, so the clock is paused only while no request is due.
+    tokio::time::pause();
+    let cluster = TestCluster::new(3, |options| {
         options.partitions = 2;
         (options.raft.election_ms_min, options.raft.election_ms_max) = (1_000, 2_000);
-    })
-    .await;
+    });
     let (mut brokers, receiver) = (Vec::new(), Receiver::start().await);
     for at in 0..3 {
-        brokers.push(Broker::start_with(cluster.options(at), 1).await);
+        let node = cluster.try_start_with(at, cluster.options(at), settings(1)).await;
+        brokers.push(Broker::on(node.unwrap()));
     }
     let queue = brokers[0].standard_queue("q").await;
     let mut request = to(&receiver);
     request.timeout_seconds = Some(2);
     brokers[0].subscribe(&queue, request).await;
+    tokio::time::resume();
+    // The lease lasts for the timeout and ten more seconds.
+    let still_leased = tokio::time::Instant::now() + std::time::Duration::from_secs(11);
     brokers[0].send(&queue, text("in flight")).await;
     let unanswered = receiver.next().await;
     let assigned = eventually(async || {
@@ -111,7 +116,11 @@ async fn another_node_takes_over_when_the_assigned_node_fails() {
     .await;
     let failed = brokers.remove(assigned);
     failed.node.sever();
-    failed.stop().await;
+    tokio::time::pause();
+    let stopping = tokio::spawn(failed.stop());
+    tokio::time::sleep_until(still_leased).await;
+    tokio::time::resume();
+    stopping.await.unwrap();
 
     let again = receiver.next().await;
     assert_eq!(again.body, unanswered.body);

@@ -181,17 +181,22 @@ mod tests {
         assert_eq!(seen[1].total_us, SECOND * 3 / 2);
     }
 
-    /// Runs 20 consumers for a minute, and returns their deliveries as (time, messages).
+    fn simulated_seconds() -> u64 {
+        laneway_rig::cases(10, 60)
+    }
+
+    /// Runs 20 consumers, and returns their deliveries as (time, messages).
     fn simulate(rate: Rate, batch: u32, lane: u32, claim_us_max: u64, failovers: bool) -> Vec<(u64, u32)> {
         let mut rng = StdRng::seed_from_u64(1);
         let (mut bucket, mut deliveries) = (Bucket::new(rate, None), Vec::new());
         let mut consumers = [(0, None); 20];
+        let end = simulated_seconds() * SECOND;
         loop {
             let others = consumers.iter().filter(|(_, held)| held.is_none()).count();
             let others = u32::try_from(others.saturating_sub(1)).unwrap();
             let (id, (next, held)) = (0..).zip(&mut consumers).min_by_key(|(_, due)| due.0).unwrap();
             let now = *next;
-            if now > 60 * SECOND {
+            if now > end {
                 return deliveries;
             }
             if failovers && rng.random_ratio(1, 5_000) {
@@ -231,7 +236,7 @@ mod tests {
                 }
                 let total: u64 = deliveries.iter().map(|(_, messages)| u64::from(*messages)).sum();
                 assert!(
-                    failovers || total >= count * 54,
+                    failovers || total >= count * simulated_seconds() * 9 / 10,
                     "{total} at {count}/s, batch {batch}"
                 );
             }
