@@ -8,6 +8,7 @@ use std::sync::Arc;
 use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogLimits, CatalogMachine};
 use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_core::partition::{Limits, PartitionMachine};
+use laneway_core::registry::{Write, tables};
 use laneway_core::time::WallTime;
 use laneway_raft::offline::{force_sole_voter, read_proposals};
 use laneway_storage::Tombstone;
@@ -192,8 +193,13 @@ impl<'a> DataDir<'a> {
             .flat_map(|net| net.addresses.keys().copied());
         let others: Vec<u16> = configured.filter(|node| *node != self.options.node).collect();
         pending_nodes::save(&*self.vfs, &self.options.data_dir, &others)?;
-        // The layout names the former members and their addresses.
-        entry.commands.push(CatalogCommand::Registry(layout::deletion()));
+        // These name the former members.
+        for table in [tables::LAYOUT, tables::LEADER_OVERRIDES] {
+            entry.commands.push(CatalogCommand::Registry(Write {
+                table,
+                ..layout::deletion()
+            }));
+        }
         let body = codec::encode_catalog_entry(
             Origin {
                 node: raft_id,

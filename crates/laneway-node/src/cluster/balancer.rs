@@ -14,6 +14,7 @@ use crate::background::Next;
 impl Cluster {
     /// `samples` has the latest surveys since the last move, oldest first.
     pub(super) async fn balance(&self, samples: &mut Vec<Vec<NodeLoad>>) -> Result<Next, RequestError> {
+        self.forget_removed_nodes().await?;
         let overrides = self.overrides();
         if overrides.balance_above() == 0 || self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
             samples.clear();
@@ -23,7 +24,11 @@ impl Cluster {
         let health = self.health();
         sample.retain(|load| self.is_fit_to_lead(load.node, health));
         for (id, load) in sample.iter_mut().flat_map(|node| &mut node.led) {
-            let is_free = !overrides.pinned.contains_key(id);
+            let preferred = self.override_of(&overrides, *id, health);
+            let is_free = overrides
+                .pinned
+                .get(id)
+                .is_none_or(|node| Some(*node) != preferred);
             load.voters.retain(|node| is_free && self.is_assigned(*id, *node));
         }
         if samples.len() == planner::SAMPLES {

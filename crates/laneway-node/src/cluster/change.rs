@@ -226,7 +226,7 @@ impl Change<'_> {
         let voter = |id: &u64| node_number(*id) == member;
         let Some(to) = self.group.members().voters.into_iter().find(voter) else {
             return Err(conflict(&format!(
-                "node {member} is not a voter of partition {}: add it first, see laneway ctl cluster status",
+                "node {member} is not a voter of partition {}: choose one that laneway ctl cluster placement lists for it, or add the node first",
                 self.id
             )));
         };

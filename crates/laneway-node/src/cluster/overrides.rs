@@ -60,8 +60,30 @@ impl Cluster {
         id: PartitionId,
         own: Health,
     ) -> Option<u16> {
-        let node = *overrides.pinned.get(&id).or_else(|| overrides.moved.get(&id))?;
-        (self.is_assigned(id, node) && self.is_fit_to_lead(node, own)).then_some(node)
+        let mut nodes = overrides
+            .pinned
+            .get(&id)
+            .into_iter()
+            .chain(overrides.moved.get(&id))
+            .copied();
+        nodes.find(|node| self.is_assigned(id, *node) && self.is_fit_to_lead(*node, own))
+    }
+
+    /// A machine that later joins under the number of a removed node must not inherit its leaders.
+    pub(super) async fn forget_removed_nodes(&self) -> Result<(), RequestError> {
+        let Some(layout) = self.router.refresh_layout().layout else {
+            return Ok(());
+        };
+        let is_member = |node: &u16| layout.nodes.contains_key(node);
+        let known = self.overrides();
+        if known.pinned.values().chain(known.moved.values()).all(is_member) {
+            return Ok(());
+        }
+        let forget = |overrides: &mut LeaderOverrides| {
+            overrides.pinned.retain(|_, node| is_member(node));
+            overrides.moved.retain(|_, node| is_member(node));
+        };
+        self.edit_overrides(&forget).await
     }
 
     /// Corrects the target leaders. Without a layout they stay unset, because `ctl` detects one by them.

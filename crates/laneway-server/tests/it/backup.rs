@@ -140,6 +140,8 @@ async fn spread_partitions_are_restored_without_the_old_members() {
     for broker in &brokers {
         eventually(|| (0..2).find(|id| broker.data.join(format!("partitions/000{id}.dropped")).exists()));
     }
+    let pin = r#"POST /admin/v1/cluster/leaders {"action":"pin","node":1}"#;
+    ready(&brokers[0]).await.until(200, r#""node":1"#, pin).await;
     old.run(
         &format!("ctl --url {} backup create copy", brokers[0].url),
         0,
@@ -150,7 +152,13 @@ async fn spread_partitions_are_restored_without_the_old_members() {
 
     fs::copy(old.path("copy"), new.path("copy")).unwrap();
     new.run("restore copy --config 4.toml", 0, "Start node 3");
-    let (empty, restored) = (new.start(3), new.start(4));
+    let restored = new.start(4);
+    let load = ready(&restored)
+        .await
+        .expect(200, "GET /api/v1/cluster/load")
+        .await;
+    assert_eq!(load["leaders"]["pins"], json!([]));
+    let empty = new.start(3);
     eventually(|| (!restored.data.join("pending-nodes").exists()).then_some(()));
     assert_eq!(payloads(&ready(&empty).await).await, ["kept"]);
     let cluster = ready(&restored).await.expect(200, "GET /admin/v1/cluster").await;

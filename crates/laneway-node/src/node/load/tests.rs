@@ -91,5 +91,10 @@ async fn hot_leaders_spread_around_a_pin_that_yields_only_to_a_drain() {
         groups.iter().all(|group| group.target_leader == Some(3)),
         "{groups:?}"
     );
+
+    node.change_placement(PlacementChange::RemoveNode(3), false)
+        .await
+        .unwrap();
+    eventually(async || node.inner.cluster.overrides().pinned.is_empty().then_some(())).await;
     cluster.stop().await;
 }
