@@ -189,6 +189,11 @@ export interface components {
       term: number;
       trouble?: string | null;
     };
+    ClusterLoad: {
+      leaders: components['schemas']['LeaderSettings'];
+      nodes: components['schemas']['LoadRates'][];
+      partitions: components['schemas']['PartitionLoad'][];
+    };
     ClusterMember: {
       generation: string;
       matched?: number | null;
@@ -651,6 +656,12 @@ export interface components {
       stuckLanes?: number | null;
       timeMs: number;
     };
+    HotSpot: {
+      kind: string;
+      lane?: string | null;
+      messagesPerSecond: number;
+      queue: string;
+    };
     HttpStatus: {
       body_bytes: number;
       connections: number;
@@ -901,6 +912,20 @@ export interface components {
       processing: number;
       total: number;
     };
+    LeaderPin: {
+      node: number;
+      partition: string;
+    };
+    LeaderSettings: {
+      balanceAbove: number;
+      pins: components['schemas']['LeaderPin'][];
+    };
+    LeadersRequest: {
+      action: string;
+      balanceAbove?: number | null;
+      node?: number | null;
+      partition?: string | null;
+    };
     LeaseFigures: {
       active: number;
       totalBatchSize: number;
@@ -935,6 +960,12 @@ export interface components {
       id?: string | null;
       lastContactAt: string;
       pid?: number | null;
+    };
+    LoadRates: {
+      busy: number;
+      bytesPerSecond: number;
+      commandsPerSecond: number;
+      node: number;
     };
     LockGuard: {
       expect: number;
@@ -1207,6 +1238,11 @@ export interface components {
       parkedLanes: number;
       total: number;
       ungrouped: number;
+    };
+    PartitionLoad: {
+      hottest: components['schemas']['HotSpot'][];
+      leader: components['schemas']['LoadRates'];
+      partition: string;
     };
     PartitionSplit: {
       child: number;
@@ -2797,6 +2833,11 @@ export interface components {
         body: components['schemas']['GrowRequest'];
         response: components['schemas']['GrowthResponse'];
       };
+      /** Pin or unpin leaders, or configure balancing by load */
+      'POST /admin/v1/cluster/leaders': {
+        body: components['schemas']['LeadersRequest'];
+        response: components['schemas']['LeaderSettings'];
+      };
       /** Add, replace, remove or drain a node, or configure replication */
       'POST /admin/v1/cluster/placement': {
         body: components['schemas']['PlacementRequest'];
@@ -2869,6 +2910,10 @@ export interface components {
       /** Get the partition count and the progress of its growth */
       'GET /api/v1/cluster/growth': {
         response: components['schemas']['GrowthResponse'];
+      };
+      /** Get the load of nodes and partitions, with the hottest queues and lanes */
+      'GET /api/v1/cluster/load': {
+        response: components['schemas']['ClusterLoad'];
       };
       /** List running cluster changes and backups, and what each waits for */
       'GET /api/v1/cluster/operations': {
@@ -4506,6 +4551,7 @@ export type ChangedResponse = components['schemas']['ChangedResponse'];
 export type ClusterChangeRequest = components['schemas']['ClusterChangeRequest'];
 export type ClusterChangeResponse = components['schemas']['ClusterChangeResponse'];
 export type ClusterGroup = components['schemas']['ClusterGroup'];
+export type ClusterLoad = components['schemas']['ClusterLoad'];
 export type ClusterMember = components['schemas']['ClusterMember'];
 export type ClusterNode = components['schemas']['ClusterNode'];
 export type ClusterOperation = components['schemas']['ClusterOperation'];
@@ -4571,6 +4617,7 @@ export type HeadResult = components['schemas']['HeadResult'];
 export type HealthResponse = components['schemas']['HealthResponse'];
 export type HistogramMetrics = components['schemas']['HistogramMetrics'];
 export type HistoryPoint = components['schemas']['HistoryPoint'];
+export type HotSpot = components['schemas']['HotSpot'];
 export type HttpStatus = components['schemas']['HttpStatus'];
 export type IssuedKey = components['schemas']['IssuedKey'];
 export type Job = components['schemas']['Job'];
@@ -4606,11 +4653,15 @@ export type LanePage = components['schemas']['LanePage'];
 export type LaneReport = components['schemas']['LaneReport'];
 export type LaneRow = components['schemas']['LaneRow'];
 export type LaneStats = components['schemas']['LaneStats'];
+export type LeaderPin = components['schemas']['LeaderPin'];
+export type LeaderSettings = components['schemas']['LeaderSettings'];
+export type LeadersRequest = components['schemas']['LeadersRequest'];
 export type LeaseFigures = components['schemas']['LeaseFigures'];
 export type Letter = components['schemas']['Letter'];
 export type LetterReplay = components['schemas']['LetterReplay'];
 export type Letters = components['schemas']['Letters'];
 export type LiveWorker = components['schemas']['LiveWorker'];
+export type LoadRates = components['schemas']['LoadRates'];
 export type LockGuard = components['schemas']['LockGuard'];
 export type LockHolder = components['schemas']['LockHolder'];
 export type LockOperation = components['schemas']['LockOperation'];
@@ -4646,6 +4697,7 @@ export type OnFailure = components['schemas']['OnFailure'];
 export type Overview = components['schemas']['Overview'];
 export type Pagination = components['schemas']['Pagination'];
 export type ParkedGroups = components['schemas']['ParkedGroups'];
+export type PartitionLoad = components['schemas']['PartitionLoad'];
 export type PartitionSplit = components['schemas']['PartitionSplit'];
 export type PeekPage = components['schemas']['PeekPage'];
 export type PeekedMessage = components['schemas']['PeekedMessage'];

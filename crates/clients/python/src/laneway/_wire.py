@@ -461,6 +461,13 @@ class HistoryPoint(TypedDict):
     timeMs: int
 
 
+class HotSpot(TypedDict):
+    kind: str
+    lane: NotRequired[str | None]
+    messagesPerSecond: float
+    queue: str
+
+
 class HttpStatus(TypedDict):
     body_bytes: int
     connections: int
@@ -615,6 +622,23 @@ class LaneStats(TypedDict):
     total: int
 
 
+class LeaderPin(TypedDict):
+    node: int
+    partition: str
+
+
+class LeaderSettings(TypedDict):
+    balanceAbove: int
+    pins: list[LeaderPin]
+
+
+class LeadersRequest(TypedDict):
+    action: str
+    balanceAbove: NotRequired[int | None]
+    node: NotRequired[int | None]
+    partition: NotRequired[str | None]
+
+
 class LeaseFigures(TypedDict):
     active: int
     totalBatchSize: int
@@ -653,6 +677,13 @@ class LiveWorker(TypedDict):
     id: NotRequired[str | None]
     lastContactAt: str
     pid: NotRequired[int | None]
+
+
+class LoadRates(TypedDict):
+    busy: float
+    bytesPerSecond: float
+    commandsPerSecond: float
+    node: int
 
 
 class LockGuard(TypedDict):
@@ -856,6 +887,12 @@ class ParkedGroups(TypedDict):
     parkedLanes: int
     total: int
     ungrouped: int
+
+
+class PartitionLoad(TypedDict):
+    hottest: list[HotSpot]
+    leader: LoadRates
+    partition: str
 
 
 class Percentiles(TypedDict):
@@ -2088,6 +2125,12 @@ class ClusterGroup(TypedDict):
     partition: str
     term: int
     trouble: NotRequired[str | None]
+
+
+class ClusterLoad(TypedDict):
+    leaders: LeaderSettings
+    nodes: list[LoadRates]
+    partitions: list[PartitionLoad]
 
 
 class ClusterResponse(TypedDict):

@@ -54,6 +54,11 @@ def post_admin_v1_cluster_growth(*, body: GrowRequest) -> Request[GrowthResponse
     return Request("POST", "/admin/v1/cluster/growth", [], {}, body)
 
 
+def post_admin_v1_cluster_leaders(*, body: LeadersRequest) -> Request[LeaderSettings]:
+    """Pin or unpin leaders, or configure balancing by load"""
+    return Request("POST", "/admin/v1/cluster/leaders", [], {}, body)
+
+
 def post_admin_v1_cluster_placement(*, body: PlacementRequest) -> Request[PlacementResponse]:
     """Add, replace, remove or drain a node, or configure replication"""
     return Request("POST", "/admin/v1/cluster/placement", [], {}, body)
@@ -126,6 +131,11 @@ def get_api_v1_cluster_features() -> Request[FeaturesResponse]:
 def get_api_v1_cluster_growth() -> Request[GrowthResponse]:
     """Get the partition count and the progress of its growth"""
     return Request("GET", "/api/v1/cluster/growth", [], {})
+
+
+def get_api_v1_cluster_load() -> Request[ClusterLoad]:
+    """Get the load of nodes and partitions, with the hottest queues and lanes"""
+    return Request("GET", "/api/v1/cluster/load", [], {})
 
 
 def get_api_v1_cluster_operations() -> Request[ClusterOperations]:
