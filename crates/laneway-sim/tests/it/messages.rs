@@ -31,8 +31,8 @@ enum Scope {
 
 /// `MESSAGE_MODEL_SEEDS` asks for a longer search. `wanted` are the [`kinds`] of reply that must occur.
 fn run(scope: Scope, wanted: &[&str]) {
-    let seeds =
-        std::env::var("MESSAGE_MODEL_SEEDS").map_or(cases(2, SEEDS), |text| text.parse().expect("a number"));
+    let seeds = std::env::var("MESSAGE_MODEL_SEEDS")
+        .map_or_else(|_| cases(2, SEEDS), |text| text.parse().expect("a number"));
     let mut seen = BTreeSet::new();
     for seed in 0..SEEDS.max(seeds) {
         // A short search goes on until it has seen every wanted reply.

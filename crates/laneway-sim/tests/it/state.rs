@@ -21,7 +21,8 @@ use rand::prelude::*;
 /// `STATE_MODEL_SEEDS` asks for a longer search.
 #[test]
 fn state_store_matches_the_model() {
-    let seeds = std::env::var("STATE_MODEL_SEEDS").map_or(cases(6, 30), |text| text.parse().unwrap());
+    let seeds =
+        std::env::var("STATE_MODEL_SEEDS").map_or_else(|_| cases(6, 30), |text| text.parse().unwrap());
     let mut seen = BTreeSet::new();
     for seed in 0..seeds {
         let mut world = World::new(seed);
