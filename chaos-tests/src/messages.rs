@@ -97,6 +97,7 @@ pub async fn run(
         groups: options.groups,
         consumers: options.consumers,
         redrive_rate: options.rate,
+        sticky_percent: 50,
     };
     let mut nodes = Nodes::new(dir, binary, options.nodes, settings)?;
     nodes.start_all()?;

@@ -79,6 +79,8 @@ const MESSAGES: Size = Size {
     groups: 30,
     consumers: 3,
     redrive_rate: 20,
+    // An upgrade starts below feature level 6.
+    sticky_percent: 0,
 };
 
 /// What the operator does under load.

@@ -20,6 +20,7 @@ const SIZE: Size = Size {
     groups: 8,
     consumers: 3,
     redrive_rate: 15,
+    sticky_percent: 50,
 };
 
 /// A redrive should be running for much of the time in which other operations are.

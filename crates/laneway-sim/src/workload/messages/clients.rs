@@ -25,6 +25,7 @@ pub(super) struct Clients<B> {
     consumers: Vec<Client<B>>,
     /// The number of groups, if the queues are FIFO.
     pub(super) groups: Option<u32>,
+    sticky_percent: u32,
     /// Message ids by number.
     ids: BTreeMap<u32, String>,
     pub(super) summary: Summary,
@@ -36,6 +37,7 @@ impl<B: MessageBroker> Clients<B> {
             producer: connect(),
             consumers: (0..size.consumers).map(|_| connect()).collect(),
             groups,
+            sticky_percent: size.sticky_percent,
             ids: BTreeMap::new(),
             summary: Summary {
                 deliveries: 0,
@@ -69,7 +71,14 @@ impl<B: MessageBroker> Clients<B> {
             batches: RefCell::default(),
         };
         let produce = async {
-            let ids = send(&mut self.producer, queue, numbers, self.groups).await;
+            let ids = send(
+                &mut self.producer,
+                queue,
+                numbers,
+                self.groups,
+                self.sticky_percent,
+            )
+            .await;
             phase.sending.set(false);
             ids
         };
@@ -90,7 +99,8 @@ impl<B: MessageBroker> Clients<B> {
         numbers: &BTreeSet<u32>,
     ) -> Result<String, String> {
         let client = &mut self.producer;
-        self.ids.extend(send(client, queue, numbers, self.groups).await?);
+        self.ids
+            .extend(send(client, queue, numbers, self.groups, self.sticky_percent).await?);
         let started = Instant::now();
         while started.elapsed() < STALL_MAX {
             // The long timeout comes second: if it were part of a receive whose response is lost, nobody
@@ -218,6 +228,7 @@ async fn send<B: MessageBroker>(
     queue: &str,
     numbers: &BTreeSet<u32>,
     groups: Option<u32>,
+    sticky_percent: u32,
 ) -> Result<Vec<(u32, String)>, String> {
     let outgoing = |number: &u32| Outgoing {
         body: number.to_string(),
@@ -228,7 +239,7 @@ async fn send<B: MessageBroker>(
     for batch in messages.chunks((messages.len() / 10).clamp(1, 100)) {
         let mut key = client.request_id();
         // A sticky key names its slot, which a retry must reach through any node and after any split.
-        if client.chance(50) {
+        if client.chance(sticky_percent) {
             key = format!("laneway-slot-{}.{key}", ids.len() % 61);
         }
         ids.extend(
