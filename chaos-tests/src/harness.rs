@@ -22,7 +22,7 @@ use self::client::Client;
 use crate::cluster::nodes::Nodes;
 use crate::cluster::{READY_MAX, replicas};
 use crate::recorder::Recorder;
-use crate::server::{PARTITIONS, Settings};
+use crate::server::Settings;
 use crate::stats::say;
 
 pub(crate) const POLL: Duration = Duration::from_millis(50);
@@ -107,7 +107,7 @@ pub(crate) async fn run_with<S: Scenario>(
         ..Run::default()
     };
     let faults = async {
-        inject_faults(&mut nodes, &run, seed).await?;
+        inject_faults(&mut nodes, &run, settings.partitions(), seed).await?;
         run.is_ending.set(true);
         sleep(2 * WAIT_MAX).await;
         bail!("the workloads do not end")
@@ -127,20 +127,25 @@ pub(crate) async fn run_with<S: Scenario>(
     nodes.kill(&nodes.all())
 }
 
-async fn inject_faults(nodes: &mut Nodes, run: &Run<impl Scenario>, seed: u64) -> Result<()> {
+async fn inject_faults(
+    nodes: &mut Nodes,
+    run: &Run<impl Scenario>,
+    partitions: u16,
+    seed: u64,
+) -> Result<()> {
     let (mut rng, started) = (StdRng::seed_from_u64(seed), Instant::now());
     let kills = run.counts.kills();
     for kill in 0..kills {
         run.await_progress().await?;
         let splits = kill == kills / 2;
         if splits {
-            let growth = json!({"partitions": 2 * PARTITIONS});
+            let growth = json!({"partitions": 2 * partitions});
             run.client().post("/admin/v1/cluster/growth", &growth).await?;
             sleep(Duration::from_millis(rng.random_range(0..500))).await;
         }
         // The catalog's leader runs the schedules.
         let group = match kill % 2 {
-            0 => rng.random_range(0..PARTITIONS).to_string(),
+            0 => rng.random_range(0..partitions).to_string(),
             _ => "catalog".to_owned(),
         };
         let leader = nodes.leader_of(&group, READY_MAX).await?;
@@ -154,7 +159,7 @@ async fn inject_faults(nodes: &mut Nodes, run: &Run<impl Scenario>, seed: u64) -
         nodes.start(leader)?;
         nodes.ready(leader, READY_MAX).await?;
         if splits {
-            let is_done = |growth: Value| growth["partitions"] == 2 * PARTITIONS;
+            let is_done = |growth: Value| growth["partitions"] == 2 * partitions;
             let growth = async || run.client().get("/api/v1/cluster/growth").await.map(is_done);
             wait_for("the split", growth).await?;
             say(format_args!("{:.1?}: split every partition", started.elapsed()));

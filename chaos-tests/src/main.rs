@@ -126,12 +126,17 @@ struct StorageArgs {
     /// Run the broker with tiny WAL segments, checkpoints every 300 ms and little memory for indexes.
     #[arg(long)]
     tight_storage: bool,
+    /// Start with 64 partitions instead of 4. Only for `messages`, `state`, `jobs`, `topics` and `workflows`.
+    #[arg(long, conflicts_with = "tight_storage")]
+    many_partitions: bool,
 }
 
 impl StorageArgs {
     fn settings(self) -> Settings {
         if self.tight_storage {
             Settings::TightStorage
+        } else if self.many_partitions {
+            Settings::ManyPartitions
         } else {
             Settings::Default
         }
@@ -151,7 +156,8 @@ struct RunArgs {
 impl std::fmt::Display for RunArgs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let tight = self.storage.tight_storage.then_some(" --tight-storage");
-        write!(f, "--seed {}{}", self.seed, tight.unwrap_or_default())
+        let many = self.storage.many_partitions.then_some(" --many-partitions");
+        write!(f, "--seed {}{}", self.seed, tight.or(many).unwrap_or_default())
     }
 }
 
@@ -451,7 +457,10 @@ fn run_matrix(args: &MatrixCommand) -> anyhow::Result<bool> {
         until_stopped(matrix::run(&options))
     })?;
     if args.matrix.is_smoke() {
-        let storage = StorageArgs { tight_storage: true };
+        let storage = StorageArgs {
+            tight_storage: true,
+            many_partitions: false,
+        };
         run_messages(&args.common, &messages::Options::SMOKE, RunArgs { seed, storage })?;
         run_scenario("state", state::run, &args.common, None, RunArgs { seed, storage })?;
         run_scenario("jobs", jobs::run, &args.common, None, RunArgs { seed, storage })?;

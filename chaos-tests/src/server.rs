@@ -10,7 +10,7 @@ use laneway_rig::{Process, cluster_file, free_port};
 
 use crate::http::{Call, Connection};
 
-/// Partitions of every cluster that is started here.
+/// The partition count, except with [`Settings::ManyPartitions`].
 pub const PARTITIONS: u16 = 4;
 
 /// Journal of one partition on one node: a run that fills it has lost its end, which the judge says.
@@ -62,6 +62,18 @@ pub enum Settings {
     /// `laneway serve` with storage bounds so small that a few seconds of load recycle WAL segments, write
     /// and compact backlog files, write dedup files and page payload locations out.
     TightStorage,
+    /// The defaults, with 64 partitions.
+    ManyPartitions,
+}
+
+impl Settings {
+    pub(crate) fn partitions(self) -> u16 {
+        if self == Self::ManyPartitions {
+            64
+        } else {
+            PARTITIONS
+        }
+    }
 }
 
 /// Storage bounds of [`Settings::TightStorage`].
@@ -124,13 +136,13 @@ impl ServerOptions {
         let node = self.log.with_extension("toml");
         let cluster = self.log.with_extension("cluster.toml");
         let peers = self.member.iter().flat_map(|member| member.peers.iter().cloned());
-        let settings = format!("name = \"chaos\"\npartitions = {PARTITIONS}");
+        let settings = format!("name = \"chaos\"\npartitions = {}", self.settings.partitions());
         std::fs::write(&cluster, cluster_file(&settings, (1..).zip(peers)))?;
         let data = self.data.display();
         let listen = &self.listen;
         let number = self.member.as_ref().map_or(1, |member| member.node);
         let storage = match self.settings {
-            Settings::Default => "[storage]\n",
+            Settings::Default | Settings::ManyPartitions => "[storage]\n",
             Settings::TightStorage => TIGHT_STORAGE,
         };
         let journal = match self.journal {

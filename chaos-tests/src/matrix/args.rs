@@ -165,7 +165,7 @@ impl Plan {
         let hosts = hosts.as_ref().map_or("", |value| value.get_name());
         let roomy = match self.settings {
             Settings::Default => " --roomy-storage",
-            Settings::TightStorage => "",
+            Settings::TightStorage | Settings::ManyPartitions => "",
         };
         let replay = format!(
             "chaos matrix --binary {} --hosts {hosts} --nodes {nodes} --minutes {minutes:.3} --seed {seed}{roomy}",
