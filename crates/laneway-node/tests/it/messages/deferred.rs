@@ -141,16 +141,22 @@ async fn it_survives_a_split_and_takes_dead_letters() {
         queue.send([numbered(number)]).await;
     }
     let dlq = create(cluster.node(0), "dlq", 600).await;
-    let policy = QueuePatch {
+    let policy = |dlq: &Client| QueuePatch {
         dead_letter: Some(Some((dlq.queue.key.clone(), 1))),
         ..QueuePatch::default()
     };
-    queue.api.update_queue(&queue.queue, policy).await.unwrap();
+    queue.api.update_queue(&queue.queue, policy(&dlq)).await.unwrap();
     queue.drain(nack).await;
     assert_eq!(sorted(&dlq.drain(ack).await), Vec::from_iter(0..20));
-    // Any partition could move a message into it.
-    assert_eq!(writers(&cluster, async || delete(&dlq).await).await, 6);
-    drop((queue, dlq));
+    // No partition has data of this one, but any could move a message into it.
+    let empty = create(cluster.node(0), "empty", 600).await;
+    queue
+        .api
+        .update_queue(&queue.queue, policy(&empty))
+        .await
+        .unwrap();
+    assert_eq!(writers(&cluster, async || delete(&empty).await).await, 6);
+    drop((queue, dlq, empty));
     cluster.stop().await;
 }
 
