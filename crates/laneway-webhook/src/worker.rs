@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use laneway_node::Node;
 use laneway_node::budget::{Charge, ResponseBudget};
-use laneway_node::internal::consumer::{Credit, Handler, Options, Task, Visibility};
-use laneway_node::messages::{ErrorCode, Queue, QueueRef, QueueType, ReceivedMessage, Subscription};
+use laneway_node::internal::consumer::{Credit, Handler, Options, Outcome, Task, Visibility};
+use laneway_node::messages::{
+    ErrorCode, Queue, QueueRef, QueueType, ReceiveRequest, ReceivedMessage, SettleAction, Subscription,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -22,6 +24,9 @@ use crate::shares::{Account, Amount, Shares};
 
 const BATCH_MAX: u32 = 100;
 const LONG_POLL_SECONDS: u32 = 20;
+
+/// The further batches in which a probe looks for a message that has not been tried.
+const PROBE_BATCHES_MAX: usize = 10;
 
 /// A message stays invisible this much longer than its request may take, which leaves time to settle it.
 const VISIBILITY_MARGIN_SECONDS: u32 = 10;
@@ -54,6 +59,7 @@ pub(crate) struct Worker {
 /// What the attempts of one batch may use.
 pub(crate) struct Room {
     requests: u32,
+    bytes: u64,
     credentials: Arc<Credentials>,
 }
 
@@ -78,6 +84,7 @@ impl Handler for Worker {
             wait_seconds: LONG_POLL_SECONDS,
             permit: Room {
                 requests,
+                bytes: room.bytes,
                 credentials,
             },
         }
@@ -93,12 +100,14 @@ impl Handler for Worker {
         if self.is_paused_or_deleted().await {
             return Vec::new();
         }
+        let mut tasks = Vec::new();
         let (count, is_probe) = match self.start_batch() {
             Allowance::All => (batch.len().min(room.requests as usize), false),
             Allowance::Probe => {
                 // Probing with the least tried message spreads the receives that an outage costs, and passes
                 // poison messages.
                 batch.sort_by_key(|received| received.message.receive_count);
+                tasks = self.find_less_tried(&mut batch[0], room.bytes).await;
                 (1, true)
             }
             Allowance::Wait(_) => (0, false),
@@ -113,7 +122,8 @@ impl Handler for Worker {
             );
             Task::new(receipts, attempt.run())
         };
-        batch.drain(..count).map(start).collect()
+        tasks.extend(batch.drain(..count).map(start));
+        tasks
     }
 }
 
@@ -140,7 +150,7 @@ impl Worker {
         let config = &self.subscription.config;
         Options {
             tasks_max: config.in_flight_max,
-            visibility: Visibility::Fixed(config.timeout_seconds + VISIBILITY_MARGIN_SECONDS),
+            visibility: Visibility::Fixed(self.visibility_seconds()),
             ends_when_idle: false,
         }
     }
@@ -188,6 +198,44 @@ impl Worker {
             breaker.start_probe();
         }
         allowance
+    }
+
+    /// Replaces `probe` with a less tried message from behind its batch. A standard queue delivers the oldest
+    /// first, so the messages that opened the breaker can fill whole batches. The tasks release the others.
+    async fn find_less_tried(&self, probe: &mut ReceivedMessage, bytes_max: u64) -> Vec<Task> {
+        let queue = QueueRef::from(&*self.queue);
+        let deadline = Instant::now() + PREPARE_TIMEOUT;
+        let mut releases = Vec::new();
+        while !self.queue.is_fifo() && probe.message.receive_count > 1 && releases.len() < PROBE_BATCHES_MAX {
+            let request = ReceiveRequest {
+                messages_max: BATCH_MAX,
+                wait_seconds: Some(0),
+                visibility_seconds: Some(self.visibility_seconds()),
+                bytes_max: Some(bytes_max),
+            };
+            let receive = Box::pin(self.context.node.message_queues().receive(&queue, request, None));
+            let Ok((Ok(mut batch), _charge)) = timeout_at(deadline, self.context.budget.scope(receive)).await
+            else {
+                break;
+            };
+            let Some(least) = batch.iter_mut().min_by_key(|it| it.message.receive_count) else {
+                break;
+            };
+            if least.message.receive_count < probe.message.receive_count {
+                std::mem::swap(least, probe);
+            }
+            let release = Outcome {
+                actions: vec![SettleAction::Release; batch.len()],
+                is_stalled: false,
+            };
+            let receipts = batch.iter().map(|it| it.receipt).collect();
+            releases.push(Task::new(receipts, std::future::ready(release)));
+        }
+        releases
+    }
+
+    fn visibility_seconds(&self) -> u32 {
+        self.subscription.config.timeout_seconds + VISIBILITY_MARGIN_SECONDS
     }
 
     /// The dispatcher notices a pause late. This linearizable read keeps a message sent after the pause from
