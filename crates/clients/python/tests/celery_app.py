@@ -12,8 +12,6 @@ from celery.exceptions import Reject
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
-import laneway.celery  # noqa: F401
-
 LEASE = 4
 
 
@@ -76,6 +74,13 @@ def report_progress(self, gate):
     while not Path(gate).exists():
         time.sleep(0.02)
     return "done"
+
+
+@shared_task(ignore_result=True)
+def note_and_wait(name, line, gate):
+    write(name, line)
+    while not Path(gate).exists():
+        time.sleep(0.02)
 
 
 @shared_task(acks_late=True)

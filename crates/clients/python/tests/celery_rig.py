@@ -37,7 +37,9 @@ class Site:
         self.app.close()
         self.client.close()
         for (_, address), session in list(_session._sessions.items()):
-            if address.prefix == self.prefix and self.nodes[0].endswith(address.urls[0]):
+            if address.prefix.partition(".")[0] in (self.prefix, "") and self.nodes[0].endswith(
+                address.urls[0]
+            ):
                 session.close()
 
     def task(self, name):
@@ -51,7 +53,7 @@ class Site:
             "TEST_URL": self.url,
             "TEST_SETTINGS": json.dumps(self.settings),
             "TEST_NOTES": str(self.folder),
-            "PYTHONPATH": str(Path(__file__).parent),
+            "PYTHONPATH": os.pathsep.join([str(Path(__file__).parent), os.environ.get("PYTHONPATH", "")]),
             # The tests accept pickles, which Celery otherwise refuses for root.
             "C_FORCE_ROOT": "1",
             **variables,

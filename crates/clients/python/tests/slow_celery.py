@@ -4,7 +4,6 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import threading
 import time
@@ -14,8 +13,9 @@ import pytest
 from celery import chord
 from celery_app import LEASE
 from celery_rig import Site, kill
-from conftest import WAIT, forward, wait_until
+from conftest import WAIT, forward, free_port, wait_until
 from kombu import Consumer
+from test_celery_transport import check_ended_leases
 
 BINARY = os.environ.get("LANEWAY_BINARY") or "laneway"
 
@@ -24,11 +24,6 @@ BINARY = os.environ.get("LANEWAY_BINARY") or "laneway"
 def site(url, tmp_path):
     with Site(url, tmp_path) as site:
         yield site
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
 
 
 def get(url, path):
@@ -105,6 +100,11 @@ def test_each_pool_runs_long_and_delayed_tasks_once_even_while_it_shuts_down(sit
     assert len(site.notes("long")) == len(site.notes("delayed")) == 1
 
 
+@pytest.mark.parametrize("pool", ["threads", "solo", "gevent"])
+def test_no_pool_starts_a_prefetched_task_while_it_is_cut_off(url, proxy, tmp_path, pool):
+    check_ended_leases(url, proxy, tmp_path, pool)
+
+
 def test_a_worker_that_shuts_down_returns_its_prefetched_tasks_uncounted(site):
     worker = site.worker("a", "prefork", "--concurrency", "1")
     site.task("note").delay("first", seconds=3)
@@ -147,8 +147,9 @@ def test_a_task_that_kills_its_worker_is_dead_lettered_but_not_those_behind_it(s
 
 def test_a_task_that_kills_its_child_process_is_dead_lettered(site):
     site.worker("a", "prefork")
-    site.task("crash").delay("crash")
+    result = site.task("crash").delay("crash")
     wait_until(site.dead_letters)
+    assert result.state == "FAILURE"
     assert len(site.notes("crash")) == 3
 
 

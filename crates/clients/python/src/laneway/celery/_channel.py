@@ -9,35 +9,36 @@ import logging
 import math
 import queue as queues
 import socket
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import weakref
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextvars import ContextVar
-from time import monotonic
+from time import monotonic, time
 from typing import Any
 from urllib.parse import quote
 
 import kombu
 from amqp.protocol import queue_declare_ok_t
-from celery import signals
 from celery.exceptions import ImproperlyConfigured
-from kombu.exceptions import ChannelError
+from kombu import serialization
+from kombu.exceptions import ChannelError, KombuError
 from kombu.transport import base, virtual
 
 from .._errors import LanewayError, OutcomeUnknownError, UnavailableError
 from .._message import Message
+from .._sources import Verb
 from .._transport import new_id
 from . import _envelope
-from ._consumer import Consumer, Options, Window, explain, restarts_key
-from ._exchanges import RETENTION_MAX, Exchanges, Queue
-from ._session import EXPIRES_AFTER_MIN, Address, Session, lasting, operation
+from ._consumer import Consumer, Window, explain
+from ._exchanges import RETENTION_MAX, Exchanges, Queue, is_full
+from ._options import Options, warn_of_options, warn_of_queue_arguments, with_numbers
+from ._revocations import SENT_AT, STORED, Revocations, revoked_by
+from ._session import EXPIRES_AFTER_MIN, Address, Session, send_attempt
 
 _log = logging.getLogger("laneway")
 
-# The properties that name the queue to which the result is pushed, and the id of a redelivered message.
-WATCHER = "laneway_watcher"
-_REDELIVERED = "laneway_redelivered"
+# The property with the id of a redelivered message.
+REDELIVERED = "laneway_redelivered"
 
-# The id of the task that is about to be sent, and the queue in which its sender awaits results.
-next_watcher: ContextVar[tuple[str, str] | None] = ContextVar("next_watcher", default=None)
 _once: ContextVar[Iterator[str] | None] = ContextVar("once", default=None)
 
 _EXCHANGE_TYPES = frozenset(["direct", "topic", "fanout"])
@@ -57,6 +58,16 @@ def sending_once(name: str) -> Iterator[None]:
         _once.reset(token)
 
 
+class Delivery(kombu.Message):  # type: ignore[misc]
+    consumer: Consumer
+    stored: Message
+
+
+def _no_ack_consumers(_: Session) -> weakref.WeakValueDictionary[str, Consumer]:
+    """The session's newest consumer without acks for each queue."""
+    return weakref.WeakValueDictionary()
+
+
 class Channel(virtual.Channel):  # type: ignore[misc]
     def __init__(self, connection: Transport, **options: object) -> None:
         super().__init__(connection, **options)
@@ -67,6 +78,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         # The callback of each active consumer, and whether its messages need no ack.
         self._callbacks: dict[Consumer, tuple[Callable[[Any], object], bool]] = {}
         self._unacked: dict[int, tuple[Consumer, Message]] = {}
+        # Cancelled consumers without acks, by the broker's name of their queue.
+        self._paused: dict[str, Consumer] = {}
         self._getters: dict[str, Consumer] = {}
 
     @property
@@ -95,20 +108,29 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                     f"NOT_FOUND - no queue {queue!r}", (50, 10), "Channel.queue_declare", "404"
                 )
             return queue_declare_ok_t(queue, (info["approximate"] or {}).get("visible", 0), 0)
+        warn_of_queue_arguments(arguments)
+        if (ttl := arguments.get("x-message-ttl")) is not None:
+            declared.task_ttl = _seconds(float(ttl), 1)
         declared.is_exclusive = bool(options.get("exclusive")) or queue.endswith(".pidbox")
         if declared.is_exclusive or options.get("auto_delete") or "x-expires" in arguments:
             declared.expires_after = _seconds(arguments.get("x-expires", 0), EXPIRES_AFTER_MIN)
             declared.retention = _seconds(arguments.get("x-message-ttl", math.inf), _RETENTION_MIN)
         # A queue of this process alone may have expired since it was last used.
         if declared.is_exclusive or declared.name not in self._exchanges.queues:
-            self._session.run(self._exchanges.declare(declared))
+            self._declare(declared, self._exchanges.declare(declared))
         return queue_declare_ok_t(queue, 0, 0)
+
+    def _declare(self, queue: Queue, declaration: Coroutine[Any, Any, None]) -> None:
+        if self._transport.is_in_worker:
+            declaration = self._exchanges.defer_if_full(queue, declaration)
+        self._session.run(declaration)
 
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
         kind = self.state.exchanges.get(exchange, {}).get("type", "direct")
         if kind not in _EXCHANGE_TYPES:
             raise ImproperlyConfigured(f"the exchange {exchange!r} must be direct, topic or fanout")
-        self._session.run(self._exchanges.bind(self._queue(queue), exchange, kind, routing_key or ""))
+        bound = self._queue(queue)
+        self._declare(bound, self._exchanges.bind(bound, exchange, kind, routing_key or ""))
 
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
         bound = self._queue(queue)
@@ -136,15 +158,30 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: object) -> None:
         exchange, routing_key, properties = exchange or "", routing_key or "", message["properties"]
         properties.pop("delivery_info", None)
-        if (watcher := next_watcher.get()) and watcher[0] == message["headers"].get("id"):
-            properties[WATCHER] = watcher[1]
+        if message["headers"].get("eta"):
+            properties[SENT_AT] = time()
+        command = _command(message) if _is_control(exchange) else {}
+        if revoked := revoked_by(command):
+            self._session.run(self._session.part(Revocations).store(revoked))
+            properties[STORED] = True
+        try:
+            self._publish(message, exchange, routing_key)
+        except LanewayError as error:
+            # A new worker can do without greeting the others.
+            if command.get("method") != "hello" or not is_full(error):
+                raise
+            _log.warning("cannot ask the other workers which tasks are revoked: %s", error)
+
+    def _publish(self, message: dict[str, Any], exchange: str, routing_key: str) -> None:
         route = {"exchange": exchange, "routing_key": routing_key}
         item, session = _envelope.encode({**message, "delivery_info": route}), self._session
         exchanges, is_task = session.part(Exchanges), "attributes" in item
         once = next(names) if is_task and (names := _once.get()) else None
-        if not exchange and not once:
+        if due := item.get("deliverAt"):
+            session.part(Revocations).extend_horizon(due)
+        if not exchange and not once and not send_attempt.get():
             exchanges.send(routing_key, item)
-        elif not is_task and properties.get("delivery_mode") == _TRANSIENT:
+        elif not is_task and message["properties"].get("delivery_mode") == _TRANSIENT:
             session.soon(exchanges.publish_soon, exchange, routing_key, item)
         else:
             session.run(exchanges.publish(exchange, routing_key, item, once))
@@ -155,9 +192,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], object], consumer_tag: str, **_: object
     ) -> None:
-        consumer = self._by_tag[consumer_tag] = self._consumer(queue, no_ack)
+        paused = self._paused.pop(self._queue(queue).name, None) if no_ack else None
+        consumer = self._by_tag[consumer_tag] = paused or self._consumer(queue, no_ack)
+        if no_ack:
+            consumer.session.part(_no_ack_consumers)[queue] = consumer
         self._callbacks[consumer] = callback, no_ack
-        consumer.session.soon(consumer.start)
+        consumer.session.soon(consumer.start, self._transport.unprefixed.queue_name(queue))
 
     def _consumer(self, name: str, no_ack: bool) -> Consumer:
         def deliver(consumer: Consumer, messages: Sequence[Message] | LanewayError) -> None:
@@ -171,12 +211,20 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def basic_cancel(self, consumer_tag: str, **_: object) -> None:
         if consumer := self._by_tag.pop(consumer_tag, None):
-            if self._callbacks.pop(consumer)[1]:
+            no_ack = self._callbacks.pop(consumer)[1]
+            if no_ack and consumer.queue.is_exclusive:
                 self._close([consumer])
-            else:
-                consumer.session.soon(consumer.stop)
+                return
+            consumer.session.soon(consumer.stop)
+            if no_ack:
+                # `rpc://` cancels after each result. Closing would wait for the long poll each time.
+                self._paused[consumer.queue.name] = consumer
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: object) -> Any:
+        # `rpc://` polls a queue on one connection while its idle consumer on another prefetches from it.
+        idle = self._session.part(_no_ack_consumers).get(queue)
+        if idle and (prefetched := idle.first_unclaimed()):
+            return self._accept(idle, prefetched, no_ack)
         if queue not in self._getters:
             self._getters[queue] = self._consumer(queue, no_ack=False)
         consumer = self._getters[queue]
@@ -189,7 +237,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if not callback or not (accepted := self._accept(consumer, message, no_ack)):
             return False
         callback(accepted)
+        if _is_control(accepted.delivery_info.get("exchange")) and STORED not in accepted.properties:
+            self._store_revocations(accepted)
         return True
+
+    def _store_revocations(self, command: Delivery) -> None:
+        """For a client of release 0.5, which does not store them itself."""
+        try:
+            if isinstance(command.payload, dict) and (revoked := revoked_by(command.payload)):
+                self._session.run(self._session.part(Revocations).store(revoked))
+        except (KombuError, LanewayError) as error:
+            _log.warning("cannot store what a control command revokes: %s", error)
 
     def _accept(self, consumer: Consumer, message: Message, no_ack: bool) -> Any:
         if not consumer.claim(message):
@@ -202,13 +260,15 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return None
         fields["delivery_info"]["redelivered"] = message.attempt > 1
         if message.attempt > 1:
-            fields["properties"][_REDELIVERED] = message.id
+            fields["properties"][REDELIVERED] = message.id
         tag = next(self._delivery_tags)
         if no_ack:
             consumer.session.soon(consumer.ack_soon, message)
         else:
             self._unacked[tag] = consumer, message
-        return kombu.Message(channel=self, delivery_tag=tag, **fields)
+        delivery = Delivery(channel=self, delivery_tag=tag, **fields)
+        delivery.consumer, delivery.stored = consumer, message
+        return delivery
 
     def message_to_python(self, message: Any) -> Any:
         return message
@@ -226,10 +286,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                     consumer.session.run(consumer.ack(message))
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
+        self.settle(delivery_tag, "nack" if requeue else "dead-letter", "it was rejected")
+
+    def settle(self, delivery_tag: int, verb: Verb, reason: str | None = None) -> None:
         if held := self._unacked.pop(delivery_tag, None):
             consumer, message = held
-            verb = "nack" if requeue else "dead-letter"
-            consumer.session.soon(consumer.settle, message, verb, explain(message, "it was rejected"))
+            consumer.session.soon(consumer.settle, message, verb, reason and explain(message, reason))
 
     def basic_recover(self, requeue: bool = False) -> None:
         while self._unacked:
@@ -239,8 +301,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def close(self) -> None:
         self._callbacks.clear()
         self._by_tag.clear()
-        self._unacked.clear()
+        self._paused.clear()
         self._close(list(self._open))
+        # `basic_get` may have taken messages from another channel's consumer.
+        self.basic_recover()
         super().close()
 
     def _close(self, consumers: list[Consumer]) -> None:
@@ -264,12 +328,14 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     driver_type = driver_name = "laneway"
     implements = virtual.Transport.implements.extend(asynchronous=True, exchange_type=_EXCHANGE_TYPES)
     connection_errors = (*virtual.Transport.connection_errors, UnavailableError, OutcomeUnknownError)
+    is_in_worker = False
 
     def __init__(self, client: Any, **options: object) -> None:
         super().__init__(client, **options)
         self.Channel = Channel
-        given = client.transport_options
-        self.address = Address.parse(client.alt or [_url_of(client)], given, client.ssl, client.password)
+        given = with_numbers(client.transport_options)
+        self.unprefixed = Address.parse(client.alt or [_url_of(client)], given, client.ssl, client.password)
+        self.address = self.unprefixed.with_key_prefix(given.get("global_keyprefix") or "")
         self.options = Options(**{name: given[name] for name in Options.__annotations__ if name in given})
         self._inbox: queues.SimpleQueue[tuple[Channel, Consumer, Message] | LanewayError]
         self._inbox = queues.SimpleQueue()
@@ -289,6 +355,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         return self._hub is not None
 
     def establish_connection(self) -> Any:
+        warn_of_options(self.client.transport_options, self.client.ssl)
         self.session.run(self.session.check())
         return super().establish_connection()
 
@@ -361,18 +428,15 @@ def _seconds(milliseconds: float, least: int) -> int:
     return math.ceil(min(max(milliseconds / 1000, least), RETENTION_MAX))
 
 
-def _count_restart(task: Any, op: str, **fields: object) -> None:
-    if message_id := (task.request.properties or {}).get(_REDELIVERED):
-        with task.app.connection_for_read() as connection:
-            session = connection.transport.session
-        session.operate([operation(op, restarts_key(session, message_id), **fields)])
+def _is_control(exchange: object) -> bool:
+    return isinstance(exchange, str) and exchange.endswith(".pidbox") and not exchange.startswith("reply.")
 
 
-@signals.task_prerun.connect  # type: ignore[misc]
-def _on_start(task: Any, **_: object) -> None:
-    _count_restart(task, "incr", delta=1, **lasting(RETENTION_MAX))
-
-
-@signals.task_postrun.connect  # type: ignore[misc]
-def _on_end(task: Any, **_: object) -> None:
-    _count_restart(task, "delete")
+def _command(message: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Decodes a control command that this process has just encoded."""
+    kind = message["content-type"]
+    with contextlib.suppress(KombuError):
+        command = serialization.loads(message["body"], kind, message["content-encoding"], accept=[kind])
+        if isinstance(command, dict):
+            return command
+    return {}

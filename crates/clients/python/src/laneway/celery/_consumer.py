@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from time import monotonic
 
 from .._errors import AuthError, LanewayError, NotFoundError
@@ -15,7 +15,8 @@ from .._message import Message
 from .._sources import BatchLimit, MessageSource, Rejections, Settlement, Verb
 from .._transport import Retries, backoff
 from ._exchanges import BINDING_SECONDS, Exchanges, Queue
-from ._session import WAIT, Session, operation
+from ._options import Options
+from ._session import WAIT, Session, queue_reference
 
 _log = logging.getLogger("laneway")
 
@@ -26,18 +27,14 @@ _ACK_DELAY = 0.01
 _RECEIVE_PAUSE = 0.002
 # A receive that is abandoned while its response is under way hides those messages for a whole lease.
 _CLOSE_GRACE = 0.2
-
-
-@dataclass(frozen=True)
-class Options:
-    lease_seconds: int = 30
-    max_restarts: int = 5
-
-    def __post_init__(self) -> None:
-        if not isinstance(self.lease_seconds, int) or not 1 <= self.lease_seconds <= 43_200:
-            raise ValueError("the transport option lease_seconds must be a whole number from 1 to 43200")
-        if not isinstance(self.max_restarts, int) or not 1 <= self.max_restarts <= 900:
-            raise ValueError("the transport option max_restarts must be a whole number from 1 to 900")
+# A task starts without a renewal of its lease only if the broker has responded this recently.
+_CONTACT_SECONDS = 0.1
+# A settlement is retried for this long after its lease seems to have ended. A cluster that was down may
+# still hold the lease.
+_LATE_SETTLE_SECONDS = 300
+_CONFIRM_PAUSE_MAX = 0.25
+_UNCONFIRMED_MAX = 10_000
+_STRANDED_CHECK_SECONDS = 60
 
 
 class Window:
@@ -67,13 +64,8 @@ class Window:
             await self._changed.wait()
 
 
-def restarts_key(session: Session, message_id: str) -> str:
-    """Counts how often a task was started again and did not end."""
-    return session.key(f"restarts/{message_id}")
-
-
 class Consumer:
-    """Only `claim` may be called from another thread than the session's."""
+    """Only `claim`, `first_unclaimed` and `is_leased` may be called from other threads."""
 
     def __init__(
         self,
@@ -83,31 +75,42 @@ class Consumer:
         options: Options,
         deliver: Callable[[Consumer, Sequence[Message] | LanewayError], None],
     ) -> None:
-        self.session, self.queue = session, queue
-        self._window, self._options, self._deliver = window, options, deliver
-        self._source = MessageSource(session.transport, queue.name)
+        self.session, self.queue, self.options = session, queue, options
+        self._window, self._deliver = window, deliver
+        self._source = MessageSource(session.transport, queue_reference(queue.name))
         self._exchanges = session.part(Exchanges)
         self._leases: dict[Message, Lease] = {}
         self._unclaimed: dict[Message, bool] = {}
         self._unsent: list[Settlement] = []
+        # The messages whose lease has ended, and until when their settlement is retried.
+        self._lost: dict[Message, float] = {}
+        # By message id, the attempt whose ack the broker has not confirmed.
+        self._unconfirmed: dict[str, int] = {}
+        self._responded_at = -math.inf
         self._batch_limit = BatchLimit(_BATCH_MAX)
         self._is_stopped = False
         self._receiver: asyncio.Task[None] | None = None
         self._settler: asyncio.Task[None] | None = None
-        self._binder: asyncio.Task[None] | None = None
+        self._upkeep: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
+    def start(self, unprefixed_name: str) -> None:
+        """Also resumes after `stop`. `unprefixed_name` is the queue's name without `global_keyprefix`."""
+        spawn = self.session.transport.spawn
+        self._is_stopped = False
         self._source.identify(self._window.limit)
-        self._receiver = self.session.transport.spawn(self._receive_until_stopped())
+        if not self._receiver or self._receiver.done():
+            self._receiver = spawn(self._receive_until_stopped())
         if self.queue.expires_after:
-            self._binder = self.session.transport.spawn(self._renew_bindings())
+            self._upkeep = spawn(self._renew_bindings())
+        elif unprefixed_name != self.queue.name:
+            self._upkeep = spawn(self._warn_of_stranded(Queue(unprefixed_name)))
 
     async def get(self) -> Message | None:
         transport = self.session.transport
         retries = Retries(transport.nodes, monotonic() + transport.settings.timeout)
         while True:
             try:
-                return next(iter(await self._admit(await self._exchange([], 1), 1)), None)
+                return next(iter(self._admit(await self._exchange([], 1), 1)), None)
             except LanewayError as error:
                 if not retries.allow(error):
                     raise
@@ -117,11 +120,36 @@ class Consumer:
         """Takes a delivered message, unless it has since been released or lost."""
         return self._unclaimed.pop(message, False)
 
+    def first_unclaimed(self) -> Message | None:
+        return next(iter(self._unclaimed.copy()), None)
+
+    def is_leased(self, message: Message) -> bool:
+        """Blocks while the broker is out of reach, because a task that cannot be acked would run twice."""
+        if monotonic() - self._responded_at < _CONTACT_SECONDS:
+            return message in self._leases
+        return self.session.is_usable and self.session.run(self._confirm_lease(message))
+
+    async def _confirm_lease(self, message: Message) -> bool:
+        # An ack would not do: after a lost response, the task could be neither run nor dropped safely.
+        failures, lease = 0, self.options.lease_seconds
+        timeout = min(self.session.transport.settings.timeout, lease / 3)
+        while message in self._leases:
+            with contextlib.suppress(LanewayError):
+                [rejection] = await self._source.renew([message], lease, timeout)
+                if not rejection:
+                    self._responded_at = monotonic()
+                    return message in self._leases
+                if not rejection.retryable:
+                    break
+            failures += 1
+            await asyncio.sleep(min(backoff(failures), _CONFIRM_PAUSE_MAX))
+        return False
+
     def stop(self) -> None:
         """Releases what is not claimed. Claimed messages stay leased until they are settled."""
         self._is_stopped = True
-        if self._binder:
-            self._binder.cancel()
+        if self._upkeep:
+            self._upkeep.cancel()
         for message in list(self._unclaimed):
             if self.claim(message):
                 self.settle(message, "release")
@@ -148,6 +176,10 @@ class Consumer:
         self._window.notify()
         if verb == "dead-letter" and self.queue.expires_after:
             verb, error = "ack", None
+        if verb == "ack":
+            self._unconfirmed[message.id] = message.attempt
+            if len(self._unconfirmed) > _UNCONFIRMED_MAX:
+                del self._unconfirmed[next(iter(self._unconfirmed))]
         self._send_later([Settlement(message, verb, error)], delay)
 
     def ack_soon(self, message: Message) -> None:
@@ -181,49 +213,41 @@ class Consumer:
             await self._window.until(lambda: self._window.room or self._is_stopped)
             if self._is_stopped:
                 return False
-            count, lease = self._window.room, self._options.lease_seconds
+            count, lease = self._window.room, self.options.lease_seconds
             if has_backlog:
                 messages = await self._exchange(self._take("ack"), count)
-                self._deliver(self, await self._admit(messages, self._window.room))
+                self._deliver(self, self._admit(messages, self._window.room))
                 return bool(messages)
+        started = monotonic()
         # A long poll reserves no room, because an idle queue would keep it from the others.
         _, messages = await self._source.exchange([], count, lease, WAIT, False)
+        # If the process was paused meanwhile, these leases may have ended already.
+        self._responded_at = monotonic() if monotonic() - started < lease / 2 else -math.inf
         if self.queue.is_exclusive:
             # Ids are in the order of sending, which control commands and events should keep.
             messages.sort(key=lambda message: message.id)
-        self._deliver(self, await self._admit(messages, self._window.room))
+        self._deliver(self, self._admit(messages, self._window.room))
         return len(messages) == count
 
-    async def _admit(self, messages: list[Message], room: int) -> list[Message]:
+    def _admit(self, messages: list[Message], room: int) -> list[Message]:
         """Leases the messages, and returns those that Celery is to get."""
         if not messages:
             return []
         timeout = self.session.transport.settings.timeout
-        lease = Lease(self._source, messages, self._options.lease_seconds, timeout, self._lose, self._warn)
+        lease = Lease(self._source, messages, self.options.lease_seconds, timeout, self._lose, self._warn)
         self._leases.update(dict.fromkeys(messages, lease))
         self._window.held.update(messages)
+        for message in messages:
+            # It has run here already. A replayed dead letter begins with attempt 1 again.
+            if message.attempt > self._unconfirmed.get(message.id, math.inf):
+                self.settle(message, "ack")
         for message in messages[room:]:
             self.settle(message, "release")
-        await self._dead_letter_crashed(messages[:room])
         admitted = [message for message in messages[:room] if message in self._window.held]
         self._unclaimed.update(dict.fromkeys(admitted, True))
         if self._is_stopped:
             self.stop()
         return admitted
-
-    async def _dead_letter_crashed(self, messages: list[Message]) -> None:
-        limit = self._options.max_restarts
-        suspects = {restarts_key(self.session, one.id): one for one in messages if one.attempt > limit + 1}
-        # Without the counts the tasks run, and their next delivery checks again.
-        with contextlib.suppress(LanewayError):
-            counts = await self.session.kv.get_many(suspects)
-            for key, message in suspects.items():
-                if (counts[key].value if key in counts else 0) >= limit:
-                    reason = explain(message, "its worker was lost each time that it ran")
-                    _log.error("moving a task to the dead-letter queue: %s", reason)
-                    self.settle(message, "dead-letter", reason)
-                    # A replay keeps the id, and starts afresh.
-                    await self.session.apply([operation("delete", key)])
 
     def _take(self, verb: Verb) -> list[Settlement]:
         batch = [each for each in self._unsent if each.verb == verb][: self._batch_limit.count]
@@ -243,17 +267,19 @@ class Consumer:
             if batch := self._unsent and self._take(self._unsent[0].verb):
                 with contextlib.suppress(LanewayError):
                     await self._exchange(batch, 0)
-                failures = failures + 1 if any(each.message in self._leases for each in batch) else 0
+                failures = failures + 1 if any(self._may_settle(each.message) for each in batch) else 0
 
     async def _exchange(self, settlements: list[Settlement], count: int) -> list[Message]:
-        """Settles and receives in one request. A settlement is repeated for as long as its lease lasts."""
+        """Settles and receives in one request. A settlement that fails is repeated later."""
         rejections: Rejections = [LanewayError("no response", retryable=True)] * len(settlements)
-        lease = self._options.lease_seconds
+        lease = self.options.lease_seconds
         try:
             rejections, messages = await self._source.exchange(settlements, count, lease, 0, False)
             self._batch_limit.on_success()
+            self._responded_at = monotonic()
             return messages
         except LanewayError as error:
+            self._responded_at = -math.inf
             if error.status == 413 and len(settlements) > 1:
                 self._batch_limit.on_too_large(len(settlements))
             else:
@@ -261,22 +287,53 @@ class Consumer:
             raise
         finally:
             for settlement, rejection in zip(settlements, rejections, strict=True):
-                if rejection and rejection.retryable and settlement.message in self._leases:
-                    self._send_later([settlement], backoff(1))
-                elif held := self._leases.pop(settlement.message, None):
-                    held.remove(settlement.message)
+                self._on_settled(settlement, rejection)
             self._window.notify()
+
+    def _may_settle(self, message: Message) -> bool:
+        return message in self._leases or monotonic() < self._lost.get(message, -math.inf)
+
+    def _on_settled(self, settlement: Settlement, rejection: LanewayError | None) -> None:
+        message = settlement.message
+        if rejection and rejection.retryable and self._may_settle(message):
+            self._send_later([settlement], backoff(1))
+            return
+        self._lost.pop(message, None)
+        if lease := self._leases.pop(message, None):
+            lease.remove(message)
+        if not rejection:
+            self._unconfirmed.pop(message.id, None)
+        elif settlement.verb == "ack":
+            _log.warning("%s", explain(message, f"its ack has failed, so it may run twice: {rejection}"))
 
     def _lose(self, message: Message) -> None:
         del self._leases[message]
+        self._lost[message] = monotonic() + _LATE_SETTLE_SECONDS
         if self.claim(message):
-            self._window.held.discard(message)
-        elif message in self._window.held:
-            _log.warning("%s", explain(message, "its lease has ended, so it may run twice"))
+            self.settle(message, "release")
         self._window.notify()
 
     def _warn(self, error: LanewayError) -> None:
         _log.warning("cannot renew leases in %r: %s", self.queue.name, error)
+
+    async def _warn_of_stranded(self, unprefixed: Queue) -> None:
+        """The tasks are not taken, because they may be another application's."""
+        reported = 0
+        while True:
+            with contextlib.suppress(LanewayError):
+                info = await self._exchanges.describe(unprefixed) or {}
+                counts = {**(info.get("approximate") or {}), **(info.get("jobs") or {})}
+                waiting = sum(counts.get(state, 0) for state in ("visible", "delayed", "scheduled"))
+                if waiting > reported:
+                    _log.warning(
+                        "%d tasks wait in %r, but with global_keyprefix this worker reads %r. Laneway 0.5 "
+                        "ignored that option: if they are yours, run a worker without it until they are done",
+                        waiting,
+                        unprefixed.name,
+                        self.queue.name,
+                    )
+                    reported = waiting
+            await asyncio.sleep(_STRANDED_CHECK_SECONDS)
 
     async def _renew_bindings(self) -> None:
         failures = 0

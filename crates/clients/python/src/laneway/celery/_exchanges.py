@@ -13,19 +13,28 @@ import logging
 import re
 import sys
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
 from xxhash import xxh3_64_hexdigest
 
-from .._errors import LanewayError, NotFoundError, TransactionError, of_detail
+from .._errors import LanewayError, NotFoundError, TransactionError, is_disk_full, of_detail
 from .._kv import Entry
 from .._producer import Buffer, MessageProducer
 from .._sticky import Sticky, send_headers
-from .._transport import escape
-from ._session import DAY, Operation, Session, commit_request, lasting, operation
+from .._transport import backoff, escape
+from ._session import (
+    DAY,
+    Operation,
+    Session,
+    commit_request,
+    lasting,
+    operation,
+    queue_reference,
+    send_attempt,
+)
 
 _log = logging.getLogger("laneway")
 
@@ -49,7 +58,8 @@ class Queue:
     """Only a temporary queue has it. Every other has a dead-letter queue."""
     retention: int = RETENTION_MAX
     is_exclusive: bool = False
-    bindings: dict[str, dict[str, str]] = field(default_factory=dict)
+    task_ttl: int | None = None
+    bindings: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     @property
     def path(self) -> str:
@@ -61,6 +71,8 @@ class Exchanges:
         self._session, self._buffer = session, Buffer()
         # By the broker's name.
         self.queues: dict[str, Queue] = {}
+        # The queues whose declaration a full node has refused.
+        self._deferred: set[Queue] = set()
         self._unsent: deque[tuple[str, str, Item]] = deque(maxlen=_UNSENT_MAX)
         self._publisher: asyncio.Task[None] | None = None
         self._sticky = functools.lru_cache(_STICKY_QUEUES_MAX)(lambda _name: Sticky(session.transport.nodes))
@@ -84,6 +96,29 @@ class Exchanges:
         await self.write_bindings(queue)
         self.queues[queue.name] = queue
 
+    async def defer_if_full(self, queue: Queue, declaration: Awaitable[None]) -> None:
+        """Lets a worker start on a full node, which it may be needed to drain."""
+        try:
+            await declaration
+        except LanewayError as error:
+            if not is_full(error):
+                raise
+            self.queues[queue.name] = queue
+            if queue not in self._deferred:
+                _log.warning("cannot declare %r, and will keep trying: %s", queue.name, error)
+                self._deferred.add(queue)
+                self._session.transport.spawn(self._declare_later(queue))
+
+    async def _declare_later(self, queue: Queue) -> None:
+        failures = 1
+        while self.queues.get(queue.name) is queue:
+            with contextlib.suppress(LanewayError):
+                await self.declare(queue)
+                break
+            await asyncio.sleep(backoff(failures))
+            failures += 1
+        self._deferred.remove(queue)
+
     async def describe(self, queue: Queue) -> Any:
         try:
             return await self._session.transport.call("GET", queue.path)
@@ -100,7 +135,7 @@ class Exchanges:
         return f"{self._prefix(exchange)}{queue.name}/{xxh3_64_hexdigest(routing_key.encode())}"
 
     async def bind(self, queue: Queue, exchange: str, kind: str, routing_key: str) -> None:
-        binding = {"queue": queue.name, "type": kind, "routingKey": routing_key}
+        binding = {"queue": queue.name, "type": kind, "routingKey": routing_key, "ttl": queue.task_ttl}
         queue.bindings[self.binding_key(queue, exchange, routing_key)] = binding
         await self.write_bindings(queue)
 
@@ -118,17 +153,19 @@ class Exchanges:
     def send(self, queue: str, item: Item) -> None:
         """Blocks until a queue has the message. It is a faster `publish` without an exchange."""
         name = self._session.queue_name(queue)
-        nodes = self._session.transport.nodes
-        sticky = self._sticky(name)
-        headers = send_headers(sticky.new_key(nodes.pick()))
+        headers = send_headers(self._sticky(name).new_key(self._session.transport.nodes.pick()))
+        body = {"messages": [self._with_own_ttl(name, item)]}
         try:
-            response = self._session.post(f"/v1/queues/{name}/messages", {"messages": [item]}, headers)
+            response = self._session.post(_messages_path(name), body, headers)
         except NotFoundError:
             self._session.run(self.publish("", queue, item, None))
         else:
-            sticky.on_response(nodes.pick(), response.get("keyPrefix"), 1)
-            if error := response["messages"][0].get("error"):
-                raise of_detail(error)
+            self._on_sent(name, response)
+
+    def _on_sent(self, name: str, response: Any) -> None:
+        self._sticky(name).on_response(self._session.transport.nodes.pick(), response.get("keyPrefix"), 1)
+        if error := response["messages"][0].get("error"):
+            raise of_detail(error)
 
     async def publish(self, exchange: str, routing_key: str, item: Item, once: str | None) -> None:
         """Returns when every queue has the message. With `once`, a repeat under that name sends nothing."""
@@ -137,8 +174,13 @@ class Exchanges:
             if name not in self.queues and "attributes" in item:
                 # A task must not be lost because its queue has `no_declare`.
                 await self.declare(Queue(name))
-            await self._send(name, [item], once)
+            await self._send(name, [self._with_own_ttl(name, item)], once)
             return
+        if "attributes" in item:
+            # Without its binding, the task would be dropped.
+            for queue in list(self._deferred):
+                if any(key.startswith(self._prefix(exchange)) for key in queue.bindings):
+                    await self.declare(queue)
         bindings = await self._bindings(exchange)
         routes = _routes(bindings, routing_key)
         if not routes and "attributes" in item:
@@ -168,6 +210,9 @@ class Exchanges:
         if self._publisher:
             await self._publisher
 
+    def _with_own_ttl(self, name: str, item: Item) -> Item:
+        return _with_ttl(item, queue.task_ttl) if (queue := self.queues.get(name)) else item
+
     def _prefix(self, exchange: str) -> str:
         return self._session.key(f"binding/{escape(exchange)}/")
 
@@ -175,6 +220,7 @@ class Exchanges:
         return await self._session.kv.list(self._prefix(exchange), limit=sys.maxsize)
 
     async def _send_bound(self, binding: Entry, items: list[Item], once: str | None) -> None:
+        items = [_with_ttl(item, binding.value.get("ttl")) for item in items]
         if not await self._send(binding.value["queue"], items, once):
             # A consumer that has created the queue again has also given the binding a new version.
             await self._session.apply([operation("delete", binding.key, expect=binding.version)])
@@ -194,16 +240,36 @@ class Exchanges:
         if once:
             key = self._session.key(f"sent/{once}/{name}")
             guard = operation("putIfAbsent", key, value=True, required=True, **lasting(DAY))
-            sends: list[Operation] = [{"queue": name, "message": item} for item in items]
+            sends: list[Operation] = [{"queue": queue_reference(name), "message": item} for item in items]
             response = await self._session.transport.call("POST", *commit_request([guard], sends))
             if (reason := response.get("reason")) not in (None, "kv_precondition"):
                 kind = NotFoundError if reason == "queue_not_found" else TransactionError
                 raise kind(response["error"], reason)
             return
-        producer = MessageProducer(self._session.transport, self._buffer, name, self._sticky(name))
+        transport, sticky = self._session.transport, self._sticky(name)
+        if attempt := send_attempt.get():
+            # A producer would go on retrying after the attempt has failed.
+            headers = send_headers(attempt.keys.setdefault(name, sticky.new_key(transport.nodes.pick())))
+            body = {"messages": items}
+            self._on_sent(name, await transport.call("POST", _messages_path(name), body, headers=headers))
+            return
+        producer = MessageProducer(transport, self._buffer, queue_reference(name), sticky)
         await asyncio.gather(
             *[await producer.submit(msgspec.json.encode(item), None, None) for item in items]
         )
+
+
+def is_full(error: LanewayError) -> bool:
+    return error.code == "limit_reached" or is_disk_full(error)
+
+
+def _messages_path(name: str) -> str:
+    return f"/v1/queues/{queue_reference(name)}/messages"
+
+
+def _with_ttl(item: Item, seconds: int | None) -> Item:
+    """Only a task gets it. Celery asks for 5 s for events, which a failover could use up."""
+    return {**item, "ttl": seconds} if seconds and "attributes" in item else item
 
 
 def _routes(bindings: Sequence[Entry], routing_key: str) -> list[Entry]:

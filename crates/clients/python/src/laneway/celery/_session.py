@@ -8,18 +8,22 @@ import contextlib
 import os
 import re
 import threading
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from time import monotonic
 from typing import Any, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import msgspec
 from celery.exceptions import ImproperlyConfigured
+from kombu.exceptions import OperationalError
 from xxhash import xxh3_64_hexdigest
 
-from .._errors import AuthError, InvalidRequestError, LanewayError, UnavailableError
+from .._errors import AuthError, LanewayError, UnavailableError
 from .._kv import AsyncKv
-from .._nodes import Node
+from .._levels import at_level
+from .._nodes import Health, Node
 from .._threads import LoopThread
 from .._transport import Settings, in_halves, new_id
 from ._shortcut import ShortcutTransport
@@ -41,10 +45,25 @@ _OPERATIONS_MAX = 256
 _CHECK_STAGGER_SECONDS = 0.1
 # A queue's name may have 80 characters, and its dead-letter queue needs a suffix.
 _NAME_MAX = 75
+_ID = re.compile("[0-9a-fA-F-]{32,36}")
+# How often a send that is to fail fast checks whether any node is left to try.
+_FAIL_FAST_POLL_SECONDS = 0.05
 _URL_REMEDY = (
     "write Laneway's URL as laneway://[:TOKEN@]HOST[:PORT][/PREFIX], and separate the URLs of several nodes "
     "with semicolons, not commas: laneway://a:6632;laneway://b:6632"
 )
+
+
+@dataclass(frozen=True)
+class SendAttempt:
+    """One attempt at a send whose application has chosen how to retry it."""
+
+    deadline: float
+    keys: dict[str, str]
+    """The idempotency key for each queue. A send's attempts share them, so the task is stored once."""
+
+
+send_attempt: ContextVar[SendAttempt | None] = ContextVar("send_attempt", default=None)
 
 
 @dataclass(frozen=True)
@@ -91,6 +110,21 @@ class Address:
             options.get("delivery_timeout", 60),
         )
 
+    def with_key_prefix(self, key_prefix: object) -> Address:
+        """Adds `global_keyprefix` without its final separator, which keeps the queues' names readable."""
+        if not isinstance(key_prefix, str):
+            raise ValueError("the transport option global_keyprefix must be text")
+        parts = self.prefix, re.sub(r"(?<=.)[:.]$", "", key_prefix)
+        return replace(self, prefix=".".join(filter(None, parts)))
+
+    def queue_name(self, name: str) -> str:
+        """The broker's name for one of Celery's queues."""
+        name = f"{self.prefix}.{name}" if self.prefix else name
+        valid = re.sub(r"[^\w.-]", "-", name, flags=re.ASCII)
+        if valid == name and len(name) <= _NAME_MAX:
+            return name
+        return f"{valid[: _NAME_MAX - 17]}.{xxh3_64_hexdigest(name.encode())}"
+
     def settings(self) -> Settings:
         try:
             settings = Settings(
@@ -122,7 +156,7 @@ class Session:
         self.closers: list[Callable[[], Awaitable[None]]] = []
         self._address, self._parts = address, dict[object, Any]()
         self._queues_to_delete: set[str] = set()
-        self.run = self._thread.run
+        self.queue_name = address.queue_name
         atexit.register(self.close)
 
     @classmethod
@@ -153,13 +187,25 @@ class Session:
         if self.is_usable:
             self._thread.loop.call_soon_threadsafe(call, *args)
 
-    def queue_name(self, name: str) -> str:
-        """The broker's name for one of Celery's queues."""
-        name = f"{self._address.prefix}.{name}" if self._address.prefix else name
-        valid = re.sub(r"[^\w.-]", "-", name, flags=re.ASCII)
-        if valid == name and len(name) <= _NAME_MAX:
-            return name
-        return f"{valid[: _NAME_MAX - 17]}.{xxh3_64_hexdigest(name.encode())}"
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Blocks while the coroutine runs on the session's thread."""
+        attempt = send_attempt.get()
+        return self._thread.run(self._fail_fast(coroutine, attempt.deadline) if attempt else coroutine)
+
+    async def _fail_fast(self, coroutine: Coroutine[Any, Any, T], deadline: float) -> T:
+        """Raises `OperationalError`, because kombu does not retry that by itself."""
+        task, started, nodes = asyncio.create_task(coroutine), monotonic(), self.transport.nodes.all
+        try:
+            while not (await asyncio.wait([task], timeout=_FAIL_FAST_POLL_SECONDS))[0]:
+                if all(node.health is Health.UNREACHABLE and node.demoted_at >= started for node in nodes):
+                    raise OperationalError(f"cannot reach {' or '.join(node.url for node in nodes)}")
+                if monotonic() >= deadline:
+                    raise OperationalError("no node confirmed the task within fail_fast_timeout")
+            return task.result()
+        except UnavailableError as error:
+            raise OperationalError(str(error)) from error
+        finally:
+            task.cancel()
 
     def key(self, name: str) -> str:
         return f"{self._address.prefix}/{name}" if self._address.prefix else name
@@ -206,15 +252,13 @@ class Session:
 
     async def create_temporary_queue(self, name: str, expires_after: int, **settings: object) -> None:
         body = {"name": name, **settings}
-        try:
-            await self.create_queue({**body, "expiresAfter": expires_after})
-        except LanewayError as error:
-            # An older release does not know the field, and an upgrade that is not finalized refuses it.
-            is_refused = isinstance(error, InvalidRequestError) or error.status == 409
-            if not is_refused or "expiresAfter" not in str(error):
-                raise
+        expiring = {**body, "expiresAfter": expires_after}
+
+        async def create_lasting() -> None:
             await self.create_queue(body)
             self._queues_to_delete.add(name)
+
+        await at_level(self.transport, 5, lambda: self.create_queue(expiring), create_lasting)
 
     async def create_queue(self, settings: Mapping[str, object]) -> None:
         """A queue that exists keeps its settings."""
@@ -273,6 +317,11 @@ class Session:
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
         await self.transport.close()
+
+
+def queue_reference(name: str) -> str:
+    """The broker would take a name that is a UUID, such as that of an `rpc://` queue, for an id."""
+    return f"name:{name}" if _ID.fullmatch(name) else name
 
 
 def operation(op: str, key: str, **fields: object) -> Operation:
