@@ -25,6 +25,8 @@ _BATCH_MAX = MessageSource.batch_max
 _ACK_DELAY = 0.01
 # The next receive waits this long, so that it takes the GIL only after Celery has started the last tasks.
 _RECEIVE_PAUSE = 0.002
+# While tasks arrive faster than receives, a longer pause lets them and the last acks share one commit.
+_STREAM_PAUSE = 0.007
 # A receive that is abandoned while its response is under way hides those messages for a whole lease.
 _CLOSE_GRACE = 0.2
 # A task starts without a renewal of its lease only if the broker has responded this recently.
@@ -196,28 +198,32 @@ class Consumer:
             try:
                 if is_gone:
                     await self._exchanges.declare(self.queue)
-                has_backlog, failures, is_gone = await self._receive(has_backlog), 0, False
-                await asyncio.sleep(_RECEIVE_PAUSE)
+                received, asked = await self._receive(has_backlog)
+                failures, is_gone = 0, False
+                is_stream = 1 < received < asked
+                has_backlog = received > 0 and (has_backlog or is_stream or received == asked)
+                await asyncio.sleep(_STREAM_PAUSE if is_stream else _RECEIVE_PAUSE)
             except AuthError as error:
                 self._deliver(self, error)
                 return
             except LanewayError as error:
+                self._responded_at = -math.inf
                 failures, is_gone = failures + 1, is_gone or isinstance(error, NotFoundError)
                 if failures == 1:
                     _log.warning("cannot receive from %r, and will keep trying: %s", self.queue.name, error)
                 await asyncio.sleep(backoff(failures, error))
 
-    async def _receive(self, has_backlog: bool) -> bool:
-        """Returns whether more messages are likely to wait."""
+    async def _receive(self, has_backlog: bool) -> tuple[int, int]:
+        """Returns how many messages it got, and how many it asked for."""
         async with self._window.turn:
             await self._window.until(lambda: self._window.room or self._is_stopped)
             if self._is_stopped:
-                return False
+                return 0, 0
             count, lease = self._window.room, self.options.lease_seconds
             if has_backlog:
                 messages = await self._exchange(self._take("ack"), count)
                 self._deliver(self, self._admit(messages, self._window.room))
-                return bool(messages)
+                return len(messages), count
         started = monotonic()
         # A long poll reserves no room, because an idle queue would keep it from the others.
         _, messages = await self._source.exchange([], count, lease, WAIT, False)
@@ -227,7 +233,7 @@ class Consumer:
             # Ids are in the order of sending, which control commands and events should keep.
             messages.sort(key=lambda message: message.id)
         self._deliver(self, self._admit(messages, self._window.room))
-        return len(messages) == count
+        return len(messages), count
 
     def _admit(self, messages: list[Message], room: int) -> list[Message]:
         """Leases the messages, and returns those that Celery is to get."""
@@ -314,6 +320,7 @@ class Consumer:
         self._window.notify()
 
     def _warn(self, error: LanewayError) -> None:
+        self._responded_at = -math.inf
         _log.warning("cannot renew leases in %r: %s", self.queue.name, error)
 
     async def _warn_of_stranded(self, unprefixed: Queue) -> None:

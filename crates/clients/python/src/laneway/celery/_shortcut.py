@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import math
 import signal
 import socket
 from collections.abc import Mapping
@@ -53,7 +54,14 @@ class ShortcutTransport(Transport):
         # A caller takes one of these places, each of which may have an idle connection.
         self._places: list[_Connection | None] = [None] * _CONNECTIONS_MAX
 
-    def post_here(self, path: str, body: bytes, headers: Mapping[str, str], wait: float = 0) -> Any:
+    def post_here(
+        self,
+        path: str,
+        body: bytes,
+        headers: Mapping[str, str],
+        wait: float = 0,
+        seconds_max: float = math.inf,
+    ) -> Any:
         """Blocks. Returns `None` if it sent nothing, and raises `UnavailableError` if the request failed."""
         try:
             connection = self._places.pop()
@@ -69,7 +77,7 @@ class ShortcutTransport(Transport):
             if not connection and monotonic() < self._connect_at[node]:
                 return None
             connection = connection or self._connection_to(node)
-            response = self._post(connection, path, body, headers, wait)
+            response = self._post(connection, path, body, headers, wait, seconds_max)
             if response is not None and connection.http.sock:
                 connection.used_at = monotonic()
                 kept = connection
@@ -87,7 +95,13 @@ class ShortcutTransport(Transport):
             connection.http.close()
 
     def _post(
-        self, connection: _Connection, path: str, body: bytes, headers: Mapping[str, str], wait: float
+        self,
+        connection: _Connection,
+        path: str,
+        body: bytes,
+        headers: Mapping[str, str],
+        wait: float,
+        seconds_max: float,
     ) -> Any:
         node, http = connection.node, connection.http
         attempt = Attempt(node, connection.abort, is_poll=wait > 0)
@@ -99,7 +113,7 @@ class ShortcutTransport(Transport):
                 connection.sock = http.sock
             if attempt.is_aborted:
                 return None
-            http.sock.settimeout(self.settings.attempt_timeout + wait)
+            http.sock.settimeout(min(self.settings.attempt_timeout + wait, seconds_max))
             url = self._urls[node]
             headers = {"Host": url.raw_authority, **self.settings.headers, **headers}
             response = _http.post(http.sock, url.raw_path.rstrip("/") + path, headers, body)

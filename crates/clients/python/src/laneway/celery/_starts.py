@@ -56,7 +56,8 @@ def _queues_tasks(pool: Any) -> bool:
 
 
 def _execute(request: Any, pool: Any, options: dict[str, Any]) -> Any:
-    if _check_history(request) and (_queues_tasks(pool) or _check_lease(request)):
+    # In an outage, the first check ends sooner than a read would. The last one follows a slow read.
+    if _check_lease(request) and _check_history(request) and _check_lease(request):
         return type(request).execute_using_pool(request, pool, **options)
     if pool.uses_semaphore:
         # An empty call frees the task's place. An exception would too, but recurses for each dropped task.
