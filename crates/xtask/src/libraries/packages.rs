@@ -18,6 +18,9 @@ pub(crate) const TYPESCRIPT: &str = "crates/clients/typescript";
 pub(crate) const AGENTS: &str = "chaos-tests/clients/libraries";
 
 const DJANGO_PYTHONS: [&str; 3] = ["python3.12", "python3.13", "python3.14"];
+/// The oldest supported Celery and the one that most applications pin, each with its kombu. The newest is in
+/// `requirements-dev.txt`.
+const OLDER_CELERY: [(&str, &str); 2] = [("5.3.0", "5.3.0"), ("5.6.3", "5.6.2")];
 const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
 const NPM_OPTIONS: [&str; 5] = [
     "--prefer-offline",
@@ -126,7 +129,9 @@ pub(crate) fn install_python() -> Result<()> {
         .context("python3 with its venv module is needed")?;
     }
     let packages = ["--requirement", "requirements-dev.txt", "--editable", "."];
-    run(python_module("pip").args(PIP_INSTALL).args(packages))
+    run(python_module("pip").args(PIP_INSTALL).args(packages))?;
+    // pip compiles no editable package. With PYTHONDONTWRITEBYTECODE, each process of the tests would.
+    run(python_module("compileall").args(["-q", "src"]))
 }
 
 /// Returns a Python with Django 6, or nothing if the path has no interpreter that is new enough. The tests of
@@ -179,6 +184,8 @@ fn check_python(binary: &Path) -> Result<()> {
         .args([folder().join("mypy"), agent])
         .args(["src", "examples", "scripts", "tests/typed_program.py"]))?;
     run(&mut pytest(binary)?)?;
+    let [oldest, pinned] = OLDER_CELERY.map(|(celery, kombu)| move || check_celery(binary, celery, kombu));
+    side_by_side(Some(oldest), Some(pinned))?;
 
     // This builds the wheel from the source archive, and so checks both.
     let archives = tempfile::tempdir()?;
@@ -208,6 +215,24 @@ fn check_python(binary: &Path) -> Result<()> {
         say(format_args!("Python: the example runs after installing {source}"));
     }
     Ok(())
+}
+
+/// Runs the tests marked `each_celery`, with these releases ahead of the installed ones on Python's path.
+fn check_celery(binary: &Path, celery: &str, kombu: &str) -> Result<()> {
+    let packages = folder().join(format!("celery-{celery}-kombu-{kombu}"));
+    if !packages.join("celery").exists() {
+        run(python_module("pip")
+            .args(PIP_INSTALL)
+            .args(["--no-deps", "--target"])
+            .arg(&packages)
+            .args([format!("celery=={celery}"), format!("kombu=={kombu}")]))?;
+    }
+    run(python_module("pytest")
+        .args(["--quiet", "-p", "no:cacheprovider", "-m", "each_celery"])
+        .args(["-o", "python_files=test_celery*.py"])
+        .env("PYTHONPATH", packages)
+        .env("LANEWAY_BINARY", binary))
+    .with_context(|| format!("with Celery {celery}"))
 }
 
 fn install_typescript() -> Result<()> {
