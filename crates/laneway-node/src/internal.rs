@@ -1,10 +1,13 @@
 //! Items that other Laneway crates need. They may change in any release.
 
+mod ports;
+
 pub use laneway_core::internal::controls::{Due, Flag, Limit, Once, Rate, Setting, Unchanged};
 pub use laneway_raft::internal::{rare_event, requeue};
 pub use laneway_replica::internal::PipelineFaults;
 pub use laneway_storage::release_free_pages;
 
+pub use self::ports::reserve_address;
 pub use crate::api::unsettled::Unsettled;
 pub use crate::backup::restore::restore_on;
 pub use crate::cluster::advice::Avoid;
@@ -18,12 +21,14 @@ pub use crate::dead_letters::listing::DeadLetterScope;
 pub use crate::dead_letters::task::{Source, TaskOptions};
 pub use crate::inspect::history::QueuePoint;
 pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
+pub use crate::inspect::retention::LargeHistory;
 pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
 pub use crate::inspect::workers::QueueWorkers;
 pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::rates::GroupRate;
 pub use crate::lanes::reports::page::Page;
+pub use crate::lanes::reports::queues::QueuePage;
 pub use crate::messages::controls::status::{ControlCounts, ControlView, Wait};
 pub use crate::messages::jobs::context::Delivered;
 pub use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
@@ -86,6 +91,7 @@ pub mod state {
     pub use crate::messages::transaction::{MessageOp, MessageOpAction, MessageRollback};
     pub use crate::state::listing::{Listing, Scope, StateSummary};
     pub use crate::state::streams::{ClaimedLanes, Query, Registration};
+    pub use crate::state::wait::{ChangedKeys, KnownKey};
     pub use crate::state::{
         Aborted, Committed, Fetch, Found, StateOp, StateRequest, StateResult, StateStore, Transacted,
     };

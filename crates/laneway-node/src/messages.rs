@@ -15,6 +15,7 @@ pub(crate) mod dev;
 mod error;
 mod failures;
 pub(crate) mod find;
+pub(crate) mod find_task;
 pub(crate) mod head;
 mod header;
 mod idempotency;
@@ -113,6 +114,9 @@ impl Messages {
     ) -> Self {
         Self {
             replicas: Arc::clone(&router.replicas),
+            usage: Arc::new(queue_expiry::Usage::new(
+                &router.replicas.settings.clock_offset_us,
+            )),
             router,
             waiters,
             quotas,
@@ -122,7 +126,6 @@ impl Messages {
             shared_jump: Arc::default(),
             backlogs: Arc::default(),
             peeks: Arc::default(),
-            usage: Arc::new(queue_expiry::Usage::new()),
             redrive_waits: Arc::default(),
             deliveries: Arc::default(),
             parked: Arc::default(),

@@ -13,6 +13,7 @@ pub(crate) mod traces;
 pub(crate) mod transact;
 mod turns;
 mod values;
+pub(crate) mod wait;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,6 +57,7 @@ pub(crate) struct State {
     pub(crate) lanes: Arc<Lanes>,
     messages: Arc<Messages>,
     turns: turns::Turns,
+    wait_room: wait::WaitRoom,
     running: running::RunningTransactions,
     timers_fired: AtomicU64,
     timers_postponed: AtomicU64,
@@ -64,6 +66,7 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn new(lanes: Arc<Lanes>, messages: Arc<Messages>) -> Self {
         Self {
+            wait_room: wait::WaitRoom::new(lanes.replicas.memory()),
             lanes,
             messages,
             turns: turns::Turns::default(),
@@ -97,6 +100,8 @@ pub struct StateRequest {
     pub drops_duplicates: bool,
     /// Its pushes are encrypted even if their queues are not.
     pub encrypts: bool,
+    /// It stores the outcome of consumed work, so a full node admits it like a transaction that acks.
+    pub is_draining: bool,
 }
 
 impl StateRequest {

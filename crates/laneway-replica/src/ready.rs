@@ -34,9 +34,11 @@ pub trait ReadySink: std::fmt::Debug + Send + Sync {
         false
     }
 
-    /// The job or workflow with this id has ended.
+    /// The job or workflow with this id has ended, or the key is written. Returns whether another node waits.
     #[doc(hidden)]
-    fn ended(&self, _partition: PartitionId, _id: u128) {}
+    fn ended(&self, _partition: PartitionId, _id: u128) -> bool {
+        false
+    }
 
     /// The replica was reopened: what it published before no longer holds.
     fn reset(&self, partition: PartitionId);

@@ -21,6 +21,15 @@ def test_kv(client, name):
         kv.put("a", 1, ttl=1, expected=1)
 
 
+def test_a_wait_returns_the_keys_that_have_changed(client, name):
+    kv = client.kv(name)
+    assert kv.wait({"a": 0}, timeout=0.01) == {}
+    version = kv.put("a", [1], ttl=600).version
+    assert kv.wait({"a": 0, "b": 0}) == {"a": kv.get("a")}
+    kv.delete("a")
+    assert kv.wait({"a": version}) == {"a": None}
+
+
 def test_reads_go_on_past_the_size_of_a_response(client, name):
     kv, keys = client.kv(name), [f"{number:02}" for number in range(80)]
     for key in keys:

@@ -1,5 +1,7 @@
 /** Keys with versions and expiry. */
 
+import { setTimeout as sleep } from 'node:timers/promises';
+
 import type { Codec } from './codec.js';
 import { checkInteger, checkOptions, invalid } from './errors.js';
 import type { RawJson } from './json.js';
@@ -9,6 +11,9 @@ import type { KvOperation, KvRow } from './wire.js';
 
 /** The most keys or timers that the broker lists in one response. */
 const PAGE_MAX = 1_000;
+const LONG_POLL_MS = 20_000;
+/** A node that is shutting down responds at once. */
+const POLL_PAUSE_MS = 50;
 const WRITE_OPTIONS = {
   put: ['ttlMs', 'forever', 'expect'],
   putIfAbsent: ['ttlMs', 'forever'],
@@ -79,6 +84,34 @@ export class Kv<T = unknown> {
       unread = result?.truncated ? unread.filter((key) => !found.has(key) && !missing.has(key)) : [];
     }
     return found;
+  }
+
+  /**
+   * Waits until one of up to 1,024 keys has another version than the given one, which is 0 for a missing key.
+   * Returns keys that have changed, with `undefined` for those that are gone, or nothing after the timeout.
+   * Each call holds a connection. Needs feature level 6.
+   */
+  async wait(
+    versions: Readonly<Record<string, number>>,
+    options: { timeoutMs?: number } = {},
+  ): Promise<Map<string, Entry<T> | undefined>> {
+    checkOptions('wait', options, ['timeoutMs']);
+    const { timeoutMs = Infinity } = options;
+    if (typeof timeoutMs !== 'number' || !(timeoutMs >= 0)) throw invalid('timeoutMs must be a number from 0');
+    const transport = this.#transport;
+    const keys = Object.entries(versions).map(([key, version]) => ({ key, version }));
+    const end = performance.now() + timeoutMs;
+    for (;;) {
+      const deadline = Math.min(end, performance.now() + LONG_POLL_MS) + transport.deliveryTimeoutMs;
+      const { rows, missing } = await transport.retry({ deadline, repeatable: true, isRead: true }, (node) => {
+        const waitMs = Math.max(0, Math.min(Math.ceil(end - performance.now()), LONG_POLL_MS));
+        return transport.attempt('POST /api/v1/kv/wait', { body: { ns: this.namespace, keys, waitMs }, waitMs, node });
+      });
+      const changed = new Map<string, Entry<T> | undefined>(missing.map((key) => [key, undefined]));
+      for (const row of rows) changed.set(row.key, toEntry(row));
+      if (changed.size > 0 || performance.now() >= end) return changed;
+      await sleep(POLL_PAUSE_MS);
+    }
   }
 
   /** The first entries in key order. */

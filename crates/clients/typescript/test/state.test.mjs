@@ -20,6 +20,15 @@ test('KV writes follow their conditions', async (t) => {
   await assert.rejects(kv.put('a', 1, { ...TTL, expect: null }), InvalidRequestError);
 });
 
+test('a wait returns the keys that have changed', async (t) => {
+  const kv = connect(t).kv('waits');
+  assert.equal((await kv.wait({ a: 0 }, { timeoutMs: 10 })).size, 0);
+  const [changed, { version }] = await Promise.all([kv.wait({ a: 0, b: 0 }), kv.put('a', [1], TTL)]);
+  assert.deepEqual([...changed], [['a', await kv.get('a')]]);
+  await kv.delete('a');
+  assert.deepEqual([...(await kv.wait({ a: version }))], [['a', undefined]]);
+});
+
 test('reads go on past the size of a response', async (t) => {
   const [kv, keys] = [connect(t).kv('large'), range(80).map((number) => `${number + 10}`)];
   for (const key of keys) await kv.put(key, 'x'.repeat(65_000), TTL);

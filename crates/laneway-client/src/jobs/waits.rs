@@ -1,4 +1,4 @@
-//! Bounds the connections that waits for jobs and workflows use.
+//! Bounds the connections that waits for jobs, workflows and keys use.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Waits {
     }
 
     /// Calls `read` with the time that it may wait, until its record `is_final`.
-    pub(super) async fn until<T, F>(
+    pub(crate) async fn until<T, F>(
         &self,
         is_final: fn(&T) -> bool,
         read: impl Fn(Duration) -> F,

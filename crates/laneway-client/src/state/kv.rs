@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
-use laneway_wire::state::{KvOperation, KvResult, KvRow};
+use laneway_wire::state::{KV_WAIT_MS_MAX, KvChanges, KvOperation, KvResult, KvRow, KvVersion, KvWait};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -121,6 +121,42 @@ impl Kv {
             if wanted.len() == count {
                 return Err(LanewayError::bad_response("the response has none of the keys"));
             }
+        }
+        Ok(entries)
+    }
+
+    /// Waits until one of up to 1,024 keys has another version than the given one, which is 0 for a missing
+    /// key. Returns keys that have changed, with `None` for those that are gone. Needs feature level 6.
+    ///
+    /// Cancel safe, so limit it with `tokio::time::timeout`.
+    pub async fn wait<T: DeserializeOwned>(
+        &self,
+        versions: &[(impl AsRef<str>, u64)],
+    ) -> Result<BTreeMap<String, Option<KvEntry<T>>>, LanewayError> {
+        let mut request = KvWait::default();
+        request.ns.clone_from(&self.namespace);
+        for (key, version) in versions {
+            request.keys.push(KvVersion {
+                key: key.as_ref().to_owned(),
+                version: *version,
+            });
+        }
+        let read = |wait: Duration| {
+            let mut request = request.clone();
+            request.wait_ms = u64::try_from(wait.as_millis()).unwrap_or(KV_WAIT_MS_MAX);
+            async move {
+                let request = &request;
+                let post = |client: Client| async move {
+                    client.post_waiting("/api/v1/kv/wait", request, wait).await
+                };
+                self.cluster.request(post).await
+            }
+        };
+        let has_any = |changes: &KvChanges| !changes.rows.is_empty() || !changes.missing.is_empty();
+        let changes = self.cluster.waits().until(has_any, read).await?;
+        let mut entries: BTreeMap<_, _> = changes.missing.into_iter().map(|key| (key, None)).collect();
+        for row in changes.rows {
+            entries.insert(row.key.clone(), Some(entry(row)?));
         }
         Ok(entries)
     }

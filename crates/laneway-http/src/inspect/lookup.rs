@@ -1,4 +1,4 @@
-//! Finding a message by the id that its send returned, or by its job's.
+//! Finding a message by the id that its send returned, or by that of its job or Celery task.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -68,11 +68,18 @@ fn parse_id(text: &str) -> Result<AnyId, ApiError> {
 }
 
 async fn find(call: &Call, scope: Scope<'_>, text: &str) -> Result<(MessageId, FoundMessage), ApiError> {
-    let found = parse_id(text)?.find(call, |id| async move {
+    let look_up = |id| async move {
         let found = call.gateway.node.inspector().look_up(scope, id).await?;
-        Ok(found.map(|found| (id, found)))
-    });
-    let (found, id) = (Box::pin(found).await?, text.trim());
+        Ok::<_, ApiError>(found.map(|found| (id, found)))
+    };
+    let id = text.trim();
+    let mut found = Box::pin(parse_id(text)?.find(call, look_up)).await?;
+    if found.is_none()
+        && let Ok(task) = id.parse::<MessageId>()
+        && let Some(message) = call.gateway.node.inspector().find_task(scope, task).await?
+    {
+        found = look_up(message).await?;
+    }
     found.ok_or_else(|| {
         let place = scope.name.map_or_else(
             || "any queue that you may read".to_owned(),

@@ -12,7 +12,7 @@ use crate::names::Segments;
 use crate::query::Query;
 
 /// Routes whose handlers check the queues in the body, or filter their response.
-const CHECKED_BY_HANDLER: [&str; 20] = [
+const CHECKED_BY_HANDLER: [&str; 21] = [
     "/api/v1/push",
     "/api/v1/ack",
     "/api/v1/ack/batch",
@@ -24,6 +24,7 @@ const CHECKED_BY_HANDLER: [&str; 20] = [
     "/api/v1/resources/queues",
     "/api/v1/status/queues",
     "/api/v1/kv",
+    "/api/v1/kv/wait",
     "/api/v1/kv/{ns}/{name}",
     "/api/v1/resources/kv/list",
     "/api/v1/locks",

@@ -92,6 +92,34 @@ impl Inspector {
         })
     }
 
+    /// The message of the Celery task with this UUID, among the queues that [`Self::look_up`] searches.
+    #[doc(hidden)]
+    pub fn find_task<'a>(
+        &'a self,
+        scope: Scope<'a>,
+        id: MessageId,
+    ) -> BoxFuture<'a, Result<Option<MessageId>, RequestError>> {
+        Box::pin(async move {
+            // The broker's own ids have version 7, and a missing one of those must not cause a scan.
+            if (id.0 >> 76) & 0xf == 7 || self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
+                return Ok(None);
+            }
+            let mut queues = self.queues_with_heads(Scope { name: None, ..scope }).await?;
+            if let Some(name) = scope.name {
+                queues = with_dead_letter_queues(queues, name)?;
+            }
+            queues.retain(|_, queue| queue.kind == Kind::Message);
+            let searched = queues.keys().copied().collect();
+            match self.messages.find_task(searched, id.to_string()).await? {
+                Search::Found(message) => Ok(Some(message)),
+                Search::Absent => Ok(None),
+                Search::Incomplete(queue) => queues.get(&queue).map_or(Ok(None), |queue| {
+                    Err(too_many(queue, "tasks", "list its messages"))
+                }),
+            }
+        })
+    }
+
     async fn look_up_in_lanes(
         &self,
         queues: &Queues,
@@ -176,6 +204,10 @@ fn incomplete(queue: &Member) -> RequestError {
             "list them",
         ),
     };
+    too_many(queue, what, advice)
+}
+
+fn too_many(queue: &Member, what: &str, advice: &str) -> RequestError {
     RequestError {
         class: ErrorClass::Conflict,
         code: "search_incomplete",

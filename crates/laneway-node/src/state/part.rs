@@ -16,7 +16,7 @@ use crate::lanes::push;
 use crate::routing::AtLeader;
 
 /// What a transaction asks of one partition.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct TransactPart {
     /// The transaction's id and coordinator, if it spans partitions. The part is then only prepared.
     pub(super) prepare: Option<(BundleId, PartitionId)>,

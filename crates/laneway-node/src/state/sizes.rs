@@ -20,7 +20,7 @@ const PERMITS_MAX: u64 = 1_024;
 /// full.
 const UNRESERVED_BYTES_MAX: u64 = 256 << 10;
 
-fn row_bytes(kind: Kind, fetch: Fetch) -> u64 {
+pub(super) fn row_bytes(kind: Kind, fetch: Fetch) -> u64 {
     ROW_BYTES
         + match (fetch, kind) {
             (Fetch::Nothing | Fetch::TimerHeader, _) => 0,

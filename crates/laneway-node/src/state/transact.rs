@@ -508,7 +508,7 @@ fn group_request<'a>(request: &'a TransactRequest, state: &'a StateRequest) -> R
         lanes: push::group_by_lane(&request.pushes),
         messages: MessagePlan::default(),
         leases,
-        has_acks: !request.acks.is_empty() || state.has_acks(),
+        has_acks: !request.acks.is_empty() || state.has_acks() || state.is_draining,
         in_order: false,
     })
 }

@@ -41,7 +41,7 @@ pub(crate) struct Feed {
 struct State {
     /// When each node's subscription expires.
     subscribers: BTreeMap<(PartitionId, Query), BTreeMap<u16, Instant>>,
-    /// The same for the end of a job or workflow, by its id and the node.
+    /// The same for the end of a job or workflow, or the write of a key, by its id and the node.
     awaited: BTreeMap<(u128, u16), Instant>,
     outboxes: BTreeMap<u16, Outbox>,
     next_sweep: Option<Instant>,
@@ -68,7 +68,7 @@ impl State {
     }
 }
 
-/// Jobs and workflows that have ended. Only a node that sent [`SubscribeEnd`] gets it.
+/// Jobs and workflows that have ended, and keys that were written. Only a node that has subscribed gets it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct EndedJobs(Vec<(PartitionId, u128)>);
 
@@ -100,8 +100,9 @@ impl ReadySink for Feed {
         }
     }
 
-    fn ended(&self, partition: PartitionId, id: u128) {
+    fn ended(&self, partition: PartitionId, id: u128) -> bool {
         let mut state = self.state.lock();
+        let awaited = state.awaited.len();
         while let Some((&key, _)) = state.awaited.range((id, 0)..=(id, u16::MAX)).next() {
             state.awaited.remove(&key);
             if let Some(outbox) = state.outboxes.get_mut(&key.1) {
@@ -109,6 +110,7 @@ impl ReadySink for Feed {
                 outbox.filled.notify_one();
             }
         }
+        state.awaited.len() < awaited
     }
 
     fn has_waiters(&self, key: &ReadyKey, count: usize) -> bool {
@@ -196,17 +198,22 @@ impl AtLeader<Waiters> for SubscribeEnd {
     type Answer = bool;
 
     async fn run(self, waiters: &Waiters, _: PartitionId) -> Result<bool, RequestError> {
-        let mut state = waiters.feed.state.lock();
-        let expires = state.next_expiry();
-        let has_room = state.awaited.len() < AWAITED_MAX;
-        if has_room {
-            state.awaited.insert((self.id, self.node), expires);
-        }
-        Ok(has_room)
+        Ok(waiters.add_end_subscriber(self.node, self.id))
     }
 }
 
 impl Waiters {
+    /// Tells `node` of the next signal of `id`, if that comes within seconds. Returns whether there was room.
+    pub(crate) fn add_end_subscriber(&self, node: u16, id: u128) -> bool {
+        let mut state = self.feed.state.lock();
+        let expires = state.next_expiry();
+        let has_room = state.awaited.len() < AWAITED_MAX;
+        if has_room {
+            state.awaited.insert((id, node), expires);
+        }
+        has_room
+    }
+
     /// Returns whether the partition's handle on this node will signal the end of `id` in the next seconds.
     pub(crate) async fn subscribe_end(&self, slot: Slot, id: u128) -> bool {
         let route = self.router.slots().route(slot);

@@ -132,6 +132,7 @@ impl Running {
 
     fn apply_command(&mut self, command: Command, stamps: Stamps, entry_blob: &EntryBlob<'_>) -> Reply {
         self.touch_consumed_by(&command);
+        self.signal_writes_of(&command);
         self.record_group_deletion(&command);
         self.prepare_adopted_split(&command);
         let journaled = self.journal.is_some().then(|| command.clone());

@@ -1,13 +1,15 @@
-//! Wakes the requests that wait for a job or workflow to end, on followers as well as on the leader. The
-//! leader also notes the jobs that end, for the node's figures.
+//! Wakes the requests that wait for a job or workflow to end, or for a KV key to change, on followers as well
+//! as on the leader. The leader also notes the jobs that end, for the node's figures.
 
 use std::collections::BTreeMap;
 
 use laneway_core::ids::QueueId;
 use laneway_core::internal::jobs::{JobId, JobState};
+use laneway_core::internal::state::Key;
 use laneway_core::partition::MessageTables;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// Ends beyond so many are not counted until the node has taken the notes, which it does several times a
 /// second.
@@ -36,6 +38,12 @@ pub struct EndWatch<'a> {
     ends: &'a Ends,
     id: u128,
     signal: Option<watch::Receiver<()>>,
+}
+
+/// The id under which a key's writes are signalled. A collision only causes another read.
+#[doc(hidden)]
+pub fn key_id(key: &Key) -> u128 {
+    xxh3_128(key.as_str().as_bytes())
 }
 
 impl Ends {

@@ -8,10 +8,13 @@ use std::sync::Arc;
 use laneway_core::command::Command;
 use laneway_core::ids::QueueId;
 use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::state::{Kind, StateCommand};
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::Effect;
 
+use super::ends::key_id;
 use super::{Running, occupancy};
+use crate::driver::memory::Pressure;
 use crate::ready::{Consumer, ReadyKey, ReadySink};
 
 /// The leader announces a commit at once if it brings work for long polls on other nodes. Above this count
@@ -26,7 +29,7 @@ pub(super) struct Readiness {
     raised: BTreeSet<ReadyKey>,
     /// Keys last published with a count above zero.
     published: BTreeSet<ReadyKey>,
-    /// A job or workflow has ended for which no request waits on this node.
+    /// A job or workflow has ended, or a key was written, for which a request may wait on another node.
     has_unseen_end: bool,
 }
 
@@ -96,6 +99,15 @@ impl Running {
 
     fn ready_count(&self, key: &ReadyKey) -> usize {
         let (machine, queue) = (&self.machine, key.queue);
+        if self.is_retry_only(queue) {
+            return match &key.consumer {
+                Consumer::Messages => self.retry_lanes(queue, None).count(),
+                Consumer::Group(group) => self.retry_lanes(queue, Some(group)).count(),
+                Consumer::Lane { group, lane } => machine
+                    .lane_id(queue, lane)
+                    .map_or(0, |lane| machine.has_retry_due(queue, lane, Some(group)).into()),
+            };
+        }
         let claimable = |group, lane| usize::from(machine.claimable(queue, group, lane, self.now()));
         match &key.consumer {
             Consumer::Messages => usize::try_from(machine.messages().receivable(queue)).unwrap_or(usize::MAX),
@@ -114,6 +126,11 @@ impl Running {
         self.ready.touched.insert(key);
     }
 
+    pub(super) fn touch_queue(&mut self, queue: QueueId) {
+        self.touch_groups_of(queue);
+        self.touch_ready(messages_key(queue));
+    }
+
     fn touch_groups_of(&mut self, queue: QueueId) {
         let groups = self.machine.groups_of(queue);
         self.ready
@@ -126,16 +143,31 @@ impl Running {
         match command {
             Command::Claim(claim) => self.touch_ready(group_key(claim.queue, &claim.group)),
             Command::DeleteGroup(delete) => self.touch_ready(group_key(delete.queue, &delete.group)),
-            Command::DeleteQueue(delete) => {
-                self.touch_groups_of(delete.queue);
-                self.touch_ready(messages_key(delete.queue));
-            }
+            Command::DeleteQueue(delete) => self.touch_queue(delete.queue),
             Command::Messages(MessageCommand::Queue {
                 queue,
                 operation: Operation::Control(ControlOp::Fence(_)),
                 ..
             }) => self.touch_ready(messages_key(*queue)),
             _ => {}
+        }
+    }
+
+    /// Wakes the requests that wait for a KV key which `command` may write. Their reads come after it is
+    /// applied, and wait for the decision if it only prepares the write.
+    pub(super) fn signal_writes_of(&mut self, command: &Command) {
+        let Command::State(
+            StateCommand::Transact(transaction) | StateCommand::TransactMessages(transaction, _),
+        ) = command
+        else {
+            return;
+        };
+        for operation in &transaction.state.operations {
+            if !operation.action.is_read() && operation.key.kind() == Kind::Kv {
+                let id = key_id(&operation.key);
+                self.handle.ends.signal(id);
+                self.ready.has_unseen_end |= self.ready.sink.ended(self.id, id);
+            }
         }
     }
 
@@ -167,6 +199,13 @@ impl Running {
     pub(super) fn publish_ready(&mut self) -> bool {
         let raised = std::mem::take(&mut self.ready.raised);
         self.ready.touched.extend(raised.iter().cloned());
+        let pressure = self.driver.memory_pressure();
+        if pressure != Pressure::Low {
+            let queues: BTreeSet<_> = self.ready.touched.iter().map(|key| key.queue).collect();
+            for queue in queues {
+                self.update_retry_only(queue, pressure);
+            }
+        }
         let mut should_announce = std::mem::take(&mut self.ready.has_unseen_end);
         let mut occupancy = self.handle.occupancy.0.lock();
         occupancy.set_applied(self);

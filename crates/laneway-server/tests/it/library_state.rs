@@ -66,6 +66,15 @@ async fn kv_reports_conflicts_and_bad_input() {
     assert_eq!(kv.get::<()>("a/1").await.unwrap().unwrap().expires_at, None);
     assert_eq!(kv.get::<u8>("a/1").await.unwrap_err().code(), "wrong_type");
 
+    let known = [("b", 0), ("c", 0)];
+    let (changed, written) = tokio::join!(kv.wait::<u8>(&known), kv.put("b", &7, Forever, None));
+    assert_eq!(changed.unwrap()["b"].as_ref().unwrap().value, 7);
+    kv.delete("b", None).await.unwrap().unwrap();
+    assert_eq!(
+        kv.wait::<u8>(&[("b", written.unwrap().unwrap())]).await.unwrap()["b"],
+        None
+    );
+
     assert_eq!(kv.incr("a/2", 2, Forever, ..3).await.unwrap(), Ok(2));
     let full = kv.incr("a/2", 1, Forever, ..3).await.unwrap().unwrap_err();
     assert_eq!(full.reason, ConflictReason::Limit);

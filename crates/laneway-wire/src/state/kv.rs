@@ -14,6 +14,8 @@ pub const KV_KEY_BYTES_MAX: usize = 512;
 pub const KV_VALUE_BYTES_MAX: usize = 64 << 10;
 /// Of the rows that the `getMany` and `getPrefix` operations of one call return.
 pub const KV_READ_BYTES_MAX: u64 = 4 << 20;
+pub const KV_WAIT_KEYS_MAX: usize = 1_024;
+pub const KV_WAIT_MS_MAX: u64 = 60_000;
 /// A hundred years.
 pub const TTL_SECONDS_MAX: u64 = 100 * 365 * 86_400;
 
@@ -119,4 +121,38 @@ pub struct KvPrecondition {
     pub kv_reason: String,
     pub version: u64,
     pub value: Json,
+}
+
+/// A read that waits until one of its keys has another version than the caller knows.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct KvWait {
+    pub ns: String,
+    /// 1 to 1,024.
+    #[serde(deserialize_with = "crate::input::list")]
+    pub keys: Vec<KvVersion>,
+    /// 0 to 60,000. Default 0.
+    #[serde(default)]
+    pub wait_ms: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KvVersion {
+    pub key: String,
+    /// The version that the caller has. The default, 0, waits for the key to exist.
+    #[serde(default)]
+    pub version: u64,
+}
+
+/// Keys that have changed, in no order. Both lists are empty if the wait has ended without a change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct KvChanges {
+    pub rows: Vec<KvRow>,
+    /// The keys that were deleted or have expired.
+    pub missing: Vec<String>,
+    /// Further keys have changed, whose values did not fit.
+    pub truncated: bool,
 }

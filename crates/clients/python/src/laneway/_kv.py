@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import asyncio
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from time import monotonic
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from . import _durations
@@ -14,6 +17,11 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from . import _wire as wire
+
+WAIT_PATH = "/api/v1/kv/wait"
+_WAIT_SECONDS_MAX = 20
+# Paces the reads that end at once: at a node that shuts down, and while the client has no long poll left.
+_POLL_PAUSE = 0.25
 
 
 class Expiry(TypedDict, total=False):
@@ -71,6 +79,30 @@ class AsyncKv:
             raise TypeError("get_many needs a list of keys, not one")
         return {entry.key: entry for entry in await in_halves(list(set(keys)), self._read)}
 
+    async def wait(
+        self, versions: Mapping[str, int], timeout: float | timedelta | None = None
+    ) -> dict[str, Entry | None]:
+        """Waits until one of up to 1,024 keys has another version than the given one, which is 0 for a
+        missing key. Needs feature level 6.
+
+        Returns keys that have changed, with `None` for those that are gone, or nothing after the timeout.
+        """
+        seconds = math.inf if timeout is None else _durations.seconds(timeout)
+        if not seconds >= 0:
+            raise ValueError("timeout must not be negative")
+        transport, deadline = self._transport, monotonic() + seconds
+        while True:
+            is_long = not transport.long_polls.locked()
+            async with transport.long_polls if is_long else transport.short_polls:
+                wait = max(0, min(deadline - monotonic(), _WAIT_SECONDS_MAX)) if is_long else 0
+                next_at = min(monotonic() + _POLL_PAUSE, deadline)
+                changes = await read_changes(transport, self.namespace, versions, wait)
+            if changes["rows"] or changes["missing"] or monotonic() >= deadline:
+                return dict.fromkeys(changes["missing"]) | {
+                    row["key"]: _entry(row) for row in changes["rows"]
+                }
+            await asyncio.sleep(next_at - monotonic())
+
     async def _read(self, keys: Iterable[str]) -> Sequence[Entry]:
         found: dict[str, Entry] = {}
         unread = set(keys)
@@ -109,6 +141,21 @@ class AsyncKv:
         # A second attempt could count twice, overwrite a later value, or lose its condition to the first.
         result: wire.KvResult = await self._transport.operate("/api/v1/kv", operation, is_idempotent=False)
         return Written(bool(result["applied"]), result["value"], result["version"] or 0, result.get("reason"))
+
+
+def wait_request(namespace: str, versions: Mapping[str, int], seconds: float) -> dict[str, object]:
+    keys = [{"key": key, "version": version} for key, version in versions.items()]
+    return {"ns": namespace, "keys": keys, "waitMs": math.ceil(seconds * 1000)}
+
+
+async def read_changes(
+    transport: Transport, namespace: str, versions: Mapping[str, int], wait: float
+) -> wire.KvChanges:
+    body, seconds = wait_request(namespace, versions, wait), wait + transport.settings.attempt_timeout
+    changes: wire.KvChanges = await transport.call(
+        "POST", WAIT_PATH, body, seconds=seconds, takes_turn=False, is_poll=wait > 0
+    )
+    return changes
 
 
 def write(op: str, namespace: str, key: str, options: Expiry, **fields: object) -> dict[str, object]:

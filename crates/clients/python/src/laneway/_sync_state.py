@@ -46,6 +46,7 @@ class Kv(_Handle[AsyncKv]):
 
     get = _blocking(AsyncKv.get)
     get_many = _blocking(AsyncKv.get_many)
+    wait = _blocking(AsyncKv.wait)
     list = _blocking(AsyncKv.list)
     put = _blocking(AsyncKv.put)
     put_if_absent = _blocking(AsyncKv.put_if_absent)

@@ -3,6 +3,7 @@
 mod audit;
 mod request;
 mod results;
+mod wait;
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
@@ -14,6 +15,7 @@ use laneway_wire::state::{KV_OPERATIONS_MAX, KvOperation, KvPrecondition, KvResu
 
 pub(super) use self::request::{KV, KvCall, Prefix};
 pub(super) use self::results::row;
+pub(crate) use self::wait::wait;
 use super::{aborted, scope_and_name};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -24,9 +26,18 @@ pub(super) fn parse(body: &[u8]) -> Result<KvCall, ApiError> {
 }
 
 pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(request).await?;
+    let (parts, received) = gateway.receive(request).await?;
+    let query = parts.uri.query().unwrap_or_default();
+    let is_draining = query.split('&').any(|pair| pair == "draining=true");
     Ok(
-        match run(&gateway, gateway.principal(), parse(&received.bytes)?).await? {
+        match run(
+            &gateway,
+            gateway.principal(),
+            parse(&received.bytes)?,
+            is_draining,
+        )
+        .await?
+        {
             Ok(results) => json::response(StatusCode::OK, &Results { results }),
             Err(failed) => json::response(StatusCode::OK, &failed),
         },
@@ -66,6 +77,7 @@ pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, 
             &gateway,
             gateway.principal(),
             KvCall::new(vec![operation], false)?,
+            false,
         )
         .await?
         {
@@ -79,10 +91,13 @@ async fn run(
     gateway: &Gateway,
     caller: &Principal,
     call: KvCall,
+    is_draining: bool,
 ) -> Result<Result<Vec<KvResult>, KvPrecondition>, ApiError> {
     call.check(caller)?;
     let mut state = StateRequest::default();
     call.add_to(&mut state);
+    // The reserve limits only new keys, so overwrites alone could otherwise keep any number of replies.
+    state.is_draining = is_draining && call.must_create_key();
     match gateway
         .node
         .state()

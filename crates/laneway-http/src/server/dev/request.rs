@@ -87,7 +87,8 @@ fn classify(method: &str, path: &str) -> Option<(RequestKind, Option<String>)> {
         )
         | ("PATCH" | "DELETE", ["v1", "queues", queue, "messages", _]) => (Write, Some(queue)),
         ("POST", ["api", "v1", "fetch"])
-        | ("GET", ["api", "v1", "kv" | "timers", ..] | ["v1", "jobs" | "workflows", _, ..]) => (Read, None),
+        | ("GET", ["api", "v1", "kv" | "timers", ..] | ["v1", "jobs" | "workflows", _, ..])
+        | ("POST", ["api", "v1", "kv", "wait"]) => (Read, None),
         ("POST" | "PUT" | "DELETE", ["api", "v1", "kv" | "locks" | "timers" | "lease", ..])
         | ("POST", ["streams", "v1", ..] | ["v1", "jobs", _, "cancel"]) => (Write, None),
         _ => return None,

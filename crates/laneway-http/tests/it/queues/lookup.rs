@@ -446,3 +446,19 @@ async fn a_search_among_too_many_dead_letters_of_0_3_says_that_it_is_incomplete(
         .await;
     assert_error(&later, 404, "message_not_found");
 }
+
+#[tokio::test(start_paused = true)]
+async fn celery_task_is_found_by_its_own_id() {
+    let broker = with_dead_letter_queue().await;
+    let id = |at: u32| format!("d9078da5-9915-40a0-bfa1-{at:012}");
+    let task = |at: u32| json!({"body": at.to_string(), "attributes": {"task": "add", "id": id(at)}, "delay": at % 2 * 3_600});
+    let sent = send(&broker, "jobs", (0..100).map(task).collect()).await;
+    for (at, state) in [(98, "waiting"), (99, "delayed")] {
+        let found = find(&broker, &json!({"messageId": id(at)})).await;
+        assert_eq!(found["messageId"], sent[at as usize]["messageId"]);
+        assert_eq!(found["state"], state);
+    }
+    for target in [id(100), format!("{}?queue=dead", id(98))] {
+        broker.get(&format!("/v1/messages/{target}")).await.expect(404);
+    }
+}

@@ -193,3 +193,38 @@ async fn bad_operation_refuses_the_whole_call() {
         json!(["a \" b"])
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn wait_returns_only_changed_keys_and_refuses_bad_input() {
+    let broker = Broker::start().await;
+    let request = |keys: Value| json!({"ns": "n", "keys": keys, "waitMs": 3_000});
+    let wait = async |keys| {
+        broker
+            .post("/api/v1/kv/wait", &request(keys))
+            .await
+            .expect(200)
+            .json()
+    };
+    let brief = with(&put("a", json!("x")), &json!({"forever": false, "ttlSeconds": 4}));
+    let written = broker.call("kv", json!([brief, put("b", Value::Null)])).await;
+    let known = json!({"key": "a", "version": written[0]["version"]});
+    let changes = wait(json!([known, {"key": "b"}, {"key": "c"}])).await;
+    assert_eq!(column(&changes["rows"], "key"), json!(["b"]));
+    let nothing = json!({"rows": [], "missing": [], "truncated": false});
+    assert_eq!(wait(json!([known, {"key": "c"}])).await, nothing);
+    assert_eq!(wait(json!([known])).await["missing"], json!(["a"]));
+
+    for bad in [
+        json!({"keys": []}),
+        json!({"keys": vec![json!({"key": "b"}); 1_025]}),
+        json!({"keys": [{"key": ""}]}),
+        json!({"ns": ".schedules"}),
+        json!({"waitMs": 60_001}),
+        json!({"waitTime": 1}),
+    ] {
+        broker
+            .post("/api/v1/kv/wait", &with(&request(json!([known])), &bad))
+            .await
+            .expect(400);
+    }
+}

@@ -360,3 +360,34 @@ async fn rates_of_acknowledged_keys_count_in_the_quota() {
     set_quota(&broker, 100 * 128).await;
     assert_rejected(&send(5).await, "storedBytes");
 }
+
+#[tokio::test(start_paused = true)]
+async fn draining_call_creates_keys_until_the_reserve_is_used() {
+    let (broker, limited) = start(0).await;
+    let create = |key| {
+        json!([super::with(
+            &put(key, json!(1)),
+            &json!({"expect": 0, "required": true})
+        )])
+    };
+    let draining = "/api/v1/kv?draining=true";
+    assert_rejected(&broker.post("/api/v1/kv", &create("a")).await, "memory_bytes_max");
+    broker.post(draining, &create("a")).await.expect(200);
+    let _reserve = limited.account.charge(MemoryKind::Topics, 4 * TOTAL);
+    for body in [create("b"), json!([put("a", json!(2))])] {
+        assert_rejected(&broker.post(draining, &body).await, "memory_bytes_max");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waits_for_keys_get_only_a_share_of_the_memory() {
+    let (broker, _limited) = start(TOTAL).await;
+    let keys: Vec<_> = (0..1_000).map(|at| json!({"key": at.to_string()})).collect();
+    let request = json!({"ns": "n", "keys": keys, "waitMs": 900});
+    let wait = || broker.post("/api/v1/kv/wait", &request);
+    let mut answers = join_all([wait(), wait()]).await;
+    answers.sort_by_key(|answer| answer.status);
+    assert_eq!(answers[0].status, 200);
+    assert_rejected(&answers[1], "their share");
+    wait().await.expect(200);
+}

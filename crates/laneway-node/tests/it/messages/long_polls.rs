@@ -4,8 +4,10 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-use laneway_node::PopRequest;
+use laneway_core::internal::state::{Action, Decimal, Key, Kind, NewValue, Operation};
 use laneway_node::internal::Outgoing;
+use laneway_node::internal::state::{Fetch, KnownKey, StateOp, StateRequest};
+use laneway_node::{PopRequest, TransactRequest};
 use tokio::time::Instant;
 
 use super::*;
@@ -127,5 +129,66 @@ async fn end_of_a_job_reaches_nodes_without_its_replica_at_once() {
         ended.elapsed() <= Duration::from_millis(50),
         "on the paused clock"
     );
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_of_a_key_wakes_its_waiters_on_every_node_at_once() {
+    let cluster = TestCluster::start_of(4, |_| ()).await;
+    cluster.set_replicas(3).await;
+    let key = |at: u32| Key::new(Kind::Kv, "n", &at.to_string());
+    let put = |at| {
+        let value = NewValue::Number(Decimal::parse("1").unwrap());
+        let action = Action::Put {
+            value,
+            ttl_seconds: None,
+            expect: None,
+        };
+        StateOp::new(
+            Operation {
+                key: key(at),
+                action,
+                required: false,
+            },
+            &[],
+            Fetch::Nothing,
+        )
+    };
+    // The second write spans partitions, and so is prepared first.
+    for written in [0..1, 1..9] {
+        let known = [written.start, 100].map(|at| KnownKey {
+            key: key(at),
+            version: 0,
+        });
+        let waits = (0..4).map(|at| {
+            cluster
+                .node(at)
+                .state()
+                .wait(&known, Duration::from_secs(20), Box::pin(pending()))
+        });
+        let request = StateRequest {
+            operations: written.map(put).collect(),
+            ..StateRequest::default()
+        };
+        let write = async {
+            // Between two of the reads that make up for a lost signal.
+            advance(1_500).await;
+            cluster
+                .node(0)
+                .state()
+                .transact(&TransactRequest::default(), &request)
+                .await
+                .unwrap();
+            Instant::now()
+        };
+        let (changes, committed) = tokio::join!(join_all(waits), write);
+        assert!(
+            committed.elapsed() <= Duration::from_millis(50),
+            "on the paused clock"
+        );
+        for changed in changes {
+            assert_eq!(changed.unwrap().found[0].record.key, known[0].key);
+        }
+    }
     cluster.stop().await;
 }

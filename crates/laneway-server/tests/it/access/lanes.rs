@@ -21,6 +21,7 @@ const REQUESTS: &[&str] = &[
     r#"POST /api/v1/kv [{"op":"getMany","ns":"$Q","keys":["k"]}]"#,
     r#"POST /api/v1/kv [{"op":"delete","ns":"queen-locks","key":"$Q#0"}]"#,
     r#"PUT /api/v1/kv/$Q/x {"value":1,"forever":true}"#,
+    r#"POST /api/v1/kv/wait {"ns":"$Q","keys":[{"key":"x"}]}"#,
     r#"POST /api/v1/resources/kv/list {"ns":"$Q"}"#,
     r#"POST /api/v1/locks [{"op":"get","name":"$Q"}]"#,
     r#"POST /api/v1/timers [{"op":"cancel","queue":"$Q","timerKey":"k"}]"#,

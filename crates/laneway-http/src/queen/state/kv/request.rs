@@ -201,16 +201,18 @@ impl KvCall {
             } else {
                 Permission::StateWrite
             })?;
-            caller.check_queue(if key.is_permit() {
-                key.lock().0
-            } else {
-                key.scope()
-            })?;
+            check_key(caller, key)?;
         }
         self.steps.iter().try_for_each(|(_, step)| match step {
             Step::Prefix(Prefix { prefix, .. }) => caller.check_queue(prefix.scope()),
             Step::One(..) | Step::Many(..) => Ok(()),
         })
+    }
+
+    /// Whether it changes nothing unless it creates a key.
+    pub(super) fn must_create_key(&self) -> bool {
+        let mut operations = self.operations.iter().map(StateOp::operation);
+        operations.any(|it| it.required && matches!(it.action, Action::Put { expect: Some(0), .. }))
     }
 
     /// Its operations must be the first of the request.
@@ -219,6 +221,14 @@ impl KvCall {
         state.room = KV_READ_BYTES_MAX.min(most as u64);
         state.operations.clone_from(&self.operations);
     }
+}
+
+pub(super) fn check_key(caller: &Principal, key: &Key) -> Result<(), Denied> {
+    caller.check_queue(if key.is_permit() {
+        key.lock().0
+    } else {
+        key.scope()
+    })
 }
 
 fn action(name: &str, given: &KvOperation, value: Option<&RawValue>) -> Result<(Action, Fetch), ApiError> {
@@ -301,7 +311,10 @@ fn expiry(given: &KvOperation) -> Result<Option<u64>, ApiError> {
 }
 
 fn namespace(given: &KvOperation) -> Result<&str, ApiError> {
-    let ns = given.ns.as_deref().unwrap_or_default();
+    check_namespace(given.ns.as_deref().unwrap_or_default())
+}
+
+pub(super) fn check_namespace(ns: &str) -> Result<&str, ApiError> {
     let is_plain = |char: char| char.is_ascii_lowercase() || char.is_ascii_digit();
     if ns.len() <= KV_NAMESPACE_BYTES_MAX
         && ns.starts_with(is_plain)
@@ -319,7 +332,7 @@ fn namespace(given: &KvOperation) -> Result<&str, ApiError> {
     ))
 }
 
-fn key(ns: &str, name: &str) -> Result<Key, ApiError> {
+pub(super) fn key(ns: &str, name: &str) -> Result<Key, ApiError> {
     if name.is_empty() || name.contains('\0') {
         return Err(KV.invalid("kv_bad_key", "a key must not be empty or contain NUL"));
     }
@@ -347,7 +360,7 @@ fn check_size(reason: &'static str, what: &str, bytes: usize, max: usize) -> Res
     (bytes <= max).then_some(()).ok_or_else(too_large)
 }
 
-fn too_many_keys(max: usize) -> ApiError {
+pub(super) fn too_many_keys(max: usize) -> ApiError {
     KV.invalid(
         "kv_too_many_keys",
         format!("the operations of this call may name {max} keys together"),
