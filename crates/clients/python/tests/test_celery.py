@@ -168,20 +168,6 @@ def test_any_process_can_wait_for_a_result_without_polling(site, proxy):
         assert pickle.loads(pickle.dumps(sent)).get(0) == "done"
 
 
-def test_a_result_arrives_although_its_notice_is_lost(proxy, tmp_path):
-    with Site(proxy.url, tmp_path) as site:
-        backend = site.app.backend
-
-        def finish():
-            wait_until(lambda: site.keys("celery-task-meta-task"))
-            backend.mark_as_done("task", "done")
-
-        proxy.fail_once("/receive")
-        threading.Thread(target=finish).start()
-        # This is less than the time after which a waiter reads again in any case.
-        assert site.app.AsyncResult("task").get(WAIT - 5) == "done"
-
-
 def test_a_chord_waits_for_a_member_that_a_listing_lacks(proxy, tmp_path):
     listings = []
 

@@ -13,17 +13,17 @@ from celery import exceptions, signals, states
 from celery.backends.base import KeyValueStoreBackend
 from celery.canvas import maybe_signature
 from celery.result import GroupResult, allow_join_result, result_from_tuple
-from celery.utils.functional import _regen
 from kombu.exceptions import EncodeError
 from kombu.utils.encoding import bytes_to_str, ensure_bytes
 from kombu.utils.url import maybe_sanitize_url
 
-from .._errors import UnavailableError
-from ._channel import WATCHER, next_watcher, sending_once
+from .._errors import LanewayError, UnavailableError
+from ._backend_options import connection_options
+from ._channel import sending_once
 from ._chords import Chord, Parts
-from ._results import Results, is_ready
-from ._session import Address, Session
-from ._watcher import Watcher
+from ._results import Record, Results, is_ready
+from ._session import WAIT, Address, Session
+from ._waits import Waits
 
 _log = logging.getLogger("laneway")
 
@@ -33,6 +33,8 @@ Meta = dict[str, Any]
 _PAYLOAD_BYTES_MAX = (16 << 20) + (64 << 10)
 # How often `on_interval` is called, as with Redis.
 _INTERVAL = 1.0
+# The property in which a client of release 0.5 names the queue for its result.
+_WATCHER = "laneway_watcher"
 
 
 class Backend(KeyValueStoreBackend):  # type: ignore[misc]
@@ -42,9 +44,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
         # An unpickled backend has no URL, because that could hold the token.
         super().__init__(app, url=url or app.conf.result_backend, **options)
-        self._address = Address.parse(self.url.split(";"), app.conf.result_backend_transport_options)
-        failure_expires = app.conf.result_failure_expires
-        self._failure_expires = self.prepare_expires(failure_expires)
+        self._address = Address.parse(self.url.split(";"), connection_options(app.conf, self.retry_policy))
+        # Celery has this setting and `chord_expires` from 5.7 on. Without them, `result_expires` applies.
+        self._failure_expires = self.prepare_expires(app.conf.get("result_failure_expires"))
 
     @property
     def session(self) -> Session:
@@ -71,13 +73,16 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return self.session.part(Results).get(self._key(key))
 
     def mget(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        return [self.get(key) for key in keys]
+        names, results = [self._key(key) for key in keys], self.session.part(Results)
+        records = self.session.part(Waits).read(names)
+        payloads = {name: results.payload(record) or results.get(name) for name, record in records.items()}
+        return [payloads.get(name) for name in names]
 
     def set(self, key: bytes, value: str | bytes) -> None:
         self.session.part(Results).put(self._key(key), ensure_bytes(value), self.expires)
 
     def delete(self, key: bytes) -> None:
-        self.session.part(Watcher).forget(self._key(key))
+        self.session.part(Waits).forget(self._key(key))
         self.session.part(Results).delete(self._key(key))
 
     def _store_result(
@@ -87,13 +92,12 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         meta["task_id"] = bytes_to_str(task_id)
         key, session = self._key(self.get_key_for_task(task_id)), self.session
         seconds = self._failure_expires if state == states.FAILURE else self.expires
-        watcher = (getattr(request, "properties", None) or {}).get(WATCHER)
+        watcher = (getattr(request, "properties", None) or {}).get(_WATCHER)
         session.part(Results).put(key, self._payload(meta), seconds, state, watcher)
         return result
 
     def on_task_call(self, producer: object, task_id: str) -> None:
-        queue = self.session.part(Watcher).expect(self._key(self.get_key_for_task(task_id)))
-        next_watcher.set((task_id, queue) if queue else None)
+        self.session.part(Waits).expect(self._key(self.get_key_for_task(task_id)))
 
     def wait_for_pending(
         self, result: Any, callback: object = None, propagate: bool = True, **options: Any
@@ -116,42 +120,45 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             yield from super().get_many(task_ids, timeout, on_message=on_message, **options)
             return
         ids = {self._key(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
-        # The number of the newest record of each task that is not ready.
-        numbers, tick = dict.fromkeys(ids, 0), monotonic() + _INTERVAL
-        deadline, results = (
-            monotonic() + (math.inf if timeout is None else timeout),
-            self.session.part(Results),
-        )
-        with contextlib.closing(
-            self.session.part(Watcher).follow(numbers, deadline, self.expires)
-        ) as entries:
-            for entry in entries:
-                if on_interval and monotonic() >= tick:
-                    # Celery reads the state of every parent here, which for a large chord takes long.
-                    called = monotonic()
-                    on_interval()
-                    tick = monotonic() + max(_INTERVAL, 10 * (monotonic() - called))
-                key, record = entry or ("", {})
-                if record.get("number", 0) <= numbers.get(key, math.inf):
-                    continue
-                numbers[key] = record["number"]
-                if (is_ready(record) or on_message) and (payload := results.payload(record)):
+        pending, results = dict.fromkeys(ids, 0), self.session.part(Results)
+        # The number of the last state of each task that `on_message` has got.
+        numbers: dict[str, int] = {}
+        tick = monotonic() + _INTERVAL
+        deadline = monotonic() + (math.inf if timeout is None else timeout)
+        for records in self.session.part(Waits).follow(pending, deadline, _INTERVAL if on_interval else WAIT):
+            if on_interval and monotonic() >= tick:
+                # Celery reads the state of every parent here, which for a large chord takes long.
+                called = monotonic()
+                on_interval()
+                tick = monotonic() + max(_INTERVAL, 10 * (monotonic() - called))
+            for key, record in records.items():
+                if on_message:
+                    for meta in self._progress(record, numbers.get(key, 0)):
+                        on_message(meta)
+                    numbers[key] = record.get("number", 0)
+                if is_ready(record) and (payload := results.payload(record)):
                     meta = self.decode_result(payload)
                     if on_message:
                         on_message(meta)
                     if on_interval and record["state"] in states.PROPAGATE_STATES:
                         # As with Redis, the error of a chord's member is raised instead of `ChordError`.
                         on_interval()
-                    if is_ready(record):
-                        del numbers[key]
-                        yield ids[key], meta
+                    del pending[key]
+                    yield ids[key], meta
+
+    def _progress(self, record: Record, after: int) -> Iterator[Meta]:
+        """The record's states that are not final, and whose number is above `after`."""
+        results = self.session.part(Results)
+        for each in (*record.get("earlier", ()), record):
+            if each.get("number", 0) > after and not is_ready(each) and (payload := results.payload(each)):
+                yield self.decode_result(payload)
 
     def _chord(self, group_id: str) -> Chord:
-        return Chord(self.session, str(group_id), self.chord_expires)
+        return Chord(self.session, str(group_id), getattr(self, "chord_expires", self.expires))
 
     def apply_chord(self, header_result_args: Sequence[Any], body: object, **_: object) -> None:
-        # A generator must not be run ahead of its tasks.
-        if not isinstance(header_result_args[1], _regen):
+        # A generator must not be run ahead of its tasks. Celery wraps it in a private subclass of `list`.
+        if type(header_result_args[1]) in (list, tuple):
             header = self.app.GroupResult(*header_result_args)
             if any(isinstance(result, GroupResult) for result in header.results):
                 self._chord(header.id).set_header(self._payload(header.as_tuple()))
@@ -181,7 +188,11 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             _log.exception("the chord %r has failed", request.group)
             with sending_once(f"{request.group}/error"):
                 self.chord_error_from_stack(callback, error)
-        chord.finish()
+        try:
+            chord.finish()
+        except LanewayError as error:
+            # The member has not failed because of this.
+            _log.warning("the parts of the chord %r stay until they expire: %s", request.group, error)
 
     def _join(self, parts: Parts) -> list[Any]:
         """The callback's argument. Raises `ChordError` if a member has failed."""

@@ -44,6 +44,8 @@ class Chord:
         conditions = {"required": True, **lasting(self._seconds)}
         count = operation("incr", self._counter, delta=delta, max=(_COMPLETE + _FINISHED) // 2, **conditions)
         write = operation("put", self._prefix + name, value=value, expect=version, **conditions)
+        if name.startswith("member/"):
+            return self._results.commit([count, write])
         return self._session.post(*commit_request([count, write, *more]))
 
     def set_size(self, size: int) -> None:

@@ -1,41 +1,51 @@
-"""Results in KV.
-
-A result's entry is a record: its payload or the name of its chunks, and the queues of the processes that wait
-for it. One transaction writes the record and sends it to those queues, so no waiter can miss it.
-"""
+"""Results in KV. A result's entry is a record: its state, and its payload or the name of its chunks."""
 
 from __future__ import annotations
 
 import contextlib
 import json
+import logging
+import math
+import time
 from base64 import b64decode, b64encode
-from collections.abc import Collection, Sequence
-from typing import Any
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from typing import Any, TypeVar
 
 import msgspec
-from celery import states
+from celery import current_task, states
 
-from .._errors import LanewayError, TransactionError
-from .._kv import Entry
-from .._transport import escape, new_id
-from ._session import DAY, Session, commit_request, lasting, operation
+from .._errors import LanewayError, is_disk_full
+from .._transport import backoff, escape, new_id
+from ._session import Operation, Session, commit_request, lasting, operation
 
+_log = logging.getLogger("laneway")
+
+T = TypeVar("T")
 Record = dict[str, Any]
 
-# In base64, and with the watchers, it fits into a value of 64 KiB.
+# In base64, and with the rest of its record, it fits into a value of 64 KiB.
 _CHUNK_BYTES = 40_000
 _CHUNKS_PER_CALL = 50
-_KEYS_PER_READ = 4096
-_WATCHERS_MAX = 100
 # A larger record is announced without its payload, and is not kept for a later `get`.
 _SMALL_CHARS_MAX = 4096
+# A waiter reads only a key's newest value. So that `on_message` still gets states that follow each other
+# quickly, a small record repeats the most recent ones.
+_EARLIER_SECONDS = 2.0
+_EARLIER_BYTES_MAX = 16_000
+_RUNNING_MAX = 128
+_WARNING_SECONDS = 60
 
 
 class Results:
-    """Its methods block, unless they are coroutines."""
+    """Its methods block."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        # What this process last wrote for its running tasks, with the version. It saves a failed attempt.
+        self._running: OrderedDict[str, tuple[Record, int]] = OrderedDict()
+        self._warned_at = -math.inf
 
     def pack(self, payload: bytes, seconds: float | None) -> Record:
         """Also stores the chunks of a large payload."""
@@ -49,7 +59,7 @@ class Results:
             for key, at in zip(self._chunks(record), range(0, len(payload), _CHUNK_BYTES), strict=True)
         ]
         for start in range(0, len(writes), _CHUNKS_PER_CALL):
-            self._session.operate(writes[start : start + _CHUNKS_PER_CALL])
+            self._with_room(partial(self._session.operate, writes[start : start + _CHUNKS_PER_CALL]))
         return record
 
     def payload(self, record: Record) -> bytes | None:
@@ -58,7 +68,7 @@ class Results:
             return str(record["text"]).encode()
         if not (keys := self._chunks(record)):
             return b64decode(record["base64"]) if "base64" in record else None
-        chunks = self._session.run(self.read(keys))
+        chunks = self._session.run(self._session.kv.get_many(keys))
         return b"".join(b64decode(chunks[key].value) for key in keys) if len(chunks) == len(keys) else None
 
     def discard(self, records: Collection[Record]) -> None:
@@ -67,13 +77,6 @@ class Results:
 
     def _chunks(self, record: Record) -> list[str]:
         return [self._session.key(f"chunk/{record['chunks']}/{at}") for at in range(record.get("count", 0))]
-
-    async def read(self, keys: Sequence[str]) -> dict[str, Entry]:
-        """Those that exist."""
-        found: dict[str, Entry] = {}
-        for start in range(0, len(keys), _KEYS_PER_READ):
-            found |= await self._session.kv.get_many(keys[start : start + _KEYS_PER_READ])
-        return found
 
     def get_record(self, key: str) -> Record:
         return self._session.post(*commit_request([operation("get", key)]))["results"][0].get("value") or {}
@@ -92,57 +95,100 @@ class Results:
     ) -> None:
         """A success is never replaced, so a repeated task cannot change what may have been read.
 
-        The queue `sender` gets one attempt at a notice. If none arrives, its process becomes a watcher.
+        Clients of release 0.5 wait on a queue, which they name as the `sender` or among a record's watchers.
         """
-        new, gone = self.pack(payload, seconds), set[str]()
-        old: Record = {}
-        version = 0
-        while old.get("state") != states.SUCCESS:
-            watchers = [name for name in old.get("watchers", ()) if name not in gone]
-            record = {**new, "state": state, "number": old.get("number", 0) + 1}
-            notice = {"body": json.dumps([key, record if is_small(record) else None])}
-            if watchers and state not in states.READY_STATES:
-                record["watchers"] = watchers
+        new, is_final = self.pack(payload, seconds), state in states.READY_STATES
+        old, version = self._running.pop(key, ({}, 0))
+        queues = {sender} if sender and is_final else set()
+        while True:
+            record = _successor(old, new, state)
+            queues.update(old.get("watchers", ()))
             write = operation("put", key, value=record, expect=version, required=True, **lasting(seconds))
-            sends = [{"queue": name, "message": notice} for name in watchers]
-            response = self._session.post(*commit_request([write], sends))
-            if (reason := response.get("reason")) == "kv_precondition":
-                old, version = response["value"] or {}, response["version"] or 0
-            elif reason == "queue_not_found":
-                gone |= {name for name in watchers if name in response["error"]} or set(watchers)
-            elif reason:
-                raise TransactionError(response["error"], reason)
-            else:
-                if sender and sender not in watchers and state in states.READY_STATES:
-                    with contextlib.suppress(LanewayError):
-                        self._session.attempt(f"/v1/queues/{escape(sender)}/messages", {"messages": [notice]})
+            try:
+                response = self.commit([write]) if is_final else self._session.post(*commit_request([write]))
+            except LanewayError as error:
+                if is_final or not state or not _is_full(error) or not _is_in_task():
+                    raise
+                self._warn("states such as STARTED are not stored", error)
+                self.discard([new])
+                return
+            if "reason" not in response:
+                if state and not is_final:
+                    remember(self._running, key, (record, response["results"][0]["version"]), _RUNNING_MAX)
                 new, old = old, new
                 break
+            old, version = response["value"] or {}, response["version"] or 0
+            if old.get("state") == states.SUCCESS:
+                record = old
+                break
+        for queue in queues:
+            self._notify(queue, key, record)
         # `new` is now the record that is not stored. After a lost response, both are this call's.
         if new.get("chunks") not in (None, old.get("chunks")):
             self.discard([new])
 
     def delete(self, key: str) -> None:
+        self._running.pop(key, None)
         old, _ = self._session.operate([operation("get", key), operation("delete", key)])
         self.discard([old.get("value") or {}])
 
-    async def watch(self, keys: Sequence[str], watcher: str, seconds: float | None) -> dict[str, Record]:
-        """Adds the watcher to each record that is not final, and returns all records."""
-        found = {key: (entry.value, entry.version) for key, entry in (await self.read(keys)).items()}
-        records = {}
-        while keys:
-            writes = []
-            for key in keys:
-                record, version = found.get(key, ({}, 0))
-                records[key], watchers = record, record.get("watchers", [])
-                if not is_ready(record) and watcher not in watchers:
-                    value = {**record, "watchers": [watcher, *watchers][:_WATCHERS_MAX]}
-                    expiry = lasting(seconds if record.get("state") else DAY)
-                    writes.append(operation("put", key, value=value, expect=version, **expiry))
-            failed = [result for result in await self._session.apply(writes) if not result["applied"]]
-            found = {each["key"]: (each.get("value") or {}, each.get("version") or 0) for each in failed}
-            keys = list(found)
-        return records
+    def commit(self, operations: Sequence[Operation]) -> Any:
+        """Stores the outcome of a task, for which a full node has a reserve."""
+        path, body = commit_request(operations)
+        return self._with_room(partial(self._session.post, f"{path}?draining=true", body))
+
+    def _with_room(self, write: Callable[[], T]) -> T:
+        """A task waits while the cluster is full, because Celery would take an error for the task's own."""
+        failures = 0
+        while True:
+            try:
+                return write()
+            except LanewayError as error:
+                if not _is_full(error) or not _is_in_task():
+                    raise
+                self._warn("a task waits to store its result", error)
+            failures += 1
+            time.sleep(backoff(failures))
+
+    def _warn(self, what: str, error: LanewayError) -> None:
+        if time.monotonic() - self._warned_at > _WARNING_SECONDS:
+            self._warned_at = time.monotonic()
+            _log.warning("%s: %s; a shorter result_expires keeps fewer results", what, error)
+
+    def _notify(self, queue: str, key: str, record: Record) -> None:
+        notice = {"body": json.dumps([key, record if is_small(record) else None])}
+        # The queue may have expired, and a client that gets no notice reads again within a minute.
+        with contextlib.suppress(LanewayError):
+            self._session.post(f"/v1/queues/{escape(queue)}/messages", {"messages": [notice]})
+
+
+def _successor(old: Record, new: Record, state: str) -> Record:
+    record, now = {**new, "state": state, "number": old.get("number", 0) + 1}, time.time()
+    if state not in states.READY_STATES:
+        record["at"] = now
+        if "watchers" in old:
+            record["watchers"] = old["watchers"]
+    if "at" in old and is_small(new):
+        last = {name: old[name] for name in ("text", "base64", "state", "number", "at") if name in old}
+        earlier = [each for each in (*old.get("earlier", ()), last) if now - each["at"] < _EARLIER_SECONDS]
+        while len(msgspec.json.encode(earlier)) > _EARLIER_BYTES_MAX:
+            del earlier[0]
+        record["earlier"] = earlier
+    return record
+
+
+def _is_full(error: LanewayError) -> bool:
+    return error.code == "limit_reached" or is_disk_full(error)
+
+
+def _is_in_task() -> bool:
+    return bool(current_task) and not current_task.request.called_directly
+
+
+def remember(known: OrderedDict[str, T], key: str, value: T, limit: int) -> None:
+    known[key] = value
+    if len(known) > limit:
+        known.popitem(last=False)
 
 
 def _inline_record(payload: bytes) -> Record:
