@@ -255,6 +255,19 @@ tests:
           - { labels: '{alertname="LanewayArchiveStale", job="never"}', value: 1 }
           - { labels: '{alertname="LanewayArchiveHoldingLog", job="holding"}', value: 1 }
 
+  - name: a large history fires until its queue has a retention
+    interval: 1m
+    input_series:
+      - series: laneway_queue_needs_retention{queue="growing"}
+        values: 1x20
+      - series: laneway_queue_needs_retention{queue="fixed"}
+        values: 1x17 0x2
+    promql_expr_test:
+      - expr: count by (queue) (ALERTS{alertname="LanewayQueueNeedsRetention", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{queue="growing"}', value: 1 }
+
   - name: a standby fires when it stands still or is stopped
     interval: 1m
     input_series:

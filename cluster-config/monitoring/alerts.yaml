@@ -80,6 +80,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within six hours."
           runbook_url: docs/operations.md#lanewaydiskfilling
+      - alert: LanewayQueueNeedsRetention
+        expr: max without (instance, partial) (laneway_queue_needs_retention) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The settled messages of {{ $labels.queue }} take over a tenth of a disk. Set a retention: laneway ctl queue update QUEUE --kind lane --completed-retention 30d"
+          runbook_url: docs/operations.md#lanewayqueueneedsretention
       - alert: LanewayDiskSlow
         expr: histogram_quantile(0.99, rate(laneway_wal_sync_seconds_bucket[5m])) > 0.1
         for: 10m

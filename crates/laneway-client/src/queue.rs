@@ -1,8 +1,10 @@
 //! Reading and deleting queues and messages.
 
-use laneway_wire::{DeleteQueueResponse, MessageDetail, QueueDetail, QueueList, WithLaneCount};
+use laneway_wire::{
+    DeleteQueueResponse, LaneQueuePage, MessageDetail, QueueDetail, QueueList, WithLaneCount,
+};
 
-use crate::path::push_segment;
+use crate::path::{push_given, push_segment};
 use crate::redrive::message_path;
 use crate::{Client, ClientError};
 
@@ -18,6 +20,19 @@ impl Client {
         name: &str,
     ) -> Result<WithLaneCount<QueueDetail<'static>>, ClientError> {
         self.get(&queue_path(name)).await
+    }
+
+    /// One queue with its totals and at most `limit` lanes, from 0 to 1,000. `cursor` is the previous page's
+    /// `next_cursor`. A broker before 0.6 ignores both, and responds as to [`Self::queue_with_lane_count`].
+    pub async fn lane_queue_page(
+        &self,
+        name: &str,
+        limit: u32,
+        cursor: Option<&str>,
+    ) -> Result<LaneQueuePage<'static>, ClientError> {
+        let mut path = format!("{}?laneLimit={limit}", queue_path(name));
+        push_given(&mut path, [("laneCursor", cursor)]);
+        self.get(&path).await
     }
 
     /// Deletes a queue with its messages, groups and dead letters.

@@ -5,6 +5,7 @@ pub(crate) mod history;
 pub(crate) mod lookup;
 pub(crate) mod overview;
 pub(crate) mod realms;
+mod retention;
 pub(crate) mod routing;
 pub(crate) mod stuck;
 pub(crate) mod tasks;

@@ -7,6 +7,8 @@ pub(crate) mod lookup;
 mod nodes;
 pub(crate) mod queues;
 mod realms;
+pub(crate) mod retention;
+pub(crate) mod retry_only;
 pub(crate) mod stuck;
 pub(crate) mod throughput;
 mod timeline;
@@ -60,6 +62,7 @@ pub struct Inspector {
     pub(crate) dead_letters: Arc<DeadLetters>,
     timeline: Mutex<timeline::Timeline>,
     history: Mutex<history::History>,
+    large_histories: Mutex<Vec<retention::LargeHistory>>,
 }
 
 /// A stored queue in a scope. A realm has several, all under the realm's name.
@@ -83,6 +86,7 @@ impl Inspector {
             dead_letters: Arc::new(dead_letters),
             timeline: Mutex::default(),
             history: Mutex::default(),
+            large_histories: Mutex::default(),
         }
     }
 

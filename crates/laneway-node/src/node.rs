@@ -236,6 +236,7 @@ impl Node {
         runner.spawn(Task::MemoryReports, &inner.router, Router::report_full_memory);
         runner.spawn(Task::NodeHistory, self, keep_history);
         runner.spawn(Task::QueueHistory, self, Self::keep_queue_history);
+        runner.spawn(Task::HistorySize, self, Self::watch_histories);
     }
 
     /// Stops: no request is taken any more, what is in the log is on disk. Idempotent.

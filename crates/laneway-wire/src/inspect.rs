@@ -7,8 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use reports::{
-    AttentionReason, FullNode, GroupReport, GroupReports, HistoryPoint, OverviewReport, QueueHistory,
-    QueueRates, QueueReport, QueueReports, RealmSubscription, RealmSubscriptions, StoredKind, Unsettled,
+    AttentionReason, FullNode, GroupReport, GroupReports, HistoryPoint, LargeHistory, OverviewReport,
+    QueueHistory, QueueRates, QueueReport, QueueReports, RealmSubscription, RealmSubscriptions, StoredKind,
+    Unsettled,
 };
 pub use workers::{LiveWorker, QueueWorkers, UnattendedBacklog};
 

@@ -94,8 +94,9 @@ pub use openapi::openapi;
 pub use pop::{Message, PopFailure, PopResponse};
 pub use push::{PushItem, PushRequest, PushResult, PushStatus};
 pub use queue::{
-    DeleteQueueResponse, LaneCursor, LaneRow, LaneStats, MessageCounts, QueueDetail, QueueHead, QueueList,
-    QueueRow, QueueStatus, QueueStatusList, QueueTotals, RefreshResponse, SegmentCounts, WithLaneCount,
+    DeleteQueueResponse, LaneCursor, LaneQueuePage, LaneRow, LaneStats, MessageCounts, QueueDetail,
+    QueueHead, QueueList, QueueRow, QueueStatus, QueueStatusList, QueueTotals, RefreshResponse,
+    SegmentCounts, WithLaneCount,
 };
 pub use redrive::{
     DeadLetterList, DeadLetterRow, DeleteDeadLettersResponse, Pagination, PurgeDeadLettersResponse,

@@ -96,6 +96,27 @@ pub struct WithLaneCount<T> {
     pub partitions_truncated: bool,
 }
 
+/// A queue whose list of lanes may be truncated, or be one page. Its totals cover all lanes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "QueueDetailWithLaneCount")]
+#[non_exhaustive]
+pub struct LaneQueuePage<'a> {
+    /// The queue.
+    #[serde(flatten)]
+    pub queue: WithLaneCount<QueueDetail<'a>>,
+    /// The `laneCursor` of the next page. Absent on the last one, and unless a page was asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
+}
+
+impl<'a> LaneQueuePage<'a> {
+    #[doc(hidden)]
+    pub fn new(queue: WithLaneCount<QueueDetail<'a>>, next_cursor: Option<String>) -> Self {
+        Self { queue, next_cursor }
+    }
+}
+
 /// Some queues.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueStatusList<'a> {

@@ -107,8 +107,12 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     if (retryBackoffMs !== undefined) this.#retriesAtOnce = retryBackoffMs === 0;
   }
 
-  info(): Promise<LaneQueueInfo> {
-    return this.transport.call('GET /api/v1/resources/queues/{queue}', { parameter: this.name });
+  /** `lanes`, from 0 to 1,000, lists only one page. Pass its `nextCursor` as `cursor` to get the next. */
+  info(page?: { lanes?: number | undefined; cursor?: string | undefined }): Promise<LaneQueueInfo> {
+    return this.transport.call('GET /api/v1/resources/queues/{queue}', {
+      parameter: this.name,
+      ...(page && { query: { laneLimit: page.lanes, laneCursor: page.cursor } }),
+    });
   }
 
   /** The consumer group's rate, in messages. */

@@ -3331,6 +3331,8 @@ export interface components {
         };
         query: {
           limit?: number;
+          laneLimit?: number;
+          laneCursor?: string;
         };
         response: components['schemas']['QueueDetailWithLaneCount'];
       };

@@ -103,7 +103,8 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
 /// Metrics per queue, consumer group, webhook and project, and the totals of the state store.
 pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let (node, mut page) = (&gateway.node, Page::default());
-    series::lane_queues(&mut page, &node.queue_gauges().await?);
+    let large = node.inspector().large_histories().await;
+    series::lane_queues(&mut page, &node.queue_gauges().await?, &large);
     for (group, unsettled) in node.inspector().group_reports(None).await? {
         series::group(&mut page, &group, unsettled);
     }

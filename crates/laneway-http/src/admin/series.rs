@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_node::internal::state::StateSummary;
-use laneway_node::internal::{GroupRate, MessageQueueReport, QuotaUsage, Unsettled, is_missing};
+use laneway_node::internal::{
+    GroupRate, LargeHistory, MessageQueueReport, QuotaUsage, Unsettled, is_missing,
+};
 use laneway_node::memory::{MemoryAccount, MemoryKind};
 use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics};
 
@@ -154,13 +156,15 @@ pub(super) fn lane_queue_totals(page: &mut Page, queues: &[QueueMetrics]) {
 }
 
 #[rustfmt::skip]
-pub(super) fn lane_queues(page: &mut Page, queues: &[QueueMetrics]) {
+pub(super) fn lane_queues(page: &mut Page, queues: &[QueueMetrics], large: &[LargeHistory]) {
     for queue in queues {
+        let is_large = large.iter().any(|history| history.queue == queue.queue);
         page.add_all(&[("queue", &queue.queue)], &[
             ("queue_ready_messages", queue.ready, "Unleased backlog of each lane's slowest group, summed."),
             ("queue_leased_messages", queue.leased, "Leased messages."),
             ("queue_dead_letters", queue.dead, "Stored dead letters."),
             ("queue_lanes", queue.lanes, "Lanes."),
+            ("queue_needs_retention", is_large.into(), "1 if it has no retention, and its settled messages take over a tenth of a node's disk."),
         ]);
     }
 }

@@ -1,6 +1,7 @@
 //! The caller, totals, and lists of queues, groups and nodes.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -10,6 +11,7 @@ use laneway_node::inspect::Kind;
 use laneway_node::internal::{Figures, FullMemory, QueueReport};
 use laneway_wire::inspect::{self as wire, AttentionReason};
 
+use super::retention::large_histories;
 use super::{kind_name, load, page, scope, unsettled};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -22,6 +24,7 @@ const ATTENTION_AGE_MS: u64 = 60_000;
 const ATTENTION_UNSETTLED_AGE_MS: u64 = 3_600_000;
 const ATTENTION_LISTED: usize = 10;
 const BUSIEST_LISTED: usize = 5;
+const RETRY_ONLY_LISTED: usize = 100;
 const TWINS_LISTED: usize = 100;
 
 const PERMISSIONS: [(&str, Permission); 15] = [
@@ -68,6 +71,16 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     (body.queues, body.twins) = (queues.len(), twins);
     (body.load, body.unsettled) = (load(total.depth), unsettled(total.unsettled));
 
+    let retry_only = inspector.retry_only_queues(call.caller().project()).await;
+    let retry_only: BTreeSet<_> = retry_only
+        .iter()
+        .map(|(kind, name)| (kind_name(*kind), name))
+        .collect();
+    let listed = queues
+        .iter()
+        .filter(|queue| retry_only.contains(&(queue.summary.kind.as_str(), &queue.summary.name)));
+    body.retry_only_queues = listed.take(RETRY_ONLY_LISTED).cloned().collect();
+
     let mut attention: Vec<_> = queues.iter().filter(|queue| !queue.reasons.is_empty()).collect();
     attention.sort_by_key(|queue| {
         let load = &queue.summary.load;
@@ -89,6 +102,7 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     });
     body.timeline = timeline.collect();
     if call.caller().check(Permission::Monitor).is_ok() {
+        body.large_histories = large_histories(inspector, call.caller()).await;
         body.full_nodes = inspector.full_nodes().await.into_iter().map(full_node).collect();
     }
     Ok(json::response(StatusCode::OK, &body))

@@ -6,11 +6,13 @@ use std::borrow::Cow;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use laneway_core::ids::LaneId;
 use laneway_node::{Counts, LaneInfo, QueueInfo, budget};
 use laneway_wire::limits::QUEUES_LISTED_MAX;
 use laneway_wire::{
-    DeleteQueueResponse, LaneCursor, LaneRow, LaneStats, MessageCounts, QueueDetail, QueueHead, QueueList,
-    QueueRow, QueueStatus, QueueStatusList, QueueTotals, RefreshResponse, SegmentCounts, WithLaneCount,
+    DeleteQueueResponse, LaneCursor, LaneQueuePage, LaneRow, LaneStats, MessageCounts, QueueDetail,
+    QueueHead, QueueList, QueueRow, QueueStatus, QueueStatusList, QueueTotals, RefreshResponse,
+    SegmentCounts, WithLaneCount,
 };
 
 use super::configure::options;
@@ -23,6 +25,8 @@ use crate::{stamp, warning};
 
 /// The contract's word for how messages are kept.
 pub(super) const STORAGE: &str = "segments";
+
+const PAGE_LANES_MAX: usize = 1_000;
 
 pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let _memory = budget::reserve_for_listing().await?;
@@ -41,10 +45,34 @@ pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiEr
 pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let queue = queue_name(request.uri().path())?;
     let _memory = budget::reserve_for_listing().await?;
+    // Earlier releases ignore the query, even a malformed one.
+    if let Ok(query) = Query::parse(request.uri().query().unwrap_or_default())
+        && (query.text("laneLimit").is_some() || query.text("laneCursor").is_some())
+    {
+        return page(&gateway, &queue, &query).await;
+    }
     match gateway.node.queue(&queue).await? {
         Some(info) => Ok(lane_listing(detail(&info), info.lanes.len(), info.lane_count)),
         None => Err(no_such_queue(&queue)),
     }
+}
+
+async fn page(gateway: &Gateway, queue: &str, query: &Query) -> Result<Response, ApiError> {
+    let limit = query
+        .size("laneLimit", 0..=PAGE_LANES_MAX)?
+        .unwrap_or(PAGE_LANES_MAX);
+    let from = query.text("laneCursor").map_or(Ok(LaneId(0)), str::parse);
+    let from = from.map_err(|_| ApiError::bad_request("laneCursor must be the nextCursor of a page"))?;
+    let Some(page) = gateway.node.queue_page(queue, from, limit).await? else {
+        return Err(no_such_queue(queue));
+    };
+    let listed = WithLaneCount {
+        response: detail(&page.info),
+        partition_count: page.info.lane_count,
+        partitions_truncated: (page.info.lanes.len() as u64) < page.info.lane_count,
+    };
+    let body = LaneQueuePage::new(listed, page.next.map(|lane| lane.to_string()));
+    Ok(json::response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn status_list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -241,7 +269,7 @@ fn counts(counts: &Counts) -> MessageCounts {
 
 #[cfg(test)]
 mod tests {
-    use laneway_core::ids::{CatalogVersion, LaneId, QueueId};
+    use laneway_core::ids::{CatalogVersion, QueueId};
     use laneway_core::settings::QueueSettings;
     use laneway_core::time::WallTime;
 

@@ -20,6 +20,7 @@ mod fanout;
 mod figures;
 mod group_rates;
 mod groups;
+mod history;
 mod input;
 mod jobs_console;
 mod journal;

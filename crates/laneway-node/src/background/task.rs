@@ -52,6 +52,7 @@ tasks! {
     ClockGuard = "clock_guard",
     NodeHistory = "node_history",
     QueueHistory = "queue_history",
+    HistorySize = "history_size",
     KeyRevocation = "key_revocation",
     Webhooks = "webhooks",
     WebhookWorker = "webhook_worker",

@@ -1,10 +1,11 @@
 //! What the metrics and the console need beyond [`Node::metrics`].
 
 use futures_util::future::BoxFuture;
-use laneway_core::ids::PartitionId;
+use laneway_core::ids::{LaneId, PartitionId};
 
 use super::Node;
 use crate::api::{QueueMetrics, RequestError};
+use crate::lanes::reports::queues::QueuePage;
 use crate::memory::MemoryAccount;
 use crate::quotas::usage::QuotaUsage;
 
@@ -34,6 +35,18 @@ impl Node {
         Box::pin(self.inner.lanes.queue_gauges(false))
     }
 
+    /// Like [`Self::queue`], with at most `limit` lanes, from the id `from` on. Below feature level 6 it
+    /// ignores both.
+    #[doc(hidden)]
+    pub fn queue_page<'a>(
+        &'a self,
+        name: &'a str,
+        from: LaneId,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Option<QueuePage>, RequestError>> {
+        Box::pin(self.inner.lanes.queue_page(name, from, limit))
+    }
+
     /// The quotas of every project. Lanes and bytes may be a minute old. Empty below feature level 3.
     #[doc(hidden)]
     pub fn quota_usage(&self) -> BoxFuture<'_, Result<Vec<QuotaUsage>, RequestError>> {
@@ -44,6 +57,10 @@ impl Node {
     #[doc(hidden)]
     pub fn memory(&self) -> &MemoryAccount {
         &self.inner.router.memory
+    }
+
+    pub(super) async fn watch_histories(self) {
+        self.inner.inspector.watch_histories(self.background()).await;
     }
 
     pub(super) async fn keep_queue_history(self) {

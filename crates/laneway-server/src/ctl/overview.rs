@@ -7,7 +7,9 @@ use anyhow::Result;
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use laneway_client::Client;
-use laneway_client::wire::inspect::{FullNode, OverviewReport, QueueHistory, RealmSubscription, Unsettled};
+use laneway_client::wire::inspect::{
+    FullNode, LargeHistory, OverviewReport, QueueHistory, RealmSubscription, Unsettled,
+};
 
 use super::shown;
 use super::table::Table;
@@ -69,11 +71,24 @@ fn summary(overview: &OverviewReport) -> String {
             "\n{name:?} is both a lane queue and a message queue, and they share no messages"
         );
     }
+    for queue in &overview.retry_only_queues {
+        let _ = write!(
+            totals,
+            "\n{} queue {:?} delivers only retries, because deliveries fill a node's memory: fix its consumers, then run `laneway ctl dlq retry --all` or `dlq discard` if it has dead letters",
+            queue.summary.kind, queue.summary.name
+        );
+    }
     for node in &overview.full_nodes {
         let _ = write!(totals, "\n\n{}", full_memory(node).trim_end());
     }
+    for history in &overview.large_histories {
+        let _ = write!(totals, "\n\n{}", large_history(history));
+    }
     if overview.attention.queues.is_empty() {
-        let verdict = if overview.full_nodes.is_empty() {
+        let verdict = if overview.full_nodes.is_empty()
+            && overview.retry_only_queues.is_empty()
+            && overview.large_histories.is_empty()
+        {
             "no queue needs attention\n"
         } else {
             ""
@@ -114,6 +129,17 @@ fn full_memory(node: &FullNode) -> String {
         node.node,
         ByteSize(node.stored_bytes),
         ByteSize(node.stored_bytes_max)
+    )
+}
+
+fn large_history(history: &LargeHistory) -> String {
+    format!(
+        "{:?} has no retention, and its settled messages take {} of {} on the disk of node {}\nto delete those older than 30 days: {}",
+        history.queue,
+        ByteSize(history.settled_bytes),
+        ByteSize(history.disk_bytes),
+        history.node,
+        history.command
     )
 }
 

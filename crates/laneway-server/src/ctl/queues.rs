@@ -38,7 +38,12 @@ pub(super) enum QueueCommand {
         all_projects: bool,
     },
     /// Show a queue of either kind.
-    Get(AnyQueue),
+    Get {
+        #[command(flatten)]
+        which: AnyQueue,
+        #[command(flatten)]
+        page: lanes::PageArgs,
+    },
     /// Delete a queue of either kind, with its messages.
     Delete(AnyQueue),
     /// Create a queue of either kind.
@@ -105,7 +110,7 @@ impl QueueCommand {
         !matches!(
             self,
             Self::List { .. }
-                | Self::Get(_)
+                | Self::Get { .. }
                 | Self::Lanes(_)
                 | Self::Workers(_)
                 | Self::Message(MessageCommand::Peek { .. })
@@ -156,7 +161,7 @@ impl QueueCommand {
         match self {
             Self::List { all_projects: false } => lookup::list(client, json).await,
             Self::List { all_projects: true } => lookup::list_projects(client, json).await,
-            Self::Get(which) => get(client, which, json).await,
+            Self::Get { which, page } => get(client, which, page, json).await,
             Self::Workers(which) => workers::list(client, which, json).await,
             Self::Delete(which) => match which.message_queue(client).await? {
                 Some(queue) => {
@@ -205,11 +210,15 @@ impl QueueCommand {
     }
 }
 
-async fn get(client: &Client, which: &AnyQueue, json: bool) -> Result<String> {
+async fn get(client: &Client, which: &AnyQueue, page: &lanes::PageArgs, json: bool) -> Result<String> {
     let Some(queue) = which.message_queue(client).await? else {
         workers::note_unattended(client, "lane", &which.name, json).await;
-        return lanes::get(client, &which.name, json).await;
+        return lanes::get(client, &which.name, page, json).await;
     };
+    ensure!(
+        !page.is_given(),
+        Exit::Usage("--limit and --cursor are for lane queues")
+    );
     workers::note_unattended(client, "message", &queue.name, json).await;
     settings::show(client, &client.message_queue(&queue.id).describe().await?, json).await
 }

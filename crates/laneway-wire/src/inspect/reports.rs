@@ -109,6 +109,14 @@ pub struct OverviewReport {
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub full_nodes: Vec<FullNode>,
+    /// Up to 100 queues that deliver only retries, because deliveries fill a node's memory. Absent if there
+    /// are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retry_only_queues: Vec<QueueReport>,
+    /// The lane queues that need a retention, largest first. Needs the monitor permission. Absent if there
+    /// are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub large_histories: Vec<LargeHistory>,
 }
 
 /// A node whose stored state takes at least 95% of its limit. At the limit, writes that add data get 429.
@@ -131,6 +139,21 @@ pub struct StoredKind {
     /// For display, such as `lanes` or `dead letters`.
     pub kind: String,
     pub bytes: u64,
+}
+
+/// A lane queue without retention, whose settled messages take over a tenth of a node's disk.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct LargeHistory {
+    pub queue: String,
+    pub node: u16,
+    /// An estimate for that node.
+    pub settled_bytes: u64,
+    /// The node's stored messages plus its free space.
+    pub disk_bytes: u64,
+    /// A shell command that sets a retention of 30 days.
+    pub command: String,
 }
 
 /// One consumer group on one queue.

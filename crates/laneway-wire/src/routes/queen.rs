@@ -11,9 +11,9 @@ use crate::{
     AckBatchRequest, AckRequest, AckResult, Analytics, ChangedRequest, ChangedResponse, ConfigureRequest,
     ConfigureResponse, DeadLetterList, DeleteDeadLettersResponse, DeleteGroupResponse, DeleteQueueResponse,
     Depth, ExtendRequest, ExtendResponse, FetchRequest, FetchResponse, GroupOnQueue, GroupRow, LaggingRow,
-    LaneList, MaintenanceRequest, MaintenanceResponse, MessageDetail, MessageList, NamespaceList, Overview,
-    PopResponse, PurgeDeadLettersResponse, PushRequest, PushResult, QueueDetail, QueueList, QueueStatus,
-    QueueStatusList, RefreshResponse, ReplayResponse, SeekRequest, SeekResponse, StatusFigures,
+    LaneList, LaneQueuePage, MaintenanceRequest, MaintenanceResponse, MessageDetail, MessageList,
+    NamespaceList, Overview, PopResponse, PurgeDeadLettersResponse, PushRequest, PushResult, QueueList,
+    QueueStatus, QueueStatusList, RefreshResponse, ReplayResponse, SeekRequest, SeekResponse, StatusFigures,
     SubscriptionRequest, SubscriptionResponse, SystemMetrics, TaskList, TraceList, TraceNameList,
     TraceRequest, TraceResponse, TransactionRequest, TransactionResponse, WithLaneCount, WorkerMetrics,
 };
@@ -24,6 +24,13 @@ const FROM: Parameter = ("from", Text, "Start time, such as 2026-08-01T10:00:00Z
 const TO: Parameter = ("to", Text, "End time. Default: now.");
 const LIMIT: Parameter = ("limit", Number, "Maximum number of rows.");
 const OFFSET: Parameter = ("offset", Number, "Number of rows to skip.");
+
+#[rustfmt::skip]
+const LANE_PAGE: &[Parameter] = &[
+    ("limit", Number, "Has no effect."),
+    ("laneLimit", Number, "List one page of at most this many lanes, up to 1,000. 0 gives only the summary."),
+    ("laneCursor", Text, "The nextCursor of the previous page."),
+];
 
 #[rustfmt::skip]
 const DISCOVER: &[Parameter] = &[
@@ -139,7 +146,7 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
     get "/api/v1/resources/queues" => queen::queue::list, QueuesList, "queues",
         doc("List lane queues with their counters").json::<QueueList<'_>>();
     get "/api/v1/resources/queues/{queue}" => queen::queue::one, QueuesList, "queues",
-        doc("Get a queue and its lanes").query(&[LIMIT]).json::<WithLaneCount<QueueDetail<'_>>>();
+        doc("Get a queue and its lanes").query(LANE_PAGE).json::<LaneQueuePage<'_>>();
     delete "/api/v1/resources/queues/{queue}" => queen::queue::delete, QueuesDelete, "delete_queue",
         doc("Delete a queue and its messages").json::<DeleteQueueResponse<'_>>();
     get "/api/v1/resources/queues/{queue}/depth" => queen::resources::depth, QueuesList, "queues",

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from datetime import datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypedDict, TypeVar, cast, overload
+from urllib.parse import urlencode
 
 from . import _dead_letters, _durations, _handlers, _jobs, _json, _lookup, _middleware, _tracing, _workflows
 from ._dispatcher import StartHandler, check_handler
@@ -368,9 +369,16 @@ class AsyncLaneQueue(BaseLaneQueue):
         elif "retry_delay" in settings:
             self._transport.settings.retried_at_once.discard(self.name)
 
-    async def info(self) -> views.QueueDetailWithLaneCount:
-        """The broker's description of the queue, with its lanes and counts."""
-        return cast("views.QueueDetailWithLaneCount", await self._transport.call("GET", self._path()))
+    async def info(
+        self, *, lanes: int | None = None, cursor: str | None = None
+    ) -> views.QueueDetailWithLaneCount:
+        """The broker's description of the queue, with its lanes and counts.
+
+        `lanes`, from 0 to 1,000, lists only one page. Pass its `nextCursor` as `cursor` to get the next.
+        """
+        query = urlencode(_json.given(laneLimit=lanes, laneCursor=cursor))
+        path = f"{self._path()}?{query}" if query else self._path()
+        return cast("views.QueueDetailWithLaneCount", await self._transport.call("GET", path))
 
     async def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
         """The newest dead letters of all groups."""

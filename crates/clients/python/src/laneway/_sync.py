@@ -379,9 +379,12 @@ class LaneQueue(BaseLaneQueue):
         """Creates the queue, or changes the given settings of an existing one."""
         self._client._run(lambda client: client.lane_queue(self.name).create(**settings))
 
-    def info(self) -> views.QueueDetailWithLaneCount:
-        """The broker's description of the queue, with its lanes and counts."""
-        return self._client._run(lambda client: client.lane_queue(self.name).info())
+    def info(self, *, lanes: int | None = None, cursor: str | None = None) -> views.QueueDetailWithLaneCount:
+        """The broker's description of the queue, with its lanes and counts.
+
+        `lanes`, from 0 to 1,000, lists only one page. Pass its `nextCursor` as `cursor` to get the next.
+        """
+        return self._client._run(lambda client: client.lane_queue(self.name).info(lanes=lanes, cursor=cursor))
 
     def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
         """The newest dead letters of all groups."""

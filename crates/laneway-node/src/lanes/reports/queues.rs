@@ -19,7 +19,7 @@ use crate::api::{Counts, LaneInfo, QueueInfo, QueueMetrics, RequestError};
 use crate::lanes::Lanes;
 use crate::routing::AtLeader;
 
-/// Lanes of one queue that are shown one by one.
+/// The most lanes that one partition lists for a whole queue, and that all partitions list for a page.
 const LANES_SHOWN_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -27,6 +27,22 @@ pub(crate) struct Sum {
     counts: QueueCounts,
     consumed: u64,
     retained_bytes: u64,
+}
+
+impl Sum {
+    /// An estimate, which takes all messages to be of one size.
+    pub(crate) fn settled_bytes(&self) -> u64 {
+        let bytes = u128::from(self.retained_bytes) * u128::from(self.counts.completed);
+        u64::try_from(bytes / u128::from(self.counts.total.max(1))).unwrap_or(u64::MAX)
+    }
+}
+
+/// A queue with some of its lanes.
+#[derive(Clone, Debug)]
+pub struct QueuePage {
+    pub info: QueueInfo,
+    /// Where the next page starts, unless this is the last.
+    pub next: Option<LaneId>,
 }
 
 impl Lanes {
@@ -97,6 +113,41 @@ impl Lanes {
         lanes.sort_by_key(|lane| lane.lane);
         Ok(Some(queue_info(row, sum, lanes)))
     }
+
+    pub(crate) async fn queue_page(
+        &self,
+        name: &str,
+        from: LaneId,
+        limit: usize,
+    ) -> Result<Option<QueuePage>, RequestError> {
+        if self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
+            return Ok(self.queue(name).await?.map(|info| QueuePage { info, next: None }));
+        }
+        self.router.catalog_up_to_date().await?;
+        let Some(row) = self.known_queue(name) else {
+            return Ok(None);
+        };
+        let request = DescribePage {
+            queue: row.id,
+            from,
+            limit: limit.min(LANES_SHOWN_MAX / self.router.group_ids().count()),
+        };
+        let parts = self.router.ask_all(request).await?;
+        // The page ends before the first lane that any partition left out.
+        let end = parts.iter().filter_map(|part| part.answer.next).min();
+        let mut sum = Sum::default();
+        let mut lanes = Vec::new();
+        for part in parts.into_iter().map(At::noted) {
+            add(&mut sum, part.sum);
+            lanes.extend(part.lanes);
+        }
+        lanes.retain(|lane| end.is_none_or(|end| lane.lane < end));
+        lanes.sort_by_key(|lane| lane.lane);
+        let next = lanes.get(limit).map(|lane| lane.lane).or(end);
+        lanes.truncate(limit);
+        let info = queue_info(row, sum, lanes);
+        Ok(Some(QueuePage { info, next }))
+    }
 }
 
 fn add_up(parts: Vec<At<Vec<(QueueId, Sum)>>>) -> BTreeMap<QueueId, Sum> {
@@ -140,13 +191,24 @@ impl AtLeader for Sums {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
         partition.read_index().await?;
-        let sums = QueueSums {
-            with_bytes: self.with_bytes,
-            sums: BTreeMap::new(),
-        };
-        let scanned = partition.scan_lanes(LaneScan::new(None), sums).await?;
-        Ok(scanned.map(|scanned| scanned.sums.into_iter().collect()))
+        let found = sums(partition, None, self.with_bytes).await?;
+        Ok(found.map(|found| found.into_iter().collect()))
     }
+}
+
+/// The sums of one queue or of all, as this replica has them.
+pub(crate) async fn sums(
+    partition: &PartitionHandle,
+    queue: Option<QueueId>,
+    with_bytes: bool,
+) -> Result<At<BTreeMap<QueueId, Sum>>, RequestError> {
+    let sums = QueueSums {
+        queue,
+        with_bytes,
+        sums: BTreeMap::new(),
+    };
+    let scanned = partition.scan_lanes(LaneScan::new(queue), sums).await?;
+    Ok(scanned.map(|scanned| scanned.sums))
 }
 
 /// [`Sums`] without bytes, and without a quorum's confirmation. Needs feature level 6.
@@ -180,6 +242,7 @@ impl AtLeader for UnconfirmedSums {
 
 /// Counts are running totals; only the bytes need the lanes.
 struct QueueSums {
+    queue: Option<QueueId>,
     with_bytes: bool,
     sums: BTreeMap<QueueId, Sum>,
 }
@@ -194,7 +257,8 @@ impl LaneVisitor for QueueSums {
     }
 
     fn finish(&mut self, running: &Running) {
-        for queue in running.machine.queue_ids() {
+        let is_wanted = |queue: &QueueId| self.queue.is_none_or(|wanted| wanted == *queue);
+        for queue in running.machine.queue_ids().filter(is_wanted) {
             self.sums.entry(queue).or_default().counts = running.machine.queue_counts(queue);
         }
     }
@@ -209,49 +273,80 @@ impl AtLeader for DescribeQueue {
     type Answer = At<(Sum, Vec<LaneInfo>)>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let (partition, queue) = (replicas.own_partition(group)?, self.0);
-        partition.read_index().await?;
-        let details = QueueDetails {
-            queue,
-            sum: Sum::default(),
-            lanes: Vec::new(),
+        let first = DescribePage {
+            queue: self.0,
+            from: LaneId(0),
+            limit: LANES_SHOWN_MAX,
         };
-        let At { position, answer } = partition.scan_lanes(LaneScan::new(Some(queue)), details).await?;
-        let answer = (answer.sum, with_stamps(partition, answer.lanes).await?);
-        Ok(At { position, answer })
+        Ok(first
+            .run(replicas, group)
+            .await?
+            .map(|part| (part.sum, part.lanes)))
     }
 }
 
-struct QueueDetails {
+/// One queue's sums, and up to `limit` lanes by ascending id. Needs feature level 6.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DescribePage {
     queue: QueueId,
+    from: LaneId,
+    limit: usize,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PagePart {
     sum: Sum,
+    lanes: Vec<LaneInfo>,
+    next: Option<LaneId>,
+}
+
+impl AtLeader for DescribePage {
+    const WRITES: bool = false;
+    type Answer = At<PagePart>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        partition.read_index().await?;
+        let page = PageOfLanes {
+            limit: self.limit,
+            lanes: Vec::new(),
+            next: None,
+        };
+        let scan = LaneScan::starting_at(self.queue, self.from);
+        let PageOfLanes { lanes, next, .. } = partition.scan_lanes(scan, page).await?.answer;
+        let found = sums(partition, Some(self.queue), true).await?;
+        let mut sum = found.answer.get(&self.queue).copied().unwrap_or_default();
+        if self.from == LaneId(0) && next.is_none() {
+            // A lane that was created during the scan must not make a whole list look truncated.
+            sum.counts.lanes = lanes.len() as u64;
+        }
+        let lanes = with_stamps(partition, lanes).await?;
+        Ok(found.map(|_| PagePart { sum, lanes, next }))
+    }
+}
+
+struct PageOfLanes {
+    limit: usize,
     /// Each with its head and tail.
     lanes: Vec<(LaneInfo, Offset, Offset)>,
+    next: Option<LaneId>,
 }
 
-impl LaneVisitor for QueueDetails {
+impl LaneVisitor for PageOfLanes {
     fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
-        self.sum.counts.lanes += 1;
-        self.sum.retained_bytes += running.payloads().retained_bytes(lane);
-        if self.lanes.len() < LANES_SHOWN_MAX {
-            let info = LaneInfo {
-                lane,
-                name: view.name.to_owned(),
-                counts: lane_counts(running.machine.lane_counts(lane)),
-                oldest: None,
-                newest: None,
-            };
-            self.lanes.push((info, view.head, view.tail));
+        if self.lanes.len() == self.limit {
+            self.next = Some(lane);
+            return Visit::Stop;
         }
-        Visit::Next
-    }
-
-    fn finish(&mut self, running: &Running) {
-        // The lanes visited, so that one created during the scan does not make the list look truncated.
-        self.sum.counts = QueueCounts {
-            lanes: self.sum.counts.lanes,
-            ..running.machine.queue_counts(self.queue)
+        let info = LaneInfo {
+            lane,
+            name: view.name.to_owned(),
+            counts: lane_counts(running.machine.lane_counts(lane)),
+            oldest: None,
+            newest: None,
         };
+        self.lanes.push((info, view.head, view.tail));
+        Visit::Next
     }
 }
 

@@ -197,7 +197,7 @@ impl ListArgs {
             && rows == 0
             && !json
             // A listing of no such queue is empty as well.
-            && let Err(ClientError::Refused(refusal)) = client.queue(queue).await
+            && let Err(ClientError::Refused(refusal)) = client.lane_queue_page(queue, 0, None).await
             && refusal.status == 404
         {
             bail!("there is no queue {queue:?}: see laneway ctl queue list");

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use clap::{Args, value_parser};
 use laneway_client::Client;
 use laneway_client::wire::controls::LaneControls;
 use laneway_client::wire::queues::OnExhausted;
-use laneway_client::wire::{ConfigureRequest, QueueDetail, QueueList, WithLaneCount};
+use laneway_client::wire::{ConfigureRequest, LaneQueuePage, QueueList};
 
 use super::lane_options::check_dormant_retention;
 use super::lookup::if_visible;
@@ -14,8 +15,35 @@ use super::settings::Settings;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
 
-pub(super) async fn get(client: &Client, name: &str, json: bool) -> Result<String> {
-    let details = client.queue_with_lane_count(name).await?;
+const PAGE_LANES_MAX: u32 = 1_000;
+
+#[derive(Debug, Args)]
+pub(crate) struct PageArgs {
+    /// Lane queue: list at most this many lanes; 0 shows only the summary [default: 1000, and with --json
+    /// 10000 of each partition].
+    #[arg(long, value_name = "LANES", value_parser = value_parser!(u32).range(..=i64::from(PAGE_LANES_MAX)))]
+    limit: Option<u32>,
+    /// Lane queue: continue where the previous page ended.
+    #[arg(long)]
+    cursor: Option<String>,
+}
+
+impl PageArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.limit.is_some() || self.cursor.is_some()
+    }
+}
+
+pub(super) async fn get(client: &Client, name: &str, page: &PageArgs, json: bool) -> Result<String> {
+    // Scripts rely on the whole list.
+    let details = if json && !page.is_given() {
+        LaneQueuePage::new(client.queue_with_lane_count(name).await?, None)
+    } else {
+        let limit = page.limit.unwrap_or(PAGE_LANES_MAX);
+        client
+            .lane_queue_page(name, limit, page.cursor.as_deref())
+            .await?
+    };
     // A broker of version 0.1 has no controls.
     let controls = client.lane_controls(name).await.ok().filter(|controls| {
         let parks = controls.on_exhausted == Some(OnExhausted::Park);
@@ -36,9 +64,9 @@ pub(super) async fn configure(
 ) -> Result<String> {
     let (options, patch) = settings.for_lanes()?;
     if settings.lane_options.implies_retention()
-        && let Some(current) = if_visible(client.queue(name).await)?
+        && let Some(current) = if_visible(client.lane_queue_page(name, 0, None).await)?
     {
-        check_dormant_retention(&options, &current.options)?;
+        check_dormant_retention(&options, &current.queue.response.options)?;
     }
     let request = ConfigureRequest {
         queue: name.into(),
@@ -140,14 +168,31 @@ pub(super) fn table(list: &QueueList<'_>) -> String {
     table.to_string()
 }
 
-fn describe(details: &WithLaneCount<QueueDetail<'_>>) -> String {
-    let queue = &details.response;
-    let note = match details.partitions_truncated {
-        true => format!(
-            "showing {} of {} lanes\n",
-            queue.partitions.len(),
-            details.partition_count
-        ),
+/// The totals of all lanes, and how to see those that the page leaves out.
+fn summary(page: &LaneQueuePage<'_>) -> String {
+    let queue = &page.queue.response;
+    let next = page
+        .next_cursor
+        .as_ref()
+        .map(|cursor| format!("; for the next page, add --cursor {cursor}"));
+    format!(
+        "showing {} of {} lanes{}\nin all lanes: {} message(s), {} waiting, {} in flight, {} completed, {} dead, {} KiB\n",
+        queue.partitions.len(),
+        page.queue.partition_count,
+        next.unwrap_or_default(),
+        queue.totals.total,
+        queue.totals.pending,
+        queue.totals.processing,
+        queue.totals.completed,
+        queue.totals.dead_letter,
+        queue.retained_bytes / 1024
+    )
+}
+
+fn describe(page: &LaneQueuePage<'_>) -> String {
+    let queue = &page.queue.response;
+    let note = match page.queue.partitions_truncated {
+        true => summary(page),
         false => String::new(),
     };
     let options = serde_json::to_string(&queue.options).unwrap_or_default();

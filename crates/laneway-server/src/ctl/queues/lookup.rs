@@ -51,7 +51,8 @@ impl AnyQueue {
                     }
                     found => if_visible(found)?,
                 };
-                if queue.is_some() && if_visible(client.queue(&self.name).await)?.is_some() {
+                if queue.is_some() && if_visible(client.lane_queue_page(&self.name, 0, None).await)?.is_some()
+                {
                     bail!(
                         "queues of both kinds are named {:?}: add --kind lane or --kind message",
                         self.name
