@@ -5,12 +5,13 @@
 //! watches leases over changes of leadership; [`clock`] gives one node a wrong time of day; [`messages`] runs
 //! message queues while leaders are killed, and [`state`] does the same for KV, locks and timers, [`jobs`]
 //! for job controls, [`topics`] for topics and [`workflows`] for workflows. [`failover`] measures faults
-//! through the client libraries.
+//! through the client libraries. [`ageing`] checks that nothing grows over a year.
 //!
 //! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the
 //! directory it was given, and ends only processes that it started. Requests and answers are written from the
 //! wire contract and share no type with the broker, except where a client library is under test.
 
+pub mod ageing;
 pub mod api;
 pub mod backup;
 pub mod clock;

@@ -12,8 +12,8 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    backup, clock, cluster, failover, injected, jobs, kill9, leases, matrix, messages, scale, split_pause,
-    state, topics, workflows,
+    ageing, backup, clock, cluster, failover, injected, jobs, kill9, leases, matrix, messages, scale,
+    split_pause, state, topics, workflows,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -76,6 +76,14 @@ enum Command {
         /// Seed of the clients' choices and of the faults [default: a random one, printed].
         #[arg(long, default_value_t = rand::random(), hide_default_value = true)]
         seed: u64,
+    },
+    /// Lives through a year of a shop by the moved clock, with kills. Memory, disk, files, metric series and
+    /// start time must level off.
+    Ageing {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        options: ageing::Options,
     },
     /// Times sends and job starts through each library and Celery, while each node in turn has each fault.
     /// A send may take 2 s and a start 5 s. The logs are always kept.
@@ -364,6 +372,9 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
             until_stopped(split_pause::run(&args.options, &binary, dir))
         }),
         Command::Backup { common, run } => run_backup(&common, run),
+        Command::Ageing { common, options } => in_folder(&common, |dir, binary| {
+            until_stopped(Box::pin(ageing::run(&options, &binary, dir))).map(|()| true)
+        }),
         Command::Failover { common, options } => {
             in_folder(&Common { keep: true, ..common }, |dir, binary| {
                 until_stopped(Box::pin(failover::run(&options, &binary, dir))).map(|()| true)

@@ -5,6 +5,7 @@ mod broker;
 mod cluster;
 #[cfg(feature = "compare")]
 mod compare;
+mod history;
 mod instructions;
 mod jobs;
 mod laneway;
@@ -42,8 +43,8 @@ struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `archive`, `compare`, `jobs`, `messages`, `nodes`, `partitions`, `single`, `tls`
-    /// and `topics`, which report the median.
+    /// Rounds of `archive`, `compare`, `jobs`, `messages`, `nodes`, `partitions`, `single`, `tls`,
+    /// `start` and `topics`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -79,6 +80,18 @@ enum Benchmark {
     },
     /// Memory and disk writes per lane and per stored message.
     Sizing,
+    /// One node under a cap of 1 GiB: the memory of settled lanes, a push that wakes one, and a new group
+    /// that reads them all.
+    Lanes {
+        #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u32).range(1_000..=15_000_000))]
+        lanes: u32,
+    },
+    /// The time of a start after some settled messages and after ten times as many, with a small WAL.
+    Start {
+        /// The smaller number, which is rounded up to a multiple of 10,000.
+        #[arg(long, default_value_t = 200_000, value_parser = value_parser!(u32).range(1..=100_000_000))]
+        messages: u32,
+    },
     /// Memory, idle CPU and lateness with many pending timers, and the cost of KV operations as the keys grow
     /// tenfold.
     State {
@@ -147,6 +160,8 @@ async fn main() -> Result<()> {
             Benchmark::Partitions(options) => partitions::run(&args, options).await,
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
             Benchmark::Sizing => sizing::run(&args).await,
+            Benchmark::Lanes { lanes } => history::lanes::run(&args, *lanes as usize).await,
+            Benchmark::Start { messages } => history::start::run(&args, *messages as usize).await,
             Benchmark::State { timers } => state::run(&args, *timers).await,
             Benchmark::Jobs { messages } => jobs::run(&args, *messages).await,
             Benchmark::Records { jobs } => records::run(&args, *jobs).await,

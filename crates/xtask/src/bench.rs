@@ -56,7 +56,7 @@ pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
     run(&mut bench)
 }
 
-fn install_python() -> Result<PathBuf> {
+pub(crate) fn install_python() -> Result<PathBuf> {
     let venv = repo::target_dir().join("xtask/bench-python");
     if !venv.join("bin/pip").exists() {
         run(command("python3").args(["-m", "venv"]).arg(&venv))?;

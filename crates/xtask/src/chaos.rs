@@ -5,12 +5,13 @@ use std::process::{Command, Stdio};
 use anyhow::Result;
 use clap::Args;
 
+use crate::bench::install_python;
 use crate::repo::{binary, release_binary, run, say};
 
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
     /// As `chaos matrix` takes them: --fault F, --workload W, --minutes M, --smoke, --list, --seed N, --nodes
-    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE.
+    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE. Or `ageing`, which has its own --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
     options: Vec<String>,
 }
@@ -18,6 +19,9 @@ pub(crate) struct ChaosArgs {
 /// Fails when a run does, or when a fault that was asked for by name cannot be done here.
 pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
     let chaos = binary("chaos-tests", "chaos", &[])?;
+    if args.options.first().is_some_and(|first| first == "ageing") {
+        return run_ageing(Command::new(chaos), &args.options);
+    }
     let mut matrix = Command::new(&chaos);
     matrix.arg("matrix");
     let named = |option: &String| option == "--binary" || option.starts_with("--binary=");
@@ -35,4 +39,21 @@ pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
     matrix.args(&args.options);
     say("=== chaos");
     run(&mut matrix)
+}
+
+fn run_ageing(mut chaos: Command, options: &[String]) -> Result<()> {
+    let has = |flag: &str| {
+        options
+            .iter()
+            .any(|option| option.split('=').next() == Some(flag))
+    };
+    let needs = |flag| !has(flag) && !has("--help") && !has("-h");
+    chaos.args(options);
+    if needs("--python") {
+        chaos.arg("--python").arg(install_python()?);
+    }
+    if needs("--binary") {
+        chaos.arg("--binary").arg(release_binary()?);
+    }
+    run(&mut chaos)
 }

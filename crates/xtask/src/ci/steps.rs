@@ -30,7 +30,6 @@ pub(crate) const CI: &[Step] = &[
     Step::new("dist", Light, Xtask("dist --check")),
     Step::new("console", Light, Xtask("console")),
     // Fixed seeds, so that a failure comes from the change and not from the draw.
-    simulation("sim", "sim 20 --seed 1 --seconds 20"),
     simulation(
         "overlap",
         "sim 4 --seed 1 --seconds 20 --overlap --skip-regressions",
@@ -43,13 +42,15 @@ pub(crate) const CI: &[Step] = &[
         "archive",
         "sim 4 --seed 1 --seconds 20 --archive --skip-regressions",
     ),
-    // Last, because they hold the lock of the build directory, which `test` needs at its start.
+    // Not first, because they hold the lock of the build directory, which `test` needs at its start.
     Step::new(
         "clippy",
         Lint,
         Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
     ),
     Step::new("api", Lint, Xtask("api")),
+    // Last, because it can use every core once the other series have ended, and a chain of crates cannot.
+    simulation("sim", "sim 20 --seed 1 --seconds 20"),
 ];
 
 /// What a release must pass besides: checks that take long, and seldom find a fault.
@@ -59,6 +60,7 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("celery", Heavy, Xtask("celery")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
+    Step::new("ageing", Light, Xtask("chaos ageing")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
     Step::new("default-features", Lint, Cargo("check --package laneway-server")),
     Step::new("platforms", Lint, Xtask("platforms")),
