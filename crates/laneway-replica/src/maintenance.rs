@@ -49,6 +49,9 @@ const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 const SMALL_LOG_BYTES: u64 = 1024 * 1024;
 const DEFERRED_INTERVAL: Duration = Duration::from_secs(60);
 
+/// A lane with messages in the WAL takes memory. Beyond this many, segments are evacuated early.
+const LANES_IN_WAL_MAX: u64 = 200_000;
+
 /// An applied entry stays cached for this many [`RETENTION_INTERVAL`]s, for consumers and followers.
 const CACHE_PERIODS: usize = 2;
 
@@ -461,7 +464,10 @@ impl Maintainer {
                 .iter()
                 .map(|stores| stores.payloads.segment_live_bytes(segment.id))
                 .sum();
-            let should_recycle = live == 0 || in_use >= self.work.storage.wal_segments_max as usize;
+            let lanes = stores.iter().map(|stores| stores.payloads.lanes_in_wal());
+            let should_recycle = live == 0
+                || in_use >= self.work.storage.wal_segments_max as usize
+                || lanes.sum::<u64>() > LANES_IN_WAL_MAX;
             if !should_recycle || live > 0 && self.damaged_segments.contains(&segment.id) {
                 continue;
             }

@@ -199,7 +199,7 @@ pub struct StorageOptions {
     pub tail_cache_bytes: u64,
     /// Longest time between two checkpoints of a partition that has changed, in ms.
     pub checkpoint_ms_max: u64,
-    /// Payload locations held in memory per partition; beyond it they go to the row store.
+    /// Payload locations held in memory per partition; beyond it they are looked up on disk.
     pub runs_in_memory_max: usize,
     /// Dedup rows held in memory per partition. A checkpoint starts at a quarter of this. Beyond it pushes
     /// are refused with 429 until a checkpoint has written the rows.

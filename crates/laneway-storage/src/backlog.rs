@@ -72,6 +72,16 @@ fn crc_at(number: u64, at: u64, body: &[u8]) -> u32 {
     checksum([&number.to_le_bytes()[..], &at.to_le_bytes(), body])
 }
 
+/// Tells a backlog file from another that had the same number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Fingerprint {
+    pub(crate) number: u64,
+    pub(crate) bytes: u64,
+    pub(crate) blocks: u64,
+    /// The checksum of the first index section, which covers lanes, offsets and times.
+    crc: [u8; 4],
+}
+
 /// An open backlog file.
 #[derive(Clone, Debug)]
 pub(crate) struct BacklogFile {
@@ -157,6 +167,19 @@ impl BacklogFile {
                 messages,
             },
         ))
+    }
+
+    pub(crate) fn fingerprint(&self) -> Result<Fingerprint, FileError> {
+        let mut crc = [0; 4];
+        self.file
+            .read_exact_at(&mut crc, self.index_at)
+            .map_err(|error| FileError::io(&self.path, error))?;
+        Ok(Fingerprint {
+            number: self.number,
+            bytes: self.bytes,
+            blocks: self.blocks,
+            crc,
+        })
     }
 
     /// Reads the index from its beginning.

@@ -42,6 +42,10 @@ pub const DEDUP: Steps = steps!("dedup");
 /// The node's identity file.
 pub const IDENTITY: Steps = steps!("identity");
 
+/// An index file, or their list.
+#[doc(hidden)]
+pub const INDEX: Steps = steps!("index");
+
 /// A checkpoint's manifest.
 pub const MANIFEST: Steps = steps!("manifest");
 
@@ -52,8 +56,8 @@ pub const OFFER: Steps = steps!("offer");
 pub const VOTERS: Steps = steps!("voters");
 
 /// Every [`Steps`].
-const WHOLE_FILES: [Steps; 10] = [
-    BACKLOG, CHECKPOINT, CLOCK, CONDEMNED, CURRENT, DEDUP, IDENTITY, MANIFEST, OFFER, VOTERS,
+const WHOLE_FILES: [Steps; 11] = [
+    BACKLOG, CHECKPOINT, CLOCK, CONDEMNED, CURRENT, DEDUP, IDENTITY, INDEX, MANIFEST, OFFER, VOTERS,
 ];
 
 /// All other points, each named after the step just completed. A *drain* is one batch of the WAL, and *aside*
@@ -74,6 +78,7 @@ const SINGLE: &[&str] = &[
     "drain-written",
     "fence-renamed",
     "fence-synced",
+    "index-unlisted-removed",
     "log-restarted",
     "newest-created",
     "newest-dir-synced",

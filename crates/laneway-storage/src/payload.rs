@@ -7,12 +7,14 @@
 //! head, the lowest retained offset, and not the first unsettled message.
 //!
 //! The index has one *run* of 32 bytes for each push in the WAL, and for each block in a backlog file. Beyond
-//! [`PayloadOptions::runs_in_memory_max`], the runs of the oldest backlog files *spill* to the row store.
+//! [`PayloadOptions::runs_in_memory_max`], the runs of the oldest backlog files *spill* to the row store,
+//! or the files become *cold*: their blocks are then looked up in index files, which can be rebuilt.
 //!
 //! The store knows nothing of queues, groups or cursors, and its only durable state is the backlog files.
 //! Locations in the WAL are saved in the partition's checkpoint ([`PayloadCut`]), and replaying the log adds
 //! the later ones. See `docs/internals/payload-store.md` for the terms and invariants.
 
+mod cold;
 mod cut;
 mod evacuate;
 mod export;
@@ -25,7 +27,6 @@ mod runs;
 mod scrub;
 mod spill;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -43,6 +44,7 @@ use crate::sealed::{self, FileError, number_of};
 use crate::vfs::Vfs;
 use crate::wal::{Wal, WalError};
 
+pub(crate) use cold::INDEX_ENDING;
 pub use cut::PayloadCut;
 pub(crate) use cut::{CutRun, CutSection, WalPosition};
 pub use evacuate::{CompactReport, EvacuateReport};
@@ -133,7 +135,7 @@ pub enum PayloadError {
     /// The WAL could not be read.
     #[error("a payload could not be read from the log: {0}")]
     Wal(#[from] WalError),
-    /// The row store failed; its rows are rebuilt with the next evacuation or compaction.
+    /// The row store or an index file failed; it is rebuilt with the next evacuation or compaction.
     #[error(transparent)]
     Rows(#[from] RowStoreError),
     /// The row store lost rows; they are rebuilt with the next evacuation or compaction.
@@ -205,6 +207,7 @@ struct Maintenance {
     next_file: u64,
     restored: bool,
     rows: spill::RowsState,
+    cold: cold::ColdState,
 }
 
 impl fmt::Debug for PayloadStore {
@@ -246,15 +249,16 @@ impl PayloadStore {
         let lineage = [&[partition], ancestors].concat();
         vfs.create_dir_all(&dir)
             .map_err(|error| FileError::io(&dir, error))?;
-        let files = find_files(&*vfs, &dir, &lineage)?;
+        let cold = find_files(&*vfs, &dir, &lineage)?;
         let mut index = Index::default();
-        for file in &files {
+        for file in cold.files.values() {
             index.register(FileId::Backlog(file.number), file.bytes);
         }
         let maintenance = Maintenance {
-            next_file: files.last().map_or(1, |file| file.number + 1),
-            restored: files.is_empty(),
+            next_file: cold.files.last_key_value().map_or(1, |(number, _)| number + 1),
+            restored: cold.files.is_empty(),
             rows: spill::RowsState::default(),
+            cold,
         };
         let shared = Shared {
             vfs,
@@ -328,31 +332,21 @@ impl PayloadStore {
     }
 }
 
-/// A complete backlog file.
-#[derive(Clone, Copy, Debug)]
-struct FoundFile {
-    number: u64,
-    bytes: u64,
-}
-
-/// Lists the backlog files in order. Deletes unfinished files, and those that another file replaces.
-fn find_files(vfs: &dyn Vfs, dir: &Path, lineage: &[PartitionId]) -> Result<Vec<FoundFile>, FileError> {
-    let mut files = Vec::new();
-    let mut replaced = BTreeSet::new();
+/// Lists the backlog files. Deletes unfinished files, and those that another file replaces.
+fn find_files(vfs: &dyn Vfs, dir: &Path, lineage: &[PartitionId]) -> Result<cold::ColdState, FileError> {
+    let mut found = cold::ColdState::default();
     for name in sealed::list_sealed(vfs, dir)? {
         if let Some(number) = number_of(&name, BACKLOG_ENDING) {
             let file = BacklogFile::open(vfs, &dir.join(&name), lineage, number)?;
-            files.push(FoundFile {
-                number,
-                bytes: file.bytes,
-            });
-            replaced.extend(file.replaces);
+            found.files.insert(number, file.fingerprint()?);
+            found.replaced.extend(file.replaces);
         }
     }
-    for file in files.iter().filter(|file| replaced.contains(&file.number)) {
-        sealed::remove(vfs, &dir.join(sealed::numbered_name(file.number, BACKLOG_ENDING)))?;
-        failpoint::hit("backlog-unneeded-removed");
+    for number in &found.replaced {
+        if found.files.remove(number).is_some() {
+            sealed::remove(vfs, &dir.join(sealed::numbered_name(*number, BACKLOG_ENDING)))?;
+            failpoint::hit("backlog-unneeded-removed");
+        }
     }
-    files.retain(|file| !replaced.contains(&file.number));
-    Ok(files)
+    Ok(found)
 }

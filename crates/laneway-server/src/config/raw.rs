@@ -227,7 +227,7 @@ pub struct RawStorage {
     ///
     /// Unit: ms, from 1. Default: `5000`.
     pub checkpoint_ms_max: u64,
-    /// Payload locations kept in memory. The rest go to the row store.
+    /// Payload locations kept in memory. A lane's first counts as three. The rest are looked up on disk.
     ///
     /// Unit: locations per partition, from 1. Default: `1000000`.
     pub runs_in_memory_max: usize,

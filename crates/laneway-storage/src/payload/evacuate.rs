@@ -30,6 +30,9 @@ const SMALL_FILE_DIVISOR: u64 = 8;
 /// Small files are merged once there are this many.
 const SMALL_FILES_MAX: usize = 8;
 
+/// One rewrite loads at most this many runs of cold files, unless a single file has more.
+const LOADED_RUNS_MAX: u64 = 1 << 17;
+
 /// A shorter file is mostly header, index and footer, so rewriting it would never make it half live.
 const REWRITTEN_BYTES_MIN: u64 = 256;
 
@@ -133,16 +136,25 @@ impl PayloadStore {
         }
         self.maintain_rows(&mut maintenance);
         self.recheck(&mut maintenance);
+        self.count_cold_files(&mut maintenance);
         let mut report = CompactReport::default();
         let file_bytes_max = self.shared.options.backlog_file_bytes_max;
         while report.bytes_written < file_bytes_max && report.files_written < COMPACT_FILES_MAX {
-            self.remove_dead(&maintenance, &mut report)?;
+            self.remove_dead(&mut maintenance, &mut report)?;
+            if report.files_written > 0 && maintenance.cold.is_enabled {
+                // The last rewrite may have loaded cold files.
+                self.maintain_rows(&mut maintenance);
+            }
             // Skip corrupt files: their valid blocks stay readable, and others can still be compacted.
             let damaged = |number| self.shared.damage.contains(&self.path_of(number));
             let inputs = choose_inputs(&self.index(), file_bytes_max, !maintenance.rows.failed, &damaged);
             let Some(inputs) = inputs else {
                 break;
             };
+            for (&number, &slot) in inputs.numbers.iter().zip(&inputs.slots) {
+                self.make_warm(number, slot)
+                    .map_err(|error| self.note_damage(error))?;
+            }
             let new_file = if inputs.spilled {
                 let new_file = self.rewrite_spilled(&mut maintenance, inputs.slots[0], inputs.numbers[0]);
                 // A failure may leave rows of both the old and the new file, so rebuild the rows.
@@ -171,14 +183,18 @@ impl PayloadStore {
                 inputs.numbers
             );
         }
-        self.remove_dead(&maintenance, &mut report)?;
+        self.remove_dead(&mut maintenance, &mut report)?;
         self.maintain_rows(&mut maintenance);
         Ok(report)
     }
 
     /// Deletes the backlog files that hold nothing live. Spilled files are kept while the rows need a
     /// rebuild, because their reference counts are unreliable then.
-    fn remove_dead(&self, maintenance: &Maintenance, report: &mut CompactReport) -> Result<(), PayloadError> {
+    fn remove_dead(
+        &self,
+        maintenance: &mut Maintenance,
+        report: &mut CompactReport,
+    ) -> Result<(), PayloadError> {
         let rows_failed = maintenance.rows.failed;
         let dead: Vec<(u64, u64)> = {
             let mut index = self.index();
@@ -198,6 +214,11 @@ impl PayloadStore {
             }
             files
         };
+        if !dead.is_empty() {
+            // First, so that a start after a crash does not take these files for lost.
+            maintenance.cold.is_outdated = true;
+            self.maintain_index_files(&mut maintenance.cold);
+        }
         for (number, bytes) in dead {
             self.close_file(number);
             let path = self.path_of(number);
@@ -301,6 +322,7 @@ impl PayloadStore {
         let shared = &self.shared;
         let number = maintenance.next_file;
         maintenance.next_file += 1;
+        maintenance.cold.is_outdated = true;
         let (dir, block_bytes_max) = (&shared.dir, shared.options.block_bytes_max);
         let mut writer = BacklogWriter::create(
             &shared.vfs,
@@ -415,6 +437,7 @@ fn choose_inputs(
     with_spilled: bool,
     damaged: &dyn Fn(u64) -> bool,
 ) -> Option<CompactionInputs> {
+    let cold_runs = |slot| index.file(slot).cold.map_or(0, |live| live.runs);
     let mut mostly_dead = Vec::new();
     let mut small = Vec::new();
     for (slot, file) in index.files() {
@@ -426,7 +449,10 @@ fn choose_inputs(
         }
         if file.live.saturating_mul(2) < file.bytes && file.bytes >= REWRITTEN_BYTES_MIN {
             mostly_dead.push((number, slot, file.live, file.spilled));
-        } else if !file.spilled && file.bytes < file_bytes_max / SMALL_FILE_DIVISOR {
+        } else if !file.spilled
+            && file.bytes < file_bytes_max / SMALL_FILE_DIVISOR
+            && cold_runs(slot) < LOADED_RUNS_MAX / SMALL_FILE_DIVISOR
+        {
             small.push((number, slot, file.live, false));
         }
     }
@@ -448,9 +474,11 @@ fn choose_inputs(
         spilled: false,
     };
     let mut live = 0;
+    let mut loaded = 0;
     for (number, slot, bytes, _) in mostly_dead.into_iter().take(REPLACES_MAX) {
         live += bytes;
-        if live > file_bytes_max && !inputs.slots.is_empty() {
+        loaded += cold_runs(slot);
+        if (live > file_bytes_max || loaded > LOADED_RUNS_MAX) && !inputs.slots.is_empty() {
             break;
         }
         inputs.slots.push(slot);

@@ -16,6 +16,7 @@ use std::ops::Bound;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
 
+use super::cold::{Cold, Live};
 use super::runs::{FileSlot, LaneRuns, Location, RUN_MESSAGES_MAX, Run};
 use super::{WalBlock, WalPosition};
 
@@ -50,6 +51,8 @@ pub(crate) struct DataFile {
     pub(crate) refs: u64,
     /// Whether its runs are in the row store.
     pub(crate) spilled: bool,
+    /// If its runs are only in index files, how much of it was live at the last count.
+    pub(crate) cold: Option<Live>,
     /// Whether maintenance is using it, so that its slot must not be reused.
     pub(crate) held: bool,
 }
@@ -115,6 +118,7 @@ pub(crate) struct Index {
     free: Vec<FileSlot>,
     slots: HashMap<FileId, FileSlot>,
     pub(crate) spilled: BTreeMap<LaneId, SpilledLane>,
+    pub(crate) cold: Cold,
     pub(crate) runs: usize,
     pub(crate) live_bytes: u64,
     /// Lanes in `spilled` whose head has moved since maintenance last removed their dead rows.
@@ -155,6 +159,7 @@ impl Index {
             live: 0,
             refs: 0,
             spilled: false,
+            cold: None,
             held: false,
         };
         let slot = match self.free.pop() {
@@ -307,6 +312,7 @@ impl Index {
 
     /// Drops the runs below `head`. Pins are located first, so that their files stay referenced.
     pub(crate) fn head_moved(&mut self, lane: LaneId, head: Offset) {
+        self.move_cold_head(lane, head);
         if let Some(spilled) = self.spilled.get_mut(&lane).filter(|spilled| spilled.head < head) {
             spilled.head = head;
             self.lanes_to_trim.insert(lane);
@@ -356,7 +362,13 @@ impl Index {
     }
 
     pub(crate) fn unpinned(&mut self, lane: LaneId, offset: Offset) {
-        if let Some(Some(pin)) = self.pins.remove(&(lane, offset)) {
+        let Some(pin) = self.pins.remove(&(lane, offset)) else {
+            return;
+        };
+        if pin.is_none_or(|pin| self.file(pin.run.file).cold.is_some()) {
+            self.cold.record_deletion(lane, offset..offset.plus(1));
+        }
+        if let Some(pin) = pin {
             self.uncharge(pin.run.file, pin.bytes);
         }
     }
@@ -367,6 +379,7 @@ impl Index {
             self.unpinned(lane, offset);
         }
         self.head_moved(lane, Offset(u64::MAX));
+        self.cold.heads.remove(lane);
     }
 
     fn pins_of(&self, lane: LaneId) -> impl Iterator<Item = (Offset, Option<&Pin>)> {

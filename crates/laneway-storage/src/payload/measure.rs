@@ -1,10 +1,12 @@
 //! Answers questions about the size and age of stored messages, for retention, seeks and statistics. Most
 //! answers come from the index alone, so they need no disk read, and are only as precise as a *run*: one push
-//! in the WAL, or one block of a backlog file. *Spilled* runs are rows in the row store.
+//! in the WAL, or one block of a backlog file. *Spilled* runs are rows in the row store, and *cold* ones are
+//! in index files.
 
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
 
+use super::cold::ColdLane;
 use super::index::{FileId, Index};
 use super::read::Source;
 use super::{PayloadError, PayloadStats, PayloadStore};
@@ -12,8 +14,18 @@ use super::{PayloadError, PayloadStats, PayloadStore};
 impl PayloadStore {
     /// The stored bytes of `[from, to)`, including frame headers. Partial runs are estimated.
     ///
-    /// The cost is proportional to the number of runs. It reads the row store if the lane has spilled runs.
+    /// The cost is proportional to the number of runs. It reads the disk for spilled and cold ones.
     pub fn bytes(&self, lane: LaneId, from: Offset, to: Offset) -> u64 {
+        let Some(head) = self.index().cold.heads.get(lane) else {
+            return self.warm_bytes(lane, from, to);
+        };
+        let extents = self
+            .look_up_all(lane, from.max(head), to, u64::MAX)
+            .unwrap_or_default();
+        extents.iter().map(|extent| extent.part_bytes).sum()
+    }
+
+    fn warm_bytes(&self, lane: LaneId, from: Offset, to: Offset) -> u64 {
         let (in_memory, spilled) = {
             let index = self.index();
             let runs = index.lane(lane).map(|runs| runs.from(from)).into_iter().flatten();
@@ -34,9 +46,23 @@ impl PayloadStore {
     }
 
     /// The first offset of `[from, to)` without a location, which indicates a missing file. For a lane with
-    /// spilled runs, it waits for maintenance and reads the rows, and returns `None` if the row store has
-    /// failed.
+    /// spilled runs, it waits for maintenance and reads the rows, and returns `None` if the row store or an
+    /// index file has failed.
     pub fn first_gap(&self, lane: LaneId, from: Offset, to: Offset) -> Option<Offset> {
+        let mut at = from;
+        loop {
+            let change_count = self.index().change_count;
+            let gap = self.first_warm_gap(lane, at, to)?;
+            let cold = ColdLane::of(&self.index(), lane);
+            at = cold.map_or(Ok(gap), |cold| cold.located_until(gap..to)).ok()?;
+            // A file that became warm between the two lookups was missed by both.
+            if at == gap && self.index().change_count == change_count {
+                return Some(gap);
+            }
+        }
+    }
+
+    fn first_warm_gap(&self, lane: LaneId, from: Offset, to: Offset) -> Option<Offset> {
         let (at, has_rows) = {
             let index = self.index();
             (
@@ -72,12 +98,13 @@ impl PayloadStore {
     /// The first message stored at time `at` or later, or `tail` if all are older. Reads at most one block.
     pub fn offset_at(&self, lane: LaneId, at: WallTime, tail: Offset) -> Result<Offset, PayloadError> {
         loop {
-            let (in_memory, spilled, change_count) = {
+            let (in_memory, spilled, cold, change_count) = {
                 let index = self.index();
                 let run = index.lane(lane).and_then(|runs| runs.since(at).next()).copied();
                 (
                     run.map(|run| index.extent(run)),
                     index.spilled.get(&lane).copied(),
+                    ColdLane::of(&index, lane),
                     index.change_count,
                 )
             };
@@ -88,6 +115,7 @@ impl PayloadStore {
             let Some(extent) = in_memory
                 .into_iter()
                 .chain(in_rows)
+                .chain(cold.map_or(Ok(None), |cold| cold.first_since(at))?)
                 .min_by_key(|extent| extent.run.first())
             else {
                 return Ok(tail);
@@ -114,20 +142,23 @@ impl PayloadStore {
     /// Roughly when a message was stored: the time of the newest message in its run. `None` if the message
     /// does not exist, or its row cannot be read now.
     pub fn stamp_near(&self, lane: LaneId, offset: Offset) -> Option<WallTime> {
-        let (in_memory, spilled) = {
+        let (in_memory, is_on_disk) = {
             let index = self.index();
             let run = index.lane(lane).and_then(|runs| runs.find(offset)).copied();
-            (run, index.spilled.contains_key(&lane))
+            (
+                run,
+                index.spilled.contains_key(&lane) || index.cold.heads.get(lane).is_some(),
+            )
         };
-        if in_memory.is_some() || !spilled {
+        if in_memory.is_some() || !is_on_disk {
             return in_memory.map(|run| run.wall_last);
         }
-        let rows = self.rows_within(lane, offset, offset.plus(1)).ok()?;
-        rows.first().map(|row| row.run.wall_last)
+        let extents = self.look_up_all(lane, offset, offset.plus(1), u64::MAX).ok()?;
+        extents.first().map(|extent| extent.run.wall_last)
     }
 
     /// When a message was stored, and the end of the messages that were stored with it. It never reads the
-    /// disk, so it returns `None` for a spilled run.
+    /// disk, so it returns `None` for a spilled or cold run.
     ///
     /// A block of a backlog file has only its last time in the index. Its other times are interpolated from
     /// the run before it, or else from `lane_start`.
@@ -155,16 +186,21 @@ impl PayloadStore {
     ///
     /// A run (a push in the WAL, or a block of a backlog file) counts as being as old as its newest message.
     pub fn older_than(&self, lane: LaneId, before: WallTime) -> Option<Offset> {
-        let (in_memory, spilled) = {
+        let (in_memory, spilled, cold) = {
             let index = self.index();
             let end = index
                 .lane(lane)
                 .and_then(|runs| runs.last_older_than(before))
                 .map(|run| run.end());
-            (end, index.spilled.get(&lane).copied())
+            // If the next run is in memory, it is newer, and so is every later one.
+            let is_in_memory = |at| index.lane(lane).is_some_and(|runs| runs.find(at).is_some());
+            let cold = ColdLane::of(&index, lane).filter(|cold| !is_in_memory(end.unwrap_or(cold.head)));
+            (end, index.spilled.get(&lane).copied(), cold)
         };
         let in_rows = spilled.and_then(|spilled| self.rows_older_than(lane, before, &spilled).ok().flatten());
-        in_memory.max(in_rows)
+        in_memory
+            .max(in_rows)
+            .max(cold.and_then(|cold| cold.older_than(before).ok()?))
     }
 
     /// The lane's stored bytes, in whole runs, without pinned messages below its head. While the lane has a
@@ -176,7 +212,16 @@ impl PayloadStore {
             .get(&lane)
             .filter(|spilled| spilled.head < spilled.end);
         let in_rows = spilled.map_or(0, |spilled| spilled.bytes);
-        index.lane(lane).map_or(0, |runs| runs.bytes()) + in_rows
+        let warm = index.lane(lane).map_or(0, |runs| runs.bytes()) + in_rows;
+        let cold = ColdLane::of(&index, lane);
+        drop(index);
+        match cold.and_then(|cold| cold.indexed_bytes().ok()?) {
+            // Index files list warm blocks too.
+            Some((range, bytes)) => {
+                bytes + warm.saturating_sub(self.warm_bytes(lane, range.start, range.end))
+            }
+            None => warm,
+        }
     }
 
     /// [`PayloadStore::retained_bytes`], plus the pinned messages below the lane's head, such as dead
@@ -203,6 +248,19 @@ impl PayloadStore {
         index
             .slot(FileId::Segment(segment))
             .map_or(0, |slot| index.file(slot).live)
+    }
+
+    /// An upper bound of the lanes that are in memory only because they have messages in the WAL.
+    #[doc(hidden)]
+    pub fn lanes_in_wal(&self) -> u64 {
+        let index = self.index();
+        let segments = index
+            .files()
+            .filter(|(_, file)| matches!(file.id, FileId::Segment(_)));
+        segments
+            .map(|(_, file)| file.refs)
+            .sum::<u64>()
+            .min(index.lanes() as u64)
     }
 
     pub fn stats(&self) -> PayloadStats {

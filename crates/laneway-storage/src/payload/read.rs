@@ -12,6 +12,7 @@ use bytes::Bytes;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
 
+use super::cold::ColdLane;
 use super::index::{Extent, FileId};
 use super::runs::Run;
 use super::spill::{Limit, Spilled};
@@ -106,7 +107,11 @@ impl PayloadStore {
                 if index.spilled.contains_key(&lane) {
                     return None;
                 }
-                index.extents(lane, at, to, collector.budget.bytes, EXTENTS_MAX)
+                let (extents, end) = index.extents(lane, at, to, collector.budget.bytes, EXTENTS_MAX);
+                if ColdLane::for_read(&index, lane, at..end, &extents).is_some() {
+                    return None;
+                }
+                (extents, end)
             };
             for extent in extents {
                 let FileId::Segment(segment) = extent.file else {
@@ -222,7 +227,11 @@ impl PayloadStore {
         span: Span,
         mut collector: Collector,
     ) -> Option<Result<(Collector, Offset), PayloadError>> {
-        let lookup = match self.look_up(span, collector.budget) {
+        let limit = Limit {
+            bytes: collector.budget.bytes,
+            extents: EXTENTS_MAX.min(collector.budget.messages),
+        };
+        let lookup = match self.look_up(span, limit) {
             Ok(lookup) => lookup,
             Err((error, change_count)) => {
                 return (self.index().change_count == change_count).then_some(Err(error));
@@ -241,33 +250,45 @@ impl PayloadStore {
         Some(result.map(|()| (collector, lookup.end)))
     }
 
-    fn look_up(&self, span: Span, budget: Budget) -> Result<Lookup, (PayloadError, u64)> {
-        let Span { lane, from, to } = span;
-        let extents_max = EXTENTS_MAX.min(budget.messages);
-        let (extents, end, spilled, change_count) = {
-            let index = self.index();
-            let (extents, end) = index.extents(lane, from, to, budget.bytes, extents_max);
-            (extents, end, Spilled::of(&index, lane), index.change_count)
-        };
-        let Some(spilled) = spilled else {
-            return Ok(Lookup {
-                extents,
-                end,
-                change_count,
-            });
-        };
+    /// The extents of `[from, to)`, up to about `bytes_max` bytes.
+    pub(super) fn look_up_all(
+        &self,
+        lane: LaneId,
+        from: Offset,
+        to: Offset,
+        bytes_max: u64,
+    ) -> Result<Vec<Extent>, PayloadError> {
         let limit = Limit {
-            bytes: budget.bytes,
-            extents: extents_max,
+            bytes: bytes_max,
+            extents: usize::MAX,
         };
-        match self.fill_from_rows(lane, from..end, limit, &spilled, extents) {
-            Ok((extents, end)) => Ok(Lookup {
-                extents,
-                end,
-                change_count,
-            }),
-            Err(error) => Err((error, change_count)),
+        let lookup = self.look_up(Span { lane, from, to }, limit);
+        Ok(lookup.map_err(|(error, _)| error)?.extents)
+    }
+
+    /// Looks in memory, then in the index files, and then in the rows.
+    fn look_up(&self, span: Span, limit: Limit) -> Result<Lookup, (PayloadError, u64)> {
+        let Span { lane, from, to } = span;
+        let index = self.index();
+        let (mut extents, mut end) = index.extents(lane, from, to, limit.bytes, limit.extents);
+        let cold = ColdLane::for_read(&index, lane, from..end, &extents);
+        let spilled = Spilled::of(&index, lane);
+        let change_count = index.change_count;
+        drop(index);
+        let failed = |error| (error, change_count);
+        if let Some(cold) = cold {
+            (extents, end) = cold.fill(from..end, limit, extents).map_err(failed)?;
         }
+        if let Some(spilled) = spilled {
+            (extents, end) = self
+                .fill_from_rows(lane, from..end, limit, &spilled, extents)
+                .map_err(failed)?;
+        }
+        Ok(Lookup {
+            extents,
+            end,
+            change_count,
+        })
     }
 
     fn read_extents(

@@ -29,7 +29,7 @@ use crate::sealed::cursor::{Cursor, Malformed};
 const ROWS_PER_READ: usize = 512;
 
 /// A placeholder for runs decoded from rows, which identify their file by number instead.
-const NO_SLOT: FileSlot = FileSlot(u32::MAX);
+pub(super) const NO_SLOT: FileSlot = FileSlot(u32::MAX);
 
 /// The health of this partition's rows.
 #[derive(Debug, Default)]
@@ -57,11 +57,18 @@ pub(super) struct Limit {
 }
 
 impl Limit {
-    fn is_reached(self) -> bool {
+    pub(super) fn extents(extents: usize) -> Self {
+        Self {
+            bytes: u64::MAX,
+            extents,
+        }
+    }
+
+    pub(super) fn is_reached(self) -> bool {
         self.bytes == 0 || self.extents == 0
     }
 
-    fn take(&mut self, bytes: u64) {
+    pub(super) fn take(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_sub(bytes);
         self.extents = self.extents.saturating_sub(1);
     }
@@ -212,8 +219,8 @@ impl PayloadStore {
         Ok(all)
     }
 
-    /// Fills the gaps between `extents`, which were found in memory, from the rows until `limit` is reached.
-    /// Also returns the offset where it stopped.
+    /// Fills the gaps between `extents`, which were found in memory or index files, from the rows until
+    /// `limit` is reached. Also returns the offset where it stopped.
     ///
     /// Errors: `RowsMissing` if a live message is neither in memory nor in a row.
     pub(super) fn fill_from_rows(
@@ -224,7 +231,15 @@ impl PayloadStore {
         spilled: &Spilled,
         mut extents: Vec<Extent>,
     ) -> Result<(Vec<Extent>, Offset), PayloadError> {
+        let known = extents.len();
         for &offset in spilled.pins.iter().filter(|offset| range.contains(offset)) {
+            // A cold file may hold it.
+            if extents[..known]
+                .binary_search_by_key(&offset, |extent| extent.run.first())
+                .is_ok()
+            {
+                continue;
+            }
             let row = self.row_holding(lane, offset)?;
             let found = row.and_then(|row| Some((row.run.clipped(offset, offset.plus(1))?, row)));
             let (run, row) = found.ok_or(PayloadError::RowsMissing { lane, offset })?;
@@ -319,29 +334,6 @@ impl PayloadStore {
             }
         }
         Ok(at)
-    }
-
-    /// The extents of `[from, to)`, from memory and rows, up to about `bytes_max` bytes.
-    pub(super) fn look_up_all(
-        &self,
-        lane: LaneId,
-        from: Offset,
-        to: Offset,
-        bytes_max: u64,
-    ) -> Result<Vec<Extent>, PayloadError> {
-        let (extents, end, spilled) = {
-            let index = self.index();
-            let (extents, end) = index.extents(lane, from, to, bytes_max, usize::MAX);
-            (extents, end, Spilled::of(&index, lane))
-        };
-        let Some(spilled) = spilled else {
-            return Ok(extents);
-        };
-        let limit = Limit {
-            bytes: bytes_max,
-            extents: usize::MAX,
-        };
-        Ok(self.fill_from_rows(lane, from..end, limit, &spilled, extents)?.0)
     }
 
     /// The first row whose newest message is not older than `at`. It bisects, as times rise with offsets.

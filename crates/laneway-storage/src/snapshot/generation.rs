@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use super::{OFFER_NAME, SnapshotOffer, is_replica_file};
 use crate::failpoint;
+use crate::payload::INDEX_ENDING;
 use crate::sealed::cursor::{Cursor, Malformed};
 use crate::sealed::{self, FileError, SealedWriter, decode_checked};
 use crate::version::Format;
@@ -106,7 +107,7 @@ impl Generation {
         for name in vfs.list(&self.base).map_err(io)? {
             let path = self.base.join(&name);
             // Files directly in the base directory belong to generation 0.
-            if self.id != 0 && is_replica_file(&name) {
+            if self.id != 0 && (is_replica_file(&name) || name.ends_with(INDEX_ENDING)) {
                 sealed::remove(&**vfs, &path)?;
                 failpoint::hit("snapshot-old-removed");
             } else if name.starts_with(FOLDER_PREFIX) && path != self.dir {

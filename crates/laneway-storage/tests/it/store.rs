@@ -4,6 +4,7 @@
 #![expect(clippy::cast_possible_truncation, reason = "a test's numbers are small")]
 
 mod checkpoint;
+mod cold;
 mod crash;
 mod damage;
 mod dedup;

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 78] = [
+const FILES: [&str; 79] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -53,6 +53,7 @@ const FILES: [&str; 78] = [
     "entry-push-again-v1.bin",
     "entry-seek-v1.bin",
     "entry-v1.bin",
+    "index-v1.bin",
     "manifest-v1.bin",
     "wal-newest-v1.bin",
     "wal-segment-v1-1.bin",

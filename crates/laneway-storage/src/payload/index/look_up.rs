@@ -23,6 +23,14 @@ impl Index {
         live.filter_map(|(_, file)| file.id.backlog_number()).collect()
     }
 
+    /// The number and the references of each backlog file that has its runs in memory.
+    pub(crate) fn files_in_memory(&self) -> impl Iterator<Item = (u64, u64)> {
+        let files = self
+            .files()
+            .filter(|(_, file)| !file.spilled && file.cold.is_none() && file.refs > 0);
+        files.filter_map(|(_, file)| Some((file.id.backlog_number()?, file.refs)))
+    }
+
     /// The extent of a whole run.
     pub(crate) fn extent(&self, run: Run) -> Extent {
         Extent {

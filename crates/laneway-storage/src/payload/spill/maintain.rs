@@ -4,7 +4,7 @@
 //!
 //! It runs under the maintenance lock, but unlocks the index for I/O, so heads can move between its steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use laneway_core::ids::{LaneId, Offset};
@@ -31,9 +31,10 @@ impl PayloadStore {
         }
     }
 
-    /// Rebuilds the rows if they were lost, removes dead rows, and spills the runs that exceed the memory
-    /// limit. A failure loses nothing, and the next call retries.
+    /// Updates the index files, rebuilds the rows if they were lost, removes dead rows, and spills the runs
+    /// that exceed the memory limit. A failure loses nothing, and the next call retries.
     pub(in crate::payload) fn maintain_rows(&self, maintenance: &mut Maintenance) {
+        self.maintain_index_files(&mut maintenance.cold);
         let rows = &*self.shared.rows;
         let lost = rows.generation() != self.rows_generation() && !self.index().spilled.is_empty();
         let failed_before = maintenance.rows.failed;
@@ -123,7 +124,7 @@ impl PayloadStore {
         changes
     }
 
-    /// Spills the oldest backlog files until the runs in memory are within the limit.
+    /// Spills the oldest backlog files, or makes them cold, until the runs in memory are within the limit.
     fn spill_excess(&self, maintenance: &mut Maintenance) -> Result<(), PayloadError> {
         let runs_max = u64::try_from(self.shared.options.runs_in_memory_max).unwrap_or(u64::MAX);
         loop {
@@ -131,17 +132,21 @@ impl PayloadStore {
                 Some(number) => Some(number),
                 None => {
                     let index = self.index();
-                    let in_memory = index.files().filter(|(_, file)| !file.spilled && file.refs > 0);
-                    let files: BTreeMap<u64, u64> = in_memory
-                        .filter_map(|(_, file)| Some((file.id.backlog_number()?, file.refs)))
-                        .collect();
-                    if files.values().sum::<u64>() <= runs_max {
+                    let weight = if maintenance.cold.is_enabled {
+                        index.backlog_weight()
+                    } else {
+                        index.files_in_memory().map(|(_, refs)| refs).sum()
+                    };
+                    if weight <= runs_max {
                         return Ok(());
                     }
-                    files.keys().next().copied()
+                    index.files_in_memory().map(|(number, _)| number).min()
                 }
             };
             let Some(number) = next else { return Ok(()) };
+            if maintenance.rows.unfinished.is_none() && self.make_cold(&maintenance.cold, number) {
+                continue;
+            }
             maintenance.rows.unfinished = Some(number);
             self.spill_file(number)?;
             maintenance.rows.unfinished = None;
@@ -180,6 +185,11 @@ impl PayloadStore {
                     continue;
                 };
                 let lowest = runs.first().first();
+                let lowest = index
+                    .cold
+                    .heads
+                    .get(entry.lane)
+                    .map_or(lowest, |head| head.min(lowest));
                 // Where files overlap, only parts of the block are in use.
                 let within = runs.from(entry.first).take_while(|run| run.first() < entry.end());
                 let own = within.filter(|run| run.file == slot && run.at == entry.at);

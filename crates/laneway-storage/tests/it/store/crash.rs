@@ -4,7 +4,7 @@
 use laneway_storage::payload::PayloadOptions;
 use laneway_storage::vfs::Crash;
 
-use super::world::{OPTIONS, Op, SPILLING, World};
+use super::world::{COLD, OPTIONS, Op, SPILLING, World};
 
 /// Pushes, deletions, pins, checkpoints, evacuations and compactions. Stops at the first error, which must
 /// come from the power going off.
@@ -57,7 +57,11 @@ fn crash_everywhere(options: PayloadOptions, stride: usize) {
             world.vfs.power_off_at(at);
             let ended = script(&mut world);
             // The last operations only take away what is no longer needed: an error of those is no failure.
-            assert!(ended.is_err() || at + 8 > end, "operation {at} of {start}..{end}");
+            // Nor is one in the index files.
+            assert!(
+                ended.is_err() || at + 8 > end || options == COLD && world.vfs.is_off(),
+                "operation {at} of {start}..{end}"
+            );
             let applied = world.twin.applied;
             let mut world = world.crash(crash);
             assert!(world.twin.applied >= applied, "an acknowledged entry is gone");
@@ -86,4 +90,9 @@ fn power_loss_at_every_operation_loses_and_resurrects_nothing() {
 #[test]
 fn power_loss_with_runs_in_rows_loses_and_resurrects_nothing() {
     crash_everywhere(SPILLING, 3);
+}
+
+#[test]
+fn power_loss_with_cold_files_loses_and_resurrects_nothing() {
+    crash_everywhere(COLD, laneway_rig::cases(3, 1));
 }

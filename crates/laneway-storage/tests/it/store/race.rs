@@ -13,7 +13,7 @@ use laneway_storage::rows::VfsRowStore;
 use laneway_storage::vfs::SimVfs;
 use laneway_storage::wal::{Wal, WalEntry, WalOptions, WalWriter};
 
-use super::world::{OPTIONS, P, SPILLING};
+use super::world::{COLD, OPTIONS, P, SPILLING, keeps_index_files};
 use crate::wal::support::callback;
 
 const LANES: u64 = 3;
@@ -121,6 +121,9 @@ fn race(options: PayloadOptions) {
     let (wal, writer, _) = Wal::open_stepped(arc(), PathBuf::from("/wal"), wal_options).unwrap();
     let rows = Arc::new(VfsRowStore::open(arc(), Path::new("/rows")).unwrap());
     let store = PayloadStore::open(arc(), wal.clone(), rows, PathBuf::from("/backlog"), P, options).unwrap();
+    if keeps_index_files(options) {
+        store.keep_index_files();
+    }
     let mut feeder = Feeder {
         wal,
         writer,
@@ -167,4 +170,9 @@ fn readers_never_notice_that_payloads_move() {
 #[test]
 fn readers_never_notice_that_locations_go_to_rows() {
     race(SPILLING);
+}
+
+#[test]
+fn readers_never_notice_that_files_become_cold_and_warm() {
+    race(COLD);
 }

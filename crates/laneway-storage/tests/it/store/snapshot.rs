@@ -10,7 +10,7 @@ use laneway_storage::wal::{Wal, WalOptions};
 use proptest::prelude::*;
 
 use super::payload::{self, Action, action, push};
-use super::world::{OPTIONS, Op, P, SPILLING, World, cases};
+use super::world::{COLD, OPTIONS, Op, P, SPILLING, World, cases};
 
 const BASE: &str = "/d/partition";
 
@@ -186,8 +186,9 @@ proptest! {
         during in prop::collection::vec(action(), 1..40),
         after in prop::collection::vec(action(), 0..40),
         runs_in_memory_max in prop::sample::select(vec![1, 8, 30, 10_000]),
+        base in prop::sample::select(vec![OPTIONS, COLD]),
     ) {
-        let options = PayloadOptions { runs_in_memory_max, ..OPTIONS };
+        let options = PayloadOptions { runs_in_memory_max, ..base };
         let mut leader = World::new(options);
         leader.run(push(0, 2, 10)).unwrap();
         run(&mut leader, before);

@@ -35,6 +35,16 @@ pub(crate) const SPILLING: PayloadOptions = PayloadOptions {
     ..OPTIONS
 };
 
+/// The same, with index files. Those have no option, so [`keeps_index_files`] goes by the size of files.
+pub(crate) const COLD: PayloadOptions = PayloadOptions {
+    backlog_file_bytes_max: 64 * 1024,
+    ..SPILLING
+};
+
+pub(crate) fn keeps_index_files(options: PayloadOptions) -> bool {
+    options.backlog_file_bytes_max == COLD.backlog_file_bytes_max
+}
+
 const WAL_OPTIONS: WalOptions = WalOptions {
     segment_bytes: 16 * 1024,
     segments_max: 3,
@@ -228,6 +238,8 @@ pub(crate) struct World {
     /// Everything ever appended.
     pub(crate) ops: Vec<Op>,
     pub(crate) twin: Twin,
+    /// What the store asked to have checked when it was opened.
+    pub(crate) lanes_to_check: Option<BTreeSet<LaneId>>,
 }
 
 impl World {
@@ -263,6 +275,9 @@ impl World {
         let (checkpoints, manifest) = CheckpointStore::open(arc(), dirs.0.clone(), P).unwrap();
         let dir = dirs.1.clone();
         let store = PayloadStore::open(arc(), wal.clone(), rows.clone(), dir, P, options).unwrap();
+        if keeps_index_files(options) {
+            store.keep_index_files();
+        }
         let applied = manifest.as_ref().map_or(0, |manifest| manifest.applied.0 + 1);
         let mut twin = Twin::default();
         ops.iter()
@@ -285,6 +300,18 @@ impl World {
         let heads = heads.into_iter().map(|(id, head)| (id, Offset(head)));
         let pins = pins.into_iter().map(|(id, offset)| (id, Offset(offset)));
         store.restore(&cut, heads, pins).unwrap();
+        let lanes_to_check = store.lanes_to_check(&cut).unwrap();
+        let mut checked = twin
+            .lanes
+            .iter()
+            .filter(|(id, _)| lanes_to_check.as_ref().is_none_or(|lanes| lanes.contains(id)));
+        if checked.all(|(id, lane)| {
+            store
+                .first_gap(*id, Offset(lane.head), Offset(lane.tail()))
+                .is_none()
+        }) {
+            store.confirm_complete();
+        }
         let end = recovery
             .partitions
             .get(&P)
@@ -303,6 +330,7 @@ impl World {
             checkpoints,
             ops,
             twin,
+            lanes_to_check,
         };
         while world.twin.applied < world.ops.len() as u64 {
             world.apply_next();
