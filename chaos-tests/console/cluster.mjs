@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
-import { randomBytes, randomInt } from 'node:crypto';
+import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { createServer } from 'node:net';
+import net from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -30,17 +30,16 @@ export async function until(condition) {
   throw new Error(`never true: ${condition}`, { cause });
 }
 
-let nextPort = Number(process.env.FIRST_PORT) || randomInt(10_000, 30_000);
-
-/** It is below the ephemeral range, so no outgoing connection takes it before the node does. */
-export function freeAddress() {
-  return until(async () => {
-    const port = nextPort++;
-    const server = createServer().listen(port, '127.0.0.1');
-    await once(server, 'listening');
-    await once(server.close(), 'close');
-    return `127.0.0.1:${port}`;
-  });
+/** An accepted connection keeps the system from assigning the port again. A server can still listen on it. */
+export async function freeAddress() {
+  const server = net.createServer().listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const { port } = /** @type {net.AddressInfo} */ (server.address());
+  net.connect(port, '127.0.0.1').unref();
+  const [accepted] = await once(server, 'connection');
+  accepted.unref();
+  server.close();
+  return `127.0.0.1:${port}`;
 }
 
 export class Cluster {

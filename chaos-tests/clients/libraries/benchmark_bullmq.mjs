@@ -5,15 +5,15 @@
 // Without --packages, it first installs bullmq, ioredis and this checkout's library in target/bullmq-benchmark.
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
-import { once } from 'node:events';
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { createRequire } from 'node:module';
-import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { parseArgs } from 'node:util';
+
+import { freeAddress } from '../../console/cluster.mjs';
 
 const ROOT = fileURLToPath(new URL('../../..', import.meta.url));
 const PEERS = ['bullmq@6.9.0', 'ioredis@6.2.0'];
@@ -117,10 +117,7 @@ async function laneway() {
 }
 
 async function startRedis() {
-  const probe = createServer().listen(0, '127.0.0.1');
-  await once(probe, 'listening');
-  const { port } = /** @type {import('node:net').AddressInfo} */ (probe.address());
-  await once(probe.close(), 'close');
+  const port = Number((await freeAddress()).split(':')[1]);
   const folder = mkdtempSync(join(tmpdir(), 'redis-'));
   const settings = { bind: '127.0.0.1', port, dir: folder, save: '', appendonly: 'yes', appendfsync: 'always' };
   const flags = Object.entries(settings).flatMap(([name, value]) => [`--${name}`, `${value}`]);

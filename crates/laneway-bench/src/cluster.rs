@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use laneway_client::Client;
-use laneway_rig::{DevCluster, Process, Usage, WAIT_MAX, free_port, port_is_free};
+use laneway_rig::{DevCluster, Process, Usage, WAIT_MAX, free_cluster_port};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -95,14 +95,7 @@ impl Cluster {
     pub(crate) async fn initialized(binary: &Path, tls: bool) -> Result<(Self, Vec<Client>)> {
         let mut cluster = Self::new()?;
         cluster.stops_gracefully = true;
-        // `init` gives the nodes consecutive ports, and peer ports 1,000 above them.
-        let mut port = free_port()?;
-        while ![1, 2, 1000, 1001, 1002]
-            .iter()
-            .all(|offset| port_is_free(port + offset))
-        {
-            port = free_port()?;
-        }
+        let port = free_cluster_port()?;
         let mut init = Command::new(binary);
         init.args(["init", "--nodes", "3", "--port", &port.to_string()]);
         let init = init

@@ -1,37 +1,11 @@
-//! Ports and configuration files.
+//! Configuration files.
 
 use std::fs;
-use std::hash::{BuildHasher, RandomState};
-use std::net::TcpListener;
-use std::ops::Range;
 use std::path::Path;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
-/// Below the ephemeral range, so that no outgoing connection takes a port while its node is down.
-const PORTS: Range<u16> = 10_000..30_000;
-
-/// Returns a loopback port that is free now. Calls in one process go through the whole range before they
-/// repeat a port.
-pub fn free_port() -> Result<u16> {
-    // The random start keeps concurrent processes apart.
-    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| RandomState::new().hash_one(()).into());
-    for _ in PORTS {
-        let offset = NEXT.fetch_add(1, Ordering::Relaxed) % u64::from(PORTS.end - PORTS.start);
-        let port = PORTS.start + u16::try_from(offset)?;
-        if port_is_free(port) {
-            return Ok(port);
-        }
-    }
-    bail!("no port in {PORTS:?} is free")
-}
-
-/// Whether a server could listen on this loopback port now.
-pub fn port_is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
-}
+use crate::free_port;
 
 /// The text of a cluster file: `settings`, then each node with its peer address.
 pub fn cluster_file(settings: &str, peers: impl IntoIterator<Item = (u16, String)>) -> String {

@@ -9,15 +9,17 @@ mod config;
 mod dev;
 mod log;
 mod minio;
+mod ports;
 mod process;
 mod usage;
 mod wait;
 
 pub use cases::{FULL_TESTS, cases};
-pub use config::{cluster_file, free_port, port_is_free, write_cluster};
+pub use config::{cluster_file, write_cluster};
 pub use dev::{DevCluster, DevNode, is_ready};
 pub use log::Log;
 pub use minio::Minio;
+pub use ports::{free_cluster_port, free_port, port_is_free};
 pub use process::Process;
 pub use rustix::process::Signal;
 pub use usage::Usage;

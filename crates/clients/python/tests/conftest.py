@@ -1,6 +1,8 @@
+import atexit
 import http.client
 import json
 import os
+import socket
 import threading
 import time
 import uuid
@@ -22,6 +24,13 @@ def wait_until(condition):
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.02)
     return value
+
+
+def free_port():
+    """An accepted connection keeps the system from assigning the port again. A server can still listen."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        atexit.register(server.accept()[0].close)
+        return server.getsockname()[1]
 
 
 @pytest.hookimpl(wrapper=True)

@@ -2,20 +2,18 @@
 
 import os
 import signal
-import socket
 import subprocess
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from conftest import WAIT, wait_until
+from conftest import WAIT, free_port, wait_until
 
 
 class Postgres:
     def __init__(self, initdb, folder):
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.port = probe.getsockname()[1]
+        self.port = free_port()
         self.url = f"postgres://postgres@127.0.0.1:{self.port}/postgres"
         self._programs, self._options = initdb.parent, {"cwd": folder, "env": {}}
         # It refuses to run as root.

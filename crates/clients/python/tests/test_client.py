@@ -4,14 +4,13 @@ import json
 import os
 import pickle
 import shutil
-import socket
 import subprocess
 import threading
 import time
 import traceback
 
 import pytest
-from conftest import WAIT, Proxy, Queue, each_kind, forward, wait_until
+from conftest import WAIT, Proxy, Queue, each_kind, forward, free_port, wait_until
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
@@ -84,8 +83,7 @@ def test_private_ca_and_api_key(tmp_path, name):
     binary = os.environ.get("LANEWAY_BINARY") or shutil.which("laneway")
     folder = tmp_path / "cluster"
     subprocess.run([binary, "init", folder, "--nodes", "1"], check=True, capture_output=True)
-    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as two:
-        address, peer = (f"127.0.0.1:{probe.getsockname()[1]}" for probe in [one, two])
+    address, peer = (f"127.0.0.1:{free_port()}" for _ in range(2))
     command = [binary, "serve", "--config", folder / "node-1/node.toml", "--listen", address]
     environment = {"LANEWAY_PEER_LISTEN": peer}
     token, ca_file = (folder / "admin.token").read_text(), folder / "ca.crt"

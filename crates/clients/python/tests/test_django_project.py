@@ -11,7 +11,7 @@ from itertools import product
 
 import psycopg
 import pytest
-from conftest import WAIT, Proxy, wait_until
+from conftest import WAIT, Proxy, free_port, wait_until
 from postgres import postgres
 from test_attempts import abandon
 from test_manual import ROOT, Reader
@@ -169,8 +169,7 @@ urlpatterns += [path(view.__name__, as_json(view)) for view in views]
 class Project:
     def __init__(self, reader, database, sentry, client):
         self.reader, self.database, self.sentry, self.client = reader, database, sentry, client
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.address = f"127.0.0.1:{probe.getsockname()[1]}"
+        self.address = f"127.0.0.1:{free_port()}"
 
     def get(self, view, **query):
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -2,13 +2,12 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 from contextlib import contextmanager
 from pathlib import Path
 
-from conftest import WAIT, forward, wait_until
+from conftest import WAIT, forward, free_port, wait_until
 
 import laneway
 
@@ -47,8 +46,7 @@ def test_jobs(laneway_url):
 
 
 def test_web(laneway_url):
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = free_port()
 
     def post(body):
         try:

@@ -3,7 +3,6 @@
 import json
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import time
@@ -13,7 +12,7 @@ from http.client import RemoteDisconnected
 from itertools import pairwise
 
 import pytest
-from conftest import WAIT, Queue, each_kind, forward, ordered_kinds, wait_until
+from conftest import WAIT, Queue, each_kind, forward, free_port, ordered_kinds, wait_until
 
 import laneway
 from laneway.testing import dev_broker
@@ -295,8 +294,7 @@ def test_expiry_and_retention_follow_the_clock_and_leases_do_not(url, client, na
 
 @contextmanager
 def running(*arguments):
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        address = f"127.0.0.1:{probe.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port()}"
     with subprocess.Popen([BINARY, *arguments, "--listen", address]) as process:
         try:
             wait_until(lambda: process.poll() is not None or run("ctl", "--url", address, "ready")[0] == 0)

@@ -9,14 +9,13 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
-from conftest import WAIT, wait_until
+from conftest import WAIT, free_port, wait_until
 
 import laneway
 
@@ -109,8 +108,7 @@ def reader(tmp_path, laneway_url):
 
 @pytest.mark.parametrize("page", ["tutorial.md", "jobs.md", "workflows.md"])
 def test_the_page_does_what_it_shows(page, reader):
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = free_port()
     reader.follow((ROOT / "docs" / page).read_text().replace("8000", str(port)))
 
 

@@ -2,13 +2,12 @@ import assert from 'node:assert/strict';
 import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { chownSync, existsSync, mkdtempSync, readFileSync, readdirSync, rmSync } from 'node:fs';
-import { createServer } from 'node:net';
 import { test } from 'node:test';
 
 import { InvalidRequestError, outboxInsert } from 'laneway';
 import pg from 'pg';
 
-import { connect, contents, until, url } from './support.mjs';
+import { connect, contents, freePort, until, url } from './support.mjs';
 
 const LANEWAY = process.env.LANEWAY_BINARY ?? 'laneway';
 const VERSIONS = '/usr/lib/postgresql';
@@ -16,14 +15,6 @@ const bin = (existsSync(VERSIONS) ? readdirSync(VERSIONS) : [])
   .map((version) => `${VERSIONS}/${version}/bin`)
   .findLast((path) => existsSync(`${path}/initdb`));
 const skip = !bin && !process.env.REQUIRE_POSTGRES && 'PostgreSQL is not installed';
-
-async function freePort() {
-  const server = createServer().listen(0, '127.0.0.1');
-  await once(server, 'listening');
-  const { port } = server.address();
-  await once(server.close(), 'close');
-  return port;
-}
 
 /** Starts PostgreSQL in a temporary folder, and returns its URL. */
 async function startPostgres(t) {

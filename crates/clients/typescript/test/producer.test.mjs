@@ -3,7 +3,19 @@ import { test } from 'node:test';
 
 import { InvalidRequestError, NotFoundError, OutcomeUnknownError, UnavailableError } from 'laneway';
 
-import { NO_LEADER, connect, contents, createQueue, drain, isSend, range, startProxy, until, url } from './support.mjs';
+import {
+  NO_LEADER,
+  connect,
+  contents,
+  createQueue,
+  drain,
+  freePort,
+  isSend,
+  range,
+  startProxy,
+  until,
+  url,
+} from './support.mjs';
 
 for (const kind of ['lane', 'fifo']) {
   test(`${kind}: sends share requests, and keep their order when responses are lost`, async (t) => {
@@ -69,9 +81,8 @@ test('a message that fails with its partition is retried with the same request',
 });
 
 test('sends leave a node that is down or hangs', async (t) => {
-  const [hung, down] = [await startProxy(t, () => 'hang'), await startProxy(t)];
-  down.close();
-  const queue = connect(t, { urls: [hung.url, down.url, url], timeoutMs: 2000 }).laneQueue('failover');
+  const [hung, down] = [await startProxy(t, () => 'hang'), `http://127.0.0.1:${await freePort()}`];
+  const queue = connect(t, { urls: [hung.url, down, url], timeoutMs: 2000 }).laneQueue('failover');
   for (const n of range(10)) await queue.send(n);
   assert(hung.requests.filter(isSend).length < 10);
   assert.deepEqual(await contents(queue), range(10));

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import http from 'node:http';
 import https from 'node:https';
+import net from 'node:net';
 import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -128,6 +129,18 @@ export async function startProxy(t, fault = () => undefined, tls = undefined) {
     server,
     close,
   };
+}
+
+/** An accepted connection keeps the system from assigning the port again. A server can still listen on it. */
+export async function freePort() {
+  const server = net.createServer().listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const { port } = server.address();
+  net.connect(port, '127.0.0.1').unref();
+  const [accepted] = await once(server, 'connection');
+  accepted.unref();
+  server.close();
+  return port;
 }
 
 export const NO_LEADER = { status: 503, body: { error: 'no leader', code: 'no_leader' } };

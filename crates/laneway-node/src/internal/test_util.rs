@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -22,6 +21,7 @@ use tokio::time::{Instant, sleep};
 
 pub use self::machine::{TestClock, simulated};
 use self::network::{Endpoint, Network};
+use crate::internal::reserve_address;
 use crate::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError};
 
 /// The data directory on a simulated disk.
@@ -108,19 +108,6 @@ pub fn empty_disk() -> SimVfs {
     disk
 }
 
-/// Loopback ports that are free now, and that this process has not used before. They are below the ephemeral
-/// range, so that no other socket takes one while its node is down.
-fn free_ports(count: usize) -> Vec<u16> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Keeps concurrent processes apart.
-    let start = std::process::id() % 20_000 * 499;
-    let next = || 10_000 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
-    std::iter::repeat_with(|| u16::try_from(next()).expect("below 30,000"))
-        .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .take(count)
-        .collect()
-}
-
 /// One or more nodes on simulated disks and a simulated network, for `#[tokio::test(start_paused = true)]`.
 /// The clock moves only while every task waits, so a loop that polls must call [`advance`].
 ///
@@ -169,12 +156,15 @@ impl TestCluster {
 
     /// Like [`Self::new`], on real files, sockets and time: for tests of those, and of races between threads.
     pub async fn real(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
-        let address = |port| format!("127.0.0.1:{port}");
+        let address = || reserve_address([127, 0, 0, 1].into()).expect("a port is free");
         Self {
             _turn: TURNS.acquire_many((nodes > 1).into()).await.ok(),
             disks: Vec::new(),
             dirs: (0..nodes).map(|_| TempDir::new().expect("a folder")).collect(),
-            addresses: (1..).zip(free_ports(nodes).into_iter().map(address)).collect(),
+            addresses: (1..)
+                .take(nodes)
+                .map(|node| (node, address().to_string()))
+                .collect(),
             ..Self::new(nodes, tune)
         }
     }
@@ -254,6 +244,10 @@ impl TestCluster {
 
     pub async fn stop_node(&mut self, at: usize) {
         self.nodes[at].take().expect("it runs").shutdown().await;
+        if let Some(peers) = self.options(at).peers.filter(|_| self.disks.is_empty()) {
+            // The task that listens may end after the shutdown has returned.
+            until(async || TcpListener::bind(&peers.listen).is_ok()).await;
+        }
     }
 
     /// Cuts a simulated node's power: it hands over no leadership, and loses what it has not synced.

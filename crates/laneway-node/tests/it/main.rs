@@ -23,4 +23,4 @@ mod three;
 mod unchanged;
 mod waiting;
 
-use laneway_node::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError};
+use laneway_node::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError, internal};

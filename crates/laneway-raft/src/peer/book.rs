@@ -206,7 +206,7 @@ mod tests {
             };
             Peers::start(transport.clone(), options, transport.clone())
         };
-        let address = TcpTransport.listen("127.0.0.1:0").await.unwrap().address();
+        let address = format!("127.0.0.1:{}", laneway_rig::free_port().unwrap());
         let _two = start(2, &address, "never").await.unwrap();
         let one = start(1, "127.0.0.1:0", "old").await.unwrap();
         transport.0.wait().await;

@@ -6,7 +6,6 @@ mod returning;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -83,22 +82,18 @@ pub(crate) fn options(node: u16, ports: &[u16]) -> PeerOptions {
     }
 }
 
-/// Ports that nothing listens on. Not out of the range that the system hands to outgoing connections, which
-/// might take one before it is listened on.
 pub(crate) fn free_ports(count: usize) -> Vec<u16> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = std::process::id() * 64;
-    let candidates = std::iter::repeat_with(|| {
-        let step = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
-        u16::try_from(20_000 + (start + step) % 12_000).expect("below 32 000")
-    });
-    candidates
-        .filter(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .take(count)
+    (0..count)
+        .map(|_| laneway_rig::free_port().expect("a port is free"))
         .collect()
 }
 
 pub(crate) async fn start_peers(options: PeerOptions) -> Peers {
+    // `Peers::shutdown` only signals its tasks, so the listener of the node's last run may still be open.
+    let deadline = tokio::time::Instant::now() + laneway_rig::WAIT_MAX;
+    while std::net::TcpListener::bind(&options.listen).is_err() && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     let levels = FeatureLevel::LATEST..=FeatureLevel::LATEST;
     Peers::start_with_levels(Arc::new(TcpTransport), options, Arc::new(Echo), levels)
         .await

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
+use laneway_node::internal::reserve_address;
 use laneway_node::{PARTITIONS_DEFAULT, Resident};
 
 use super::{DEV_NODES_MAX, DevNodes};
@@ -90,7 +91,12 @@ impl Plan {
                 tyo.listen.ip(),
                 port.context("--tyo-listen leaves no room for a port per node")?,
             );
-            let listener = TcpListener::bind(address).map_err(|error| {
+            let chosen = if first == 0 {
+                reserve_address(address.ip())
+            } else {
+                Ok(address)
+            };
+            let listener = chosen.and_then(TcpListener::bind).map_err(|error| {
                 anyhow!("cannot listen on {address}: {error}: choose another --tyo-listen")
             })?;
             node.tyo = format!(
@@ -352,23 +358,12 @@ fn addresses(listen: SocketAddr, nodes: u16) -> Result<Vec<(SocketAddr, SocketAd
     Ok(addresses)
 }
 
-/// Free ports. Somebody else may take one before its node does; the node then says so.
+/// Free ports, which stay reserved while a node is down.
 fn free_addresses(ip: IpAddr, nodes: u16) -> Result<Vec<(SocketAddr, SocketAddr)>> {
-    let take = |ip| {
-        let address = SocketAddr::new(ip, 0);
-        TcpListener::bind(address).map_err(|error| not_free(address, &error))
-    };
-    // All are held until the last is found, so that none is found twice.
-    let mut held = Vec::new();
-    for _ in 0..nodes {
-        held.push((take(ip)?, take(Ipv4Addr::LOCALHOST.into())?));
-    }
-    let addresses = held
-        .iter()
-        .map(|(http, peer)| Ok((http.local_addr()?, peer.local_addr()?)));
-    addresses
-        .collect::<io::Result<_>>()
-        .context("a listener has no address")
+    let take = |ip| reserve_address(ip).map_err(|error| not_free(SocketAddr::new(ip, 0), &error));
+    (0..nodes)
+        .map(|_| Ok((take(ip)?, take(Ipv4Addr::LOCALHOST.into())?)))
+        .collect()
 }
 
 fn not_free(address: SocketAddr, error: &io::Error) -> anyhow::Error {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use laneway_rig::{Process, free_port, port_is_free};
+use laneway_rig::{Process, free_cluster_port};
 
 use super::output;
 use crate::repo;
@@ -37,7 +37,7 @@ pub(super) fn check(binary: &Path, root: &Path) -> Result<()> {
     output(
         init.arg("init")
             .arg(root.join("prod"))
-            .args(["--port", &free_ports()?.to_string()]),
+            .args(["--port", &free_cluster_port()?.to_string()]),
     )?;
     fs::rename(root.join("prod/node-1"), root.join("etc/laneway"))?;
 
@@ -62,14 +62,4 @@ pub(super) fn check(binary: &Path, root: &Path) -> Result<()> {
         node.log.logged("reloaded keys and log level").pop()
     })?;
     Ok(())
-}
-
-/// An HTTP port whose peer port, 1,000 higher, is free too.
-fn free_ports() -> Result<u16> {
-    loop {
-        let port = free_port()?;
-        if port_is_free(port + 1_000) {
-            return Ok(port);
-        }
-    }
 }

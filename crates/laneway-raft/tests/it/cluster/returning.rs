@@ -32,15 +32,12 @@ async fn start_emptied(cluster: &mut Cluster, number: u16) {
     );
 }
 
-/// Returns once the node's log and port can be opened again.
+/// Returns once the node's log can be opened again.
 async fn stop(cluster: &mut Cluster, number: u16) {
     let node = cluster.nodes.remove(&number).unwrap();
     let wal = node._wal.clone();
     node.stop().await;
     wal.close();
-    while std::net::TcpListener::bind(("127.0.0.1", cluster.ports[usize::from(number) - 1])).is_err() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 /// Proposes at whoever leads until every running node has applied it, perhaps more than once.

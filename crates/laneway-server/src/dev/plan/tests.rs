@@ -34,15 +34,9 @@ fn give_data(data: &Path, numbers: &[u16]) {
     }
 }
 
-/// The first port of a range that is free for three nodes.
-fn free_range() -> u16 {
-    let free = |port: &u16| addresses(SocketAddr::from(([127, 0, 0, 1], *port)), 3).is_ok();
-    (20_000..30_000).step_by(10).find(free).unwrap()
-}
-
 #[test]
 fn ports_follow_the_first_one() {
-    let port = free_range();
+    let port = laneway_rig::free_cluster_port().unwrap();
     let everywhere = SocketAddr::from(([0, 0, 0, 0], port));
     let addresses = addresses(everywhere, 3).unwrap();
     let texts: Vec<_> = addresses
@@ -70,7 +64,7 @@ fn ports_without_room_above_are_refused() {
 fn taken_port_is_refused_by_name_and_makes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let port = free_range();
+    let port = laneway_rig::free_cluster_port().unwrap();
     for taken in [port, port + 1, port + 1002] {
         let _taken = TcpListener::bind(("127.0.0.1", taken)).unwrap();
         let options = DevNodes {
