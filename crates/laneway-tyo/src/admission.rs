@@ -20,6 +20,17 @@ pub(crate) enum Credential {
     Key(Option<String>),
 }
 
+/// How far a test has moved the clock by which the tokens of open sockets expire.
+#[cfg(test)]
+pub(crate) static SKIPPED_MS: AtomicU64 = AtomicU64::new(0);
+
+fn expiry_now_ms() -> u64 {
+    #[cfg(test)]
+    return now_ms() + SKIPPED_MS.load(Relaxed);
+    #[cfg(not(test))]
+    now_ms()
+}
+
 pub(crate) struct Admission {
     pub(crate) grant: Grant,
     credential: Credential,
@@ -59,7 +70,7 @@ impl Admission {
     }
 
     pub(crate) fn check(&self, auth: &AuthSettings) -> Result<()> {
-        if matches!(self.credential, Credential::Jwt { expires: Some(at), .. } if now_ms() as f64 >= at * 1000.0)
+        if matches!(self.credential, Credential::Jwt { expires: Some(at), .. } if expiry_now_ms() as f64 >= at * 1000.0)
         {
             return Err(Error::new(401, "The token has expired"));
         }

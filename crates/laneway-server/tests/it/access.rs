@@ -17,7 +17,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, StartNode, start_with_api_keys};
+use crate::broker::{Broker, StartNode, start_with_api_keys, temp_dir};
 use crate::http::Http;
 
 const JWT_SECRET: &str = "a secret of the tests, long enough";
@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     async fn start_as(start: StartNode, nodes: u16, cluster_lines: &str, node_lines: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         fs::write(dir.path().join("jwt.key"), JWT_SECRET).unwrap();
         let node_lines = format!("http.jwt_key_file = 'jwt.key'\n{node_lines}");
         let (brokers, token) = start_with_api_keys(dir.path(), nodes, [cluster_lines, &node_lines], start);

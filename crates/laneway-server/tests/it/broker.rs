@@ -14,6 +14,20 @@ use tempfile::TempDir;
 
 use crate::in_process::InProcess;
 
+/// Lines of a cluster file. With the default timeouts, a stall of 200 ms on a busy machine causes an
+/// election, and writes in flight then fail with `outcome_unknown`.
+pub(crate) const PATIENT_ELECTIONS: &str =
+    "raft = { heartbeat_ms = 250, election_ms_min = 1000, election_ms_max = 1300 }\n";
+
+/// A directory for nodes' data, in memory if there is room. On a busy machine syncs to a disk are slow, and
+/// nodes then give up their leadership. These tests cut no power, so they cannot tell the difference.
+pub(crate) fn temp_dir() -> TempDir {
+    const MEMORY: &str = "/dev/shm";
+    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize >= 3 << 30);
+    let in_memory = has_room.then(|| TempDir::new_in(MEMORY).ok()).flatten();
+    in_memory.unwrap_or_else(|| TempDir::new().unwrap())
+}
+
 /// The binary under test.
 pub(crate) fn laneway() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_laneway"));
@@ -260,7 +274,8 @@ impl Broker {
 fn write_files(data: &Path, storage: &str) -> PathBuf {
     let folder = data.parent().unwrap();
     let node = format!(
-        "listen = \"127.0.0.1:0\"\ndata_dir = {data:?}\n[storage]\nwal_segment_bytes = 1048576\n{storage}"
+        "listen = \"127.0.0.1:0\"\ndata_dir = {data:?}\nlimits.leader_wait_ms = '30s'\n\
+         [storage]\nwal_segment_bytes = 1048576\n{storage}"
     );
     std::fs::write(folder.join("node.toml"), node).unwrap();
     std::fs::write(folder.join("cluster.toml"), "name = \"dev\"\n").unwrap();
@@ -286,7 +301,7 @@ pub(crate) fn start_with_api_keys(
     write_cluster(
         dir,
         &nodes,
-        &format!("partitions = 2\n{cluster_lines}"),
+        &format!("partitions = 2\n{PATIENT_ELECTIONS}{cluster_lines}"),
         &node_lines,
     )
     .unwrap();

@@ -2,7 +2,7 @@
 
 use laneway_rig::{DevCluster, Process, Signal, WAIT_MAX};
 
-use crate::broker::laneway;
+use crate::broker::{laneway, temp_dir};
 
 /// Stops the broker, and checks how often and where it called itself unoptimized.
 #[track_caller]
@@ -18,7 +18,7 @@ fn check_notices(broker: &mut Process) {
 #[test]
 fn one_node_says_it_once() {
     for (verb, data_flag) in [("dev", "--data"), ("serve", "--data-dir")] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let mut command = laneway();
         command.args([verb, "--log-format", "json", "--listen", "127.0.0.1:0", data_flag]);
         let mut broker =
@@ -30,7 +30,7 @@ fn one_node_says_it_once() {
 
 #[test]
 fn cluster_says_it_once_despite_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (data, log) = (dir.path().join("data"), dir.path().join("log"));
     let mut cluster =
         DevCluster::start(laneway().args(["dev", "--log-format", "json"]), 2, &data, &log).unwrap();

@@ -33,7 +33,7 @@ fn programs_are_shown_as_they_are() {
 #[cfg(feature = "queen-client")]
 #[test]
 fn rust_program_works_off_its_order() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::broker::temp_dir();
     let broker = crate::broker::Broker::in_process(&dir.path().join("data"));
     // Built beside the tests.
     let tests = std::env::current_exe().unwrap();

@@ -20,13 +20,13 @@ use laneway_client::wire::{AckStatus, PopResponse, PushStatus};
 use laneway_client::{Ack, Client, DeadLetterQuery, Pop, Push, download};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, WAIT_MAX};
+use crate::broker::{Broker, WAIT_MAX, temp_dir};
 
 /// The fixture has each queue twice: in a checkpoint, and in the unreplayed WAL alone.
 const PREFIXES: [&str; 2] = ["checkpoint", "wal"];
 
 fn unpack(release: &str) -> TempDir {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let archive = format!("{}/tests/fixtures/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
     tar.args(["-xpzf", &archive, "-C"]).arg(dir.path());
@@ -156,7 +156,7 @@ fn assert_private(path: &Path) {
 
 #[test]
 fn new_and_upgraded_directories_are_private_and_fenced() {
-    for dir in [tempfile::tempdir().unwrap(), unpack("v0.1")] {
+    for dir in [temp_dir(), unpack("v0.1")] {
         start(dir.path()).kill();
         assert_private(&dir.path().join("data"));
         let identity = std::fs::read_to_string(dir.path().join("data/identity")).unwrap();

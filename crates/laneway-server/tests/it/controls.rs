@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 
-use crate::broker::Broker;
+use crate::broker::{Broker, temp_dir};
 use crate::http::Http;
 
 const Q: &str = "/api/v1/resources/queues/q";
@@ -53,7 +53,7 @@ fn pick(value: &Value, pointers: &str) -> Value {
 
 #[tokio::test]
 async fn pause_outlasts_configure_and_a_kill_and_resume_wakes_long_polls() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (broker, http) = spawn(&dir).await;
     http.expect(404, &format!("POST {Q}/pause")).await;
     push(&http, "a", 0..1).await;
@@ -72,7 +72,7 @@ async fn pause_outlasts_configure_and_a_kill_and_resume_wakes_long_polls() {
 
 #[tokio::test]
 async fn stuck_lane_is_explained_and_purged() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir).await;
     push(&http, "Bad", 0..2).await;
     push(&http, "long", 0..5).await;
@@ -130,7 +130,7 @@ async fn stuck_lane_is_explained_and_purged() {
 
 #[tokio::test]
 async fn message_that_is_never_acknowledged_reaches_the_dead_letters() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir).await;
     push(&http, "a", 0..3).await;
     http.expect(200, &format!(r#"PATCH {Q}/controls {{"leaseExpiryLimit":1}}"#))
@@ -151,7 +151,7 @@ async fn message_that_is_never_acknowledged_reaches_the_dead_letters() {
 
 #[tokio::test]
 async fn bulk_replay_survives_a_kill_and_moves_each_message_once_in_order() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (broker, http) = spawn(&dir).await;
     for lane in ["a", "b", "c"] {
         push(&http, lane, 0..100).await;
@@ -182,7 +182,7 @@ async fn bulk_replay_survives_a_kill_and_moves_each_message_once_in_order() {
 
 #[tokio::test]
 async fn bulk_tasks_filter_and_stop() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir).await;
     let count = async |mut filter: Value| {
         filter["dryRun"] = json!(true);

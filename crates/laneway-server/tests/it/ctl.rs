@@ -3,7 +3,7 @@
 use laneway_client::wire::AckStatus;
 use laneway_client::{Ack, Client, Pop, Push};
 
-use crate::broker::{Broker, output};
+use crate::broker::{Broker, output, temp_dir};
 
 #[track_caller]
 fn ctl(broker: &Broker, args: &[&str]) -> String {
@@ -114,7 +114,7 @@ fn addresses_that_are_no_node_s_are_told() {
 
 #[tokio::test]
 async fn dead_letters_are_listed_replayed_and_deleted() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::start(&dir.path().join("data"));
     for transaction_id in ["t1", "t2", "t3"] {
         dead_letter(&broker, "q", transaction_id).await;
@@ -174,7 +174,7 @@ async fn dead_letters_are_listed_replayed_and_deleted() {
 
 #[tokio::test]
 async fn control_characters_of_a_transaction_id_are_not_printed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::start(&dir.path().join("data"));
     for transaction_id in ["a\u{1b}[2J", "b\nc"] {
         dead_letter(&broker, "q", transaction_id).await;
@@ -198,7 +198,7 @@ async fn control_characters_of_a_transaction_id_are_not_printed() {
 
 #[tokio::test]
 async fn node_and_queues_are_shown() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::start(&dir.path().join("data"));
     let client = Client::new(&broker.url).unwrap();
     client
@@ -236,7 +236,7 @@ async fn node_and_queues_are_shown() {
 
 #[tokio::test]
 async fn journal_is_dumped_whole_also_after_a_kill() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let data = dir.path().join("data");
     let storage = "debug_journal_bytes_max = 10000000\n";
     let dump_to = dir.path().join("dump");
@@ -303,7 +303,7 @@ async fn journal_is_dumped_whole_also_after_a_kill() {
 
 #[tokio::test]
 async fn cluster_of_one_is_shown_and_not_changed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::start(&dir.path().join("data"));
     let status = ctl(&broker, &["cluster", "status"]);
     assert!(status.starts_with("cluster dev ("), "{status}");

@@ -5,7 +5,7 @@ use std::path::Path;
 use laneway_rig::Process;
 use serde_json::json;
 
-use crate::broker::{WAIT_MAX, laneway};
+use crate::broker::{WAIT_MAX, laneway, temp_dir};
 use crate::ctl_lanes::Ctl;
 use crate::http::Http;
 
@@ -49,7 +49,7 @@ fn second_run_and_export_change_nothing() {
     copy.run(0, "apply -f -", &ctl.ok("export"));
     assert_eq!(copy.ok("export"), ctl.ok("export"));
 
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let windows = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
     let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for bytes in [windows.into_bytes(), utf16] {
@@ -207,12 +207,12 @@ fn errors_name_their_line_and_change_nothing() {
 #[test]
 fn yaml_and_json_errors_name_their_cause() {
     let ctl = Ctl::start();
-    // A long value reaches the limit on text much sooner than short ones reach the limit on values.
-    let value = "x".repeat(laneway_rig::cases(65_536, 1));
-    let mut bomb = format!("a0: &a0 ['{value}', x]\n");
+    let mut bomb = "a0: &a0 [x, x]\n".to_owned();
     for level in 1..40 {
         bomb += &format!("a{level}: &a{level} [*a{0}, *a{0}]\n", level - 1);
     }
+    // Aliases take seconds to reach their limit, and nesting reaches its own at once.
+    let bomb = laneway_rig::cases(format!("a: {}{}", "[".repeat(70), "]".repeat(70)), bomb);
     for (file, expected) in [
         (
             "queues:\n- name: a\n- name: b\n  retry:\n    delay: 1d\n",
@@ -263,7 +263,7 @@ async fn ready(dev: &mut Process) -> Http {
 #[tokio::test]
 async fn dev_is_ready_only_with_its_definitions() {
     for options in [&[][..], &["--nodes", "1"]] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let mut node = dev(dir.path(), FILE, options);
         ready(&mut node).await.expect(200, "GET /v1/schedules/tick").await;
         node.stop(WAIT_MAX).unwrap();
@@ -280,7 +280,7 @@ async fn dev_is_ready_only_with_its_definitions() {
 
 #[tokio::test]
 async fn secrets_are_read_only_when_needed_and_never_shown() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     std::fs::write(dir.path().join("token.txt"), "\u{feff}Bearer hunter3\r\n").unwrap();
     let mut node = dev(dir.path(), WEBHOOK, &[]);
     let http = ready(&mut node).await;
@@ -359,7 +359,7 @@ async fn aws(http: &Http, action: &str, params: &[(&str, &str)]) -> String {
 async fn export_keeps_what_was_set_through_sqs_and_sns() {
     let endpoint = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/hook", endpoint.local_addr().unwrap());
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let dirs = [(); 2].map(|()| temp_dir());
     let mut node = dev(dirs[0].path(), "topics: [{name: t}]\nqueues: [{name: q}]", &[]);
     let http = ready(&mut node).await;
     let (topic, queue) = (

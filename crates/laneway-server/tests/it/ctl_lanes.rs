@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, eventually, laneway, wait};
+use crate::broker::{Broker, eventually, laneway, temp_dir, wait};
 
 /// A node, and a configuration directory whose current context names it.
 pub(crate) struct Ctl {
@@ -16,7 +16,7 @@ pub(crate) struct Ctl {
 
 impl Ctl {
     pub(crate) fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let ctl = Self {
             broker: Broker::start(&dir.path().join("data")),
             dir,

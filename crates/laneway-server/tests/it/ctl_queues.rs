@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, eventually};
+use crate::broker::{Broker, eventually, temp_dir};
 use crate::deployed::run;
 use crate::http::Http;
 
@@ -20,7 +20,7 @@ impl Ctl {
     }
 
     fn with_config(tables: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         Self {
             broker: Broker::start_on(&dir.path().join("data"), &[], tables),
             _dir: dir,

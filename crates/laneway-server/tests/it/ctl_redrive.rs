@@ -7,7 +7,7 @@ use laneway_node::{FeatureLevel, Node, NodeSettings};
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-use crate::broker::{eventually, outcome};
+use crate::broker::{eventually, outcome, temp_dir};
 use crate::http::Http;
 
 /// The exit code, and all output.
@@ -18,7 +18,7 @@ fn ctl(url: &str, line: &str) -> (i32, String) {
 
 /// Runs each line with one dead letter in `dead`, which is too old for the queue `brief`.
 async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (options, mut settings) = (one_partition(dir.path()), NodeSettings::default());
     settings.feature_level_max = level;
     settings.attribute_prefix = "acme-".to_owned();

@@ -2,12 +2,12 @@
 
 use laneway_rig::Process;
 
-use crate::broker::laneway;
+use crate::broker::{laneway, temp_dir};
 use crate::http::Http;
 
 #[tokio::test]
 async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut command = laneway();
     command
         .args(["dev", "--demo", "--listen", "127.0.0.1:0", "--data"])

@@ -5,32 +5,18 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use laneway_client::wire::PushStatus;
 use laneway_client::{Client, Downloader, Pop, Push};
-use laneway_rig::cases;
+use laneway_rig::{cases, free_cluster_port};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
+use crate::broker::{Broker, WAIT_MAX, eventually, laneway, temp_dir};
 
 const LANES: usize = 4;
-
-/// The host and first port of a cluster. They are its own and below the ephemeral ports, so a restarted node
-/// finds them free.
-fn next_address() -> (String, u16) {
-    static NEXT: AtomicU8 = AtomicU8::new(2);
-    let number = NEXT.fetch_add(1, SeqCst);
-    if cfg!(target_os = "linux") {
-        let [.., high, low] = std::process::id().to_be_bytes();
-        (format!("127.{high}.{low}.{number}"), 23_632)
-    } else {
-        // Other systems have only this loopback address. `free_port` stays below these ports.
-        ("127.0.0.1".to_owned(), 30_000 + 10 * u16::from(number))
-    }
-}
 
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
@@ -58,7 +44,6 @@ pub(crate) fn assert_fails(result: Result<String, String>, expected: &str) {
 
 pub(crate) struct Deployed {
     pub(crate) nodes: BTreeMap<u16, Broker>,
-    host: String,
     port: u16,
     dir: TempDir,
     size: u16,
@@ -66,13 +51,12 @@ pub(crate) struct Deployed {
 
 impl Deployed {
     pub(crate) fn init(size: u16) -> Self {
-        let (host, port) = next_address();
-        let hosts = vec![host.as_str(); size.into()].join(",");
+        let port = free_cluster_port().unwrap();
+        let hosts = vec!["127.0.0.1"; size.into()].join(",");
         let cluster = Self {
             nodes: BTreeMap::new(),
-            host,
             port,
-            dir: tempfile::tempdir().unwrap(),
+            dir: temp_dir(),
             size,
         };
         cluster
@@ -124,7 +108,7 @@ impl Deployed {
     }
 
     pub(crate) fn url(&self, scheme: &str, node: u16) -> String {
-        format!("{scheme}://{}:{}", self.host, self.port + node - 1)
+        format!("{scheme}://127.0.0.1:{}", self.port + node - 1)
     }
 
     /// A new client, which therefore makes a new connection.

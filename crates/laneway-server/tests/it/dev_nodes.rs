@@ -8,7 +8,7 @@ use laneway_rig::{DevCluster, Signal, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::broker::{Broker, WAIT_MAX, eventually, laneway, output};
+use crate::broker::{Broker, WAIT_MAX, eventually, laneway, output, temp_dir};
 
 /// A running parent; its nodes end with it.
 pub(crate) struct Parent {
@@ -21,7 +21,7 @@ impl Parent {
     /// Starts `nodes` and waits until each listens.
     #[track_caller]
     pub(crate) fn start(data: &Path, nodes: u64) -> Self {
-        let log_dir = tempfile::tempdir().unwrap();
+        let log_dir = temp_dir();
         let log = log_dir.path().join("log");
         let cluster =
             DevCluster::start(laneway().args(["dev", "--log-format", "json"]), nodes, data, &log).unwrap();
@@ -140,7 +140,7 @@ fn runs(pid: u32) -> bool {
 
 #[test]
 fn killed_node_is_started_again_and_all_stop_on_a_signal() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let data = dir.path().join("data");
     let mut parent = Parent::start(&data, 3);
     let killed = parent.cluster.nodes[&2].pid;
@@ -173,7 +173,7 @@ fn killed_node_is_started_again_and_all_stop_on_a_signal() {
 
 #[test]
 fn sighup_is_forwarded_to_every_node() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut parent = Parent::start(&dir.path().join("data"), 2);
     parent.signal(Signal::HUP);
     let reloaded = [(); 2].map(|()| parent.until_logged("reloaded keys and log level"));
@@ -183,7 +183,7 @@ fn sighup_is_forwarded_to_every_node() {
 
 #[test]
 fn status_fails_without_a_quorum() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let parent = Parent::start(&dir.path().join("data"), 2);
     let wait_for_exit_code = |code| {
         for command in [&["status"][..], &["cluster", "status"]] {
@@ -205,7 +205,7 @@ fn status_fails_without_a_quorum() {
 
 #[test]
 fn nodes_do_not_outlive_a_killed_parent() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut parent = Parent::start(&dir.path().join("data"), 2);
     let pids = parent.pids();
     assert!(pids.iter().all(|pid| runs(*pid)));
@@ -223,7 +223,7 @@ fn arguments_out_of_range_are_wrong_usage() {
 
 #[test]
 fn folder_of_the_other_kind_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let folder = dir.path().to_str().unwrap();
     let refused = |args: &[&str], texts: &[&str]| {
         let output = output(args);
@@ -254,7 +254,7 @@ fn folder_of_the_other_kind_is_refused() {
 
 #[test]
 fn check_config_shows_the_other_nodes() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let list =
         "name = \"three\"\n[[nodes]]\nnode = 1\npeer = \"a:7632\"\n[[nodes]]\nnode = 2\npeer = \"b:7632\"\n";
     fs::write(dir.path().join("cluster.toml"), list).unwrap();
@@ -278,7 +278,7 @@ fn check_config_shows_the_other_nodes() {
 
 #[test]
 fn hung_node_does_not_count_for_the_quorum_after_a_removal() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let parent = Parent::start(&dir.path().join("data"), 3);
     let ctl = |node, args: &[&str]| output(&[&["ctl", "--url", &parent.urls()[&node]], args].concat());
     let await_ready = |node| eventually(|| ctl(node, &["status"]).status.success().then_some(()));

@@ -6,12 +6,12 @@ use std::process::Command;
 use laneway_rig::Process;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::broker::{eventually, laneway};
+use crate::broker::{eventually, laneway, temp_dir};
 
 #[test]
 fn closing_the_terminal_stops_it_and_a_plain_sighup_does_not() {
     for (nodes, count) in [("", 1), ("--nodes 2", 2)] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let program = laneway().get_program().to_owned();
         let line = "echo $$ > pid; exec \"$LANEWAY\" dev";
         let mut script = Command::new("script");

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::broker::{Broker, occurrences};
+use crate::broker::{Broker, occurrences, temp_dir};
 use crate::dev_nodes::Parent;
 use crate::http::Http;
 
@@ -16,7 +16,7 @@ const POP: &str = "GET /api/v1/pop/queue/q?leaseSeconds=20";
 
 #[tokio::test]
 async fn replay_encrypts_a_dead_letter_stored_in_plain_text() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::start_with(
         &dir.path().join("data"),
         &[("LANEWAY_ENCRYPTION_KEYS", &"07".repeat(32))],
@@ -41,7 +41,7 @@ async fn replay_encrypts_a_dead_letter_stored_in_plain_text() {
 
 #[tokio::test]
 async fn node_with_the_wrong_key_is_not_ready_until_it_reloads() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let parent = Parent::start(dir.path(), 3);
     let [first, third] = [1, 3].map(|node| Http::new(&parent.urls()[&node], ""));
     first.until(200, "", ENCRYPT).await;

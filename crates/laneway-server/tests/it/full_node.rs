@@ -6,7 +6,7 @@ use std::path::Path;
 use laneway_rig::write_cluster;
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, output};
+use crate::broker::{Broker, output, temp_dir};
 use crate::http::Http;
 
 const TOTAL_BYTES: u64 = 4 << 20;
@@ -143,7 +143,7 @@ async fn nack(http: &Http, messages: &[Value], error: &str) {
 
 #[tokio::test]
 async fn errors_of_nacks_are_shortened_when_memory_is_short() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(dir.path()).await;
     create_queue(&http, "source", "standard").await;
     assert_eq!(
@@ -169,7 +169,7 @@ async fn errors_of_nacks_are_shortened_when_memory_is_short() {
 
 #[tokio::test]
 async fn dead_letters_keep_short_errors_and_ids_when_memory_is_short() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(dir.path()).await;
     let item = |lane: u32| json!({"queue": "q", "partition": lane.to_string(), "transactionId": format!("{lane:05000}"), "payload": 1});
     let items = Value::from_iter((0..10).map(item));
@@ -196,7 +196,7 @@ async fn dead_letters_keep_short_errors_and_ids_when_memory_is_short() {
 
 #[tokio::test]
 async fn workers_that_ack_and_send_in_one_transaction_drain_a_full_node() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(dir.path()).await;
     for queue in ["source", "target"] {
         create_queue(&http, queue, "fifo").await;
@@ -232,7 +232,7 @@ async fn workers_that_ack_and_send_in_one_transaction_drain_a_full_node() {
 
 #[tokio::test]
 async fn transactions_that_ack_cannot_add_rows_without_end() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(dir.path()).await;
     for (queue, queue_type) in [("source", "standard"), ("plain", "standard"), ("groups", "fifo")] {
         create_queue(&http, queue, queue_type).await;
@@ -269,7 +269,7 @@ async fn transactions_that_ack_cannot_add_rows_without_end() {
 
 #[tokio::test]
 async fn full_node_says_what_fills_it_at_its_start_and_in_the_overview() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     configure(dir.path(), 4 * TOTAL_BYTES);
     let broker = Broker::node(dir.path(), 1);
     let http = connect(&broker).await;
@@ -306,7 +306,7 @@ async fn full_node_says_what_fills_it_at_its_start_and_in_the_overview() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn default_limit_of_a_process_with_512_mib_admits_320_000_lanes() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     configure(dir.path(), 0);
     let mut limited = std::process::Command::new("sh");
     limited.args([

@@ -15,13 +15,13 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
-use crate::broker::{Broker, WAIT_MAX};
+use crate::broker::{Broker, WAIT_MAX, temp_dir};
 use crate::http::Http;
 use crate::proxy::{Action, Proxy};
 
 /// A node with the lane queue `q`, which does not deduplicate, and the FIFO queue `q`.
 async fn start() -> (TempDir, Broker) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::in_process(&dir.path().join("data"));
     let configure = r#"POST /api/v1/configure {"queue":"q","options":{"dedupWindowSeconds":0}}"#;
     Http::new(&broker.url, "").until(200, "", configure).await;

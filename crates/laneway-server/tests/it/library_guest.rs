@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::broker::{Broker, WAIT_MAX};
+use crate::broker::{Broker, WAIT_MAX, temp_dir};
 use crate::http::Http;
 use crate::proxy::{Action, Proxy};
 
@@ -22,7 +22,7 @@ type Refusal = Option<(u16, &'static str)>;
 const NO_LEADER: Refusal = Some((503, r#"{"error":"nothing was done","code":"no_leader"}"#));
 
 async fn start() -> (TempDir, Broker, Http) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::in_process(&dir.path().join("data"));
     let admin = Http::new(&broker.url, "");
     admin.until(200, "", "GET /api/v1/kv/n/k").await;

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::broker::{Broker, WAIT_MAX, until};
+use crate::broker::{Broker, WAIT_MAX, temp_dir, until};
 
 const ID: &str = "0b0e7f0c-52a1-4a3e-9a57-3f1b6c2d8e47";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -30,7 +30,7 @@ tokio::task_local! {
 }
 
 pub(crate) async fn start() -> (TempDir, Broker, Client, Cluster) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::in_process(&dir.path().join("data"));
     let client = Client::new(&broker.url).unwrap();
     until(async || client.ready().await.is_ok()).await;

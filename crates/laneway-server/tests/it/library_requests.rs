@@ -13,7 +13,7 @@ use tokio::sync::{Barrier, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::broker::{Broker, WAIT_MAX};
+use crate::broker::{Broker, WAIT_MAX, temp_dir};
 use crate::http::Http;
 use crate::proxy::Proxy;
 
@@ -29,7 +29,7 @@ struct Setup {
 impl Setup {
     /// A node with the FIFO queue `q`, which has a dead-letter queue and these limits.
     async fn start(limits: Value) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let broker = Broker::in_process(&dir.path().join("data"));
         let (http, proxy) = (
             Http::new(&broker.url, ""),

@@ -6,7 +6,7 @@ use std::process::{Child, ChildStderr, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::broker::{WAIT_MAX, eventually, laneway, wait};
+use crate::broker::{WAIT_MAX, eventually, laneway, temp_dir, wait};
 
 struct Node {
     child: Child,
@@ -17,7 +17,7 @@ struct Node {
 
 impl Node {
     fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let mut command = laneway();
         command.args(["serve", "--log-format", "json", "--listen", "127.0.0.1:0"]);
         command.args(["--log-level", "laneway_http=debug", "--data-dir"]);

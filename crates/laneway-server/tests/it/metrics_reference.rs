@@ -6,7 +6,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use crate::broker::eventually;
+use crate::broker::{eventually, temp_dir};
 use crate::deployed::{Deployed, block_on};
 
 const MARKER: &str = "<!-- The rest is generated: LANEWAY_BLESS=1 cargo test -p laneway-server --test it -- metrics_reference -->\n";
@@ -29,7 +29,7 @@ fn path(from_root: &str) -> PathBuf {
 /// Both pages, from a cluster that has everything that any series depends on.
 fn scrape() -> [(&'static str, String); 2] {
     let mut cluster = Deployed::init(2);
-    let archive = tempfile::tempdir().unwrap();
+    let archive = temp_dir();
     let url = format!("file://{}", archive.path().display());
     let settings = format!("webhooks.allow = '127.0.0.1'\narchive.url = '{url}'");
     for node in 1..=2 {

@@ -3,7 +3,7 @@
 use laneway_client::Client;
 use serde_json::{Value, json};
 
-use crate::broker::Broker;
+use crate::broker::{Broker, temp_dir};
 use crate::ctl_lanes::Ctl;
 use crate::http::Http;
 use crate::proxy::Proxy;
@@ -49,7 +49,7 @@ fn add_fields(json: &mut Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ctl_reads_responses_that_have_new_fields() {
-    let (dir, ctl) = (tempfile::tempdir().unwrap(), Ctl::start());
+    let (dir, ctl) = (temp_dir(), Ctl::start());
     let broker = Broker::start_with(
         &dir.path().join("data"),
         &[("LANEWAY_WEBHOOKS_ALLOW", "127.0.0.1")],
@@ -80,7 +80,7 @@ async fn ctl_reads_responses_that_have_new_fields() {
 #[tokio::test]
 async fn burst_is_omitted_only_for_old_rust_clients_and_only_if_the_node_is_told_to() {
     for (omits, burst) in [("true", Value::Null), ("false", json!(0))] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let variables = [
             ("LANEWAY_WEBHOOKS_ALLOW", "127.0.0.1"),
             ("LANEWAY_HTTP_OMIT_BURST_FOR_OLD_CLIENTS", omits),

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, eventually};
+use crate::broker::{Broker, eventually, temp_dir};
 use crate::http::Http;
 
 const PRODUCER_SPAN: u64 = 0xabc;
@@ -159,7 +159,7 @@ async fn receive(http: &Http) -> Value {
 
 #[tokio::test]
 async fn a_trace_follows_a_message_through_every_api() {
-    let (dir, (mock, url)) = (tempfile::tempdir().unwrap(), Mock::start());
+    let (dir, (mock, url)) = (temp_dir(), Mock::start());
     let (broker, http) = start(&dir, &url).await;
     lane_queue(&http, &mock).await;
     message_queue(&http, &mock).await;
@@ -287,7 +287,7 @@ async fn sqs_and_webhook(http: &Http, mock: &Mock, url: &str) {
 #[tokio::test]
 async fn contexts_are_stored_only_when_on_and_survive_a_failing_collector() {
     for endpoint in [String::new(), Mock::start().1 + "/wrong"] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let (broker, http) = start(&dir, &endpoint).await;
         post(&http, PUSH, &context(1), &[]).await;
         if !endpoint.is_empty() {

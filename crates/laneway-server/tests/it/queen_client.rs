@@ -11,7 +11,7 @@ use queen_mq::{
 };
 use serde_json::json;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, temp_dir};
 
 /// A broker and a client of it.
 struct Fixture {
@@ -22,7 +22,7 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let broker = Broker::in_process(&dir.path().join("data"));
         let queen = Queen::connect(Config::new(&broker.url).retry_attempts(1)).unwrap();
         Self {

@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::broker::WAIT_MAX;
+use crate::broker::{WAIT_MAX, temp_dir};
 use crate::dev_nodes::Parent;
 use crate::queen_client::numbers;
 
@@ -60,7 +60,7 @@ async fn pop(queen: &Queen, queue: &str, group: &str) -> Vec<Message> {
 
 #[tokio::test]
 async fn published_client_works_at_each_of_three_nodes() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let parent = Parent::start(&dir.path().join("data"), NODES);
     for (node, url) in parent.urls() {
         let other = &parent.urls()[&(node % NODES + 1)];
@@ -273,7 +273,7 @@ async fn push_surely(queen: &Queen, numbers: Range<usize>) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_lost_or_doubled_while_each_of_three_nodes_dies() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let mut parent = Parent::start(&dir.path().join("data"), NODES);
     for url in parent.urls().values() {
         client_of(url).await;
@@ -323,7 +323,7 @@ async fn nothing_is_lost_or_doubled_while_each_of_three_nodes_dies() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_that_hangs_stops_nobody_and_catches_up() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let parent = Parent::start(&dir.path().join("data"), NODES);
     for url in parent.urls().values() {
         client_of(url).await;
@@ -346,7 +346,7 @@ async fn node_that_hangs_stops_nobody_and_catches_up() {
 /// One of them leads the catalog, which makes the queues.
 #[tokio::test]
 async fn first_push_to_a_queue_succeeds_while_any_node_hangs() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let parent = Parent::start(&dir.path().join("data"), NODES);
     for node in 1..=NODES {
         for url in parent.urls().values() {

@@ -5,16 +5,22 @@ use std::path::{Path, PathBuf};
 use laneway_rig::write_cluster;
 use tempfile::TempDir;
 
-use crate::broker::{Broker, expect_exit, laneway, outcome};
+use crate::broker::{Broker, PATIENT_ELECTIONS, expect_exit, laneway, outcome, temp_dir};
 
 /// It has the files `1.toml`, `2.toml`, ... whose data is in `1/`, `2/`, ...
 pub(crate) struct Site(TempDir);
 
 impl Site {
     pub(crate) fn new(nodes: &[u16], cluster_lines: &str, node_lines: &str) -> Self {
-        let site = Self(tempfile::tempdir().unwrap());
+        let site = Self(temp_dir());
         let node_lines = format!("listen = '127.0.0.1:0'\n{node_lines}");
-        write_cluster(site.dir(), nodes, cluster_lines, &node_lines).unwrap();
+        write_cluster(
+            site.dir(),
+            nodes,
+            &format!("{PATIENT_ELECTIONS}{cluster_lines}"),
+            &node_lines,
+        )
+        .unwrap();
         if nodes.len() == 1 {
             // A standalone node has no `[[nodes]]`.
             std::fs::write(site.path("cluster.toml"), cluster_lines).unwrap();

@@ -6,7 +6,7 @@ use std::path::Path;
 use laneway_rig::write_cluster;
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, output};
+use crate::broker::{Broker, output, temp_dir};
 use crate::http::{Http, items};
 use crate::tyo::{connect, message, subscription};
 
@@ -63,7 +63,7 @@ async fn fail_one_lane(http: &Http) {
 
 #[tokio::test]
 async fn lane_in_backoff_is_stuck_until_its_group_moves_on() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(dir.path(), "").await;
     fail_one_lane(&http).await;
     assert_eq!(attention(&http, &["stuck"]).await["stuckLanes"], 1);
@@ -125,7 +125,7 @@ async fn lane_in_backoff_is_stuck_until_its_group_moves_on() {
 
 #[tokio::test]
 async fn figures_are_unknown_and_not_zero_until_the_upgrade_is_finalized() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(dir.path(), "feature_level_max = 2").await;
     fail_one_lane(&http).await;
     let overview = http.expect(200, "GET /v1/overview").await;
@@ -139,7 +139,7 @@ async fn figures_are_unknown_and_not_zero_until_the_upgrade_is_finalized() {
 
 #[tokio::test]
 async fn blocked_fifo_group_is_stuck_and_a_dead_letter_queue_is_marked() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(dir.path(), "").await;
     http.expect(201, r#"POST /v1/queues {"name":"dead","type":"fifo"}"#)
         .await;
@@ -188,7 +188,7 @@ async fn blocked_fifo_group_is_stuck_and_a_dead_letter_queue_is_marked() {
 
 #[tokio::test]
 async fn failing_webhook_needs_attention_and_does_not_read_as_healthy_after_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (broker, http) = start(dir.path(), "").await;
     // It never responds, so each attempt times out.
     let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -219,7 +219,7 @@ async fn failing_webhook_needs_attention_and_does_not_read_as_healthy_after_a_re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn realm_lists_its_durable_subscriptions_with_their_backlogs() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (broker, http) = start(
         dir.path(),
         "tyo.listen = '127.0.0.1:0'\ntyo.connections_max = 100",

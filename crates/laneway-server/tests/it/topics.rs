@@ -11,7 +11,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, StartNode, WAIT_MAX, start_with_api_keys, until};
+use crate::broker::{Broker, StartNode, WAIT_MAX, start_with_api_keys, temp_dir, until};
 use crate::http::{Http, total};
 
 struct Cluster {
@@ -34,7 +34,7 @@ impl Cluster {
 
     /// Starts nodes with API keys and an encryption key, and creates the topic and the queues.
     async fn start_as(start: StartNode, nodes: u16, topic: &str, queues: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         std::fs::write(dir.path().join("data.key"), "09".repeat(32)).unwrap();
         let settings = "webhooks.allow = '127.0.0.1'\nencryption_key_file = 'data.key'";
         let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", settings], start);

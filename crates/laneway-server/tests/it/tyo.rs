@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, eventually};
+use crate::broker::{Broker, eventually, temp_dir};
 use crate::deployed::Deployed;
 use socket::{Socket, http};
 
@@ -42,7 +42,7 @@ pub(crate) fn message(number: u64) -> Value {
 
 #[test]
 fn sigterm_closes_sockets_and_stores_what_they_sent() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let data = dir.path().join("data");
     let table = format!(
         "[tyo]\n{}",

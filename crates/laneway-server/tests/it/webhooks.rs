@@ -8,7 +8,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, StartNode, eventually, laneway, occurrences, start_with_api_keys, until};
+use crate::broker::{
+    Broker, StartNode, eventually, laneway, occurrences, start_with_api_keys, temp_dir, until,
+};
 use crate::http::{Http, total};
 
 const FAILED: &str = "webhook delivery failed";
@@ -23,7 +25,7 @@ struct Cluster {
 impl Cluster {
     /// Starts nodes with API keys, further `settings`, and the queue `q`.
     async fn start(nodes: u16, settings: &str, start: StartNode) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let settings = format!("webhooks.allow = '127.0.0.1'\n{settings}");
         let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", &settings], start);
         let admins: Vec<_> = brokers

@@ -56,6 +56,8 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
     let mut generator = Generator::new(seed, queue_type, has_jobs);
     generator.has_workflows = scope == Scope::Workflows;
     let mut rows = Vec::new();
+    // Every reply is compared. The whole state costs far more, so a plain run samples it.
+    let stride = cases(8, 1);
     for step in 0..STEPS {
         if has_jobs && step >= STEPS * 3 / 4 {
             generator
@@ -72,9 +74,13 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
         }
         let command = generator.next_command();
         let pair = &mut generator.pair;
-        let reply = pair
-            .apply(&command)
-            .and_then(|reply| pair.compare().map(|()| reply));
+        let reply = pair.apply(&command).and_then(|reply| {
+            if (step + 1) % stride == 0 {
+                pair.compare().map(|()| reply)
+            } else {
+                Ok(reply)
+            }
+        });
         let reply = reply.map_err(|why| format!("seed {seed}, step {step}: {why}\n{command:?}"))?;
         seen.extend(kinds(&reply));
         generator.observe(command, reply);

@@ -86,10 +86,12 @@ fn every_withdrawal_of_access_closes_its_sockets_and_no_others() {
 fn expired_jwt_closes_its_socket_and_counts_no_attempt() {
     let server = Server::start(&json!({"enabled": true, "jwt_secret": "s"}));
     let mut lasting = server.login(&jwt("s", "unlisted", 600));
-    let mut socket = server.login(&jwt("s", "unlisted", 8));
+    let mut socket = server.login(&jwt("s", "unlisted", 200));
     socket.confirm("SUBSCRIBE", &subscription("a", 3));
     lasting.confirm("PRODUCE", &message("a", 0));
     socket.take("CONSUME");
+    // The tokens of the other tests outlast this.
+    crate::admission::SKIPPED_MS.store(200_000, std::sync::atomic::Ordering::Relaxed);
     expect_eviction(&mut socket, "The token has expired");
     eventually(|| server.broker.all_clients().len() == 1);
     lasting.confirm("SUBSCRIBE", &subscription("a", 3));

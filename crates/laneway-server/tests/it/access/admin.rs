@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{Cluster, column};
-use crate::broker::{Broker, eventually, laneway};
+use crate::broker::{Broker, eventually, laneway, temp_dir};
 use crate::deployed::{assert_fails, run};
 use crate::http::Http;
 
@@ -26,7 +26,7 @@ async fn forwarded(caller: &Http, path: &str) -> u16 {
 #[tokio::test]
 async fn only_an_unlimited_admin_reaches_admin_routes_from_elsewhere() {
     let cluster = Cluster::start(1).await;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let open = Broker::in_process(&dir.path().join("data"));
     for (caller, status) in [
         (cluster.key("admin", json!({})).await, 200),

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Cluster, column, key_id, serve};
-use crate::broker::{Broker, occurrences, output};
+use crate::broker::{Broker, occurrences, output, temp_dir};
 use crate::http::Http;
 
 const LIST: &str = "GET /api/v1/resources/queues";
@@ -123,7 +123,7 @@ async fn invalid_and_retried_requests_create_no_extra_key() {
 
 #[tokio::test]
 async fn without_authentication_no_key_is_issued_but_deletions_are_audited() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::in_process(&dir.path().join("data"));
     let node = Http::new(&broker.url, "");
     node.until(

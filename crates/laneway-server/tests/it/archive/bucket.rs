@@ -41,7 +41,7 @@ impl Bucket {
     }
 
     pub(super) fn directory() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = crate::broker::temp_dir();
         fs::write(dir.path().join("key"), "2a".repeat(32)).unwrap();
         fs::create_dir_all(dir.path().join("bucket/prod")).unwrap();
         Self { dir, s3: None }

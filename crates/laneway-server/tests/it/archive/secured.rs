@@ -6,7 +6,7 @@ use std::path::Path;
 
 use laneway_rig::{Process, free_port, wait_for};
 
-use crate::broker::{WAIT_MAX, laneway, outcome};
+use crate::broker::{WAIT_MAX, laneway, outcome, temp_dir};
 
 const NODE: &str = "--config site/node-1/node.toml";
 
@@ -43,7 +43,7 @@ fn start(dir: &Path, line: &str, name: &str) -> (Process, String) {
 
 #[test]
 fn secured_standby_takes_only_the_master_key_and_keeps_its_directory() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let dir = dir.path();
     until(dir, "init site --partitions 1", 0, "");
     let archive = format!(

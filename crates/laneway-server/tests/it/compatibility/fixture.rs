@@ -32,10 +32,12 @@ pub(super) struct Fixture<'a> {
 /// archive.
 pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
     let (release, host) = (format!("v0.{minor}"), format!("127.0.2.{minor}"));
-    let receiver = TcpListener::bind((host.as_str(), RECEIVER_PORT)).unwrap();
+    let receiver = claim(&host);
     receiver.set_nonblocking(true).unwrap();
 
-    for is_finalized in [false, true] {
+    // A plain run checks only the previous release before finalizing too.
+    let skipped = laneway_rig::cases(usize::from(minor + 1 < FeatureLevel::LATEST.0), 0);
+    for is_finalized in [false, true].into_iter().skip(skipped) {
         let dir = unpack(&release);
         let mut fixture = Fixture::start(dir.path(), &host, &receiver).await;
         // A release's feature level is its minor version.
@@ -81,8 +83,10 @@ pub(super) async fn check_archive_continues(minor: u16, queue: &str, body: &str)
     let dir = unpack(&format!("v0.{minor}"));
     let token = saved(dir.path(), "admin.token");
     // Another host than that of `check_data_and_backup`, whose ports are the same.
+    let host = format!("127.0.2.{}", 100 + minor);
+    let _claim = claim(&host);
     let laneway = || {
-        let mut command = command(&format!("127.0.2.{}", 100 + minor));
+        let mut command = command(&host);
         command.current_dir(&dir).envs(archive_settings(dir.path()));
         command
     };
@@ -113,6 +117,11 @@ pub(super) async fn check_archive_continues(minor: u16, queue: &str, body: &str)
     let mut bodies = column(&found["messages"], "body");
     bodies.sort();
     assert_eq!(bodies, [body, "upgraded"]);
+}
+
+/// The receiver's port is also a lock on the host, against another run of these tests on this machine.
+fn claim(host: &str) -> TcpListener {
+    eventually(|| TcpListener::bind((host, RECEIVER_PORT)).ok())
 }
 
 /// The variables that name a fixture's archive. Nothing if it has none.

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::table::{Declaration, Table, repeat};
-use crate::broker::{Broker, WAIT_MAX, eventually};
+use crate::broker::{Broker, WAIT_MAX, eventually, temp_dir};
 use crate::tyo::socket::Socket;
 
 pub(super) const MIB: usize = 1 << 20;
@@ -49,7 +49,7 @@ pub(super) struct Essentials {
 impl Node {
     /// Starts a node, and sends the fixtures of these groups.
     pub(super) fn with_fixtures(table: &Table, groups: &str) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = temp_dir();
         std::fs::write(directory.path().join("master.key"), "07".repeat(32)).unwrap();
         let settings = format!("memory_bytes_max = {TOTAL_BYTES}\n{SETTINGS}");
         write_cluster(directory.path(), &[1], "partitions = 2\n", &settings).unwrap();

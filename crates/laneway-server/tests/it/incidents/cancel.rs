@@ -6,7 +6,7 @@ use laneway_client::Client;
 use serde_json::Value;
 
 use super::*;
-use crate::broker::wait;
+use crate::broker::{temp_dir, wait};
 
 /// Waits until the command has failed, and returns its last words.
 #[track_caller]
@@ -137,7 +137,7 @@ async fn backup_that_waits_for_a_partition_is_not_retried() {
 
 #[tokio::test]
 async fn backup_that_waits_for_its_reader_fails_and_cannot_be_resumed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let broker = Broker::start(&dir.path().join("data"));
     ready(&[&broker]).await;
     // More than the buffers on the way hold.

@@ -9,7 +9,7 @@ use crate::http::Http;
 
 #[tokio::test]
 async fn schedule_that_gets_another_queue_while_its_leader_hangs_repeats_no_run() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::broker::temp_dir();
     let parent = Parent::start(&dir.path().join("data"), 3);
     let node = |number: u64| Http::new(&parent.urls()[&number], "");
     let put = |queue: &str| {

@@ -6,7 +6,7 @@ use laneway_rig::WAIT_MAX;
 
 use super::postgres::{self, PASSWORD};
 use super::shop::{IS_EMPTY, Shop, insert, numbers};
-use crate::broker::{Broker, laneway, start_with_api_keys};
+use crate::broker::{Broker, laneway, start_with_api_keys, temp_dir};
 use crate::deployed::{assert_fails, block_on, run};
 use crate::http::Http;
 
@@ -55,7 +55,7 @@ fn wrong_settings_end_the_start_and_the_least_privileges_suffice() {
     assert_exits(&shop, "--table shop.Events", "permission denied");
     session.run("GRANT DELETE ON shop.\"Events\" TO relay");
 
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (brokers, admin) = start_with_api_keys(dir.path(), 1, ["", ""], Broker::node);
     shop.broker_url.clone_from(&brokers[0].url);
     block_on(Http::ready(&shop.broker_url, &admin));

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::postgres::{self, Postgres, Session};
-use crate::broker::{Broker, laneway};
+use crate::broker::{Broker, laneway, temp_dir};
 use crate::deployed::{block_on, run};
 use crate::http::Http;
 
@@ -30,7 +30,7 @@ pub(super) struct Shop {
 
 impl Shop {
     pub(super) fn open() -> Option<Self> {
-        let (postgres, dir) = (Postgres::start()?, tempfile::tempdir().unwrap());
+        let (postgres, dir) = (Postgres::start()?, temp_dir());
         let address = format!("127.0.0.1:{}", free_port().unwrap());
         let node = format!("listen = '{address}'\ndata_dir = 'data'\nstorage.wal_segment_bytes = 1048576\n");
         std::fs::write(dir.path().join("node.toml"), node).unwrap();

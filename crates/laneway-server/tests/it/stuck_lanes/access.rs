@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::{CONTROLS, create_parking_queue, fail, push};
-use crate::broker::{Broker, start_with_api_keys};
+use crate::broker::{Broker, start_with_api_keys, temp_dir};
 use crate::http::Http;
 
 #[tokio::test]
 async fn actions_need_their_permissions_and_are_audited() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (brokers, token) = start_with_api_keys(dir.path(), 1, ["", ""], Broker::node_in_process);
     let admin = Http::ready(&brokers[0].url, &token).await;
     create_parking_queue(&admin).await;
@@ -44,7 +44,7 @@ async fn actions_need_their_permissions_and_are_audited() {
 
 #[tokio::test]
 async fn parking_and_actions_wait_for_feature_level_3() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (brokers, token) = start_with_api_keys(
         dir.path(),
         1,

@@ -55,7 +55,7 @@ async fn leader_of_partition_1(http: &Http) -> u16 {
 #[tokio::test]
 async fn many_parked_lanes_resume_in_order_through_a_leader_kill_and_a_split() {
     let half: usize = cases(100, 500);
-    let site = Site::new(&[1, 2, 3], "partitions = 2", "");
+    let site = Site::new(&[1, 2, 3], "partitions = 2", "limits.leader_wait_ms = '30s'");
     let mut brokers: BTreeMap<_, _> = (1..=3).map(|node| (node, site.start(node))).collect();
     let http = Http::ready(&brokers[&1].url, "").await;
     create_parking_queue(&http).await;

@@ -9,12 +9,12 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use super::{column, create_fifo, ctl, nack, pick, receive, send, start};
-use crate::broker::{Broker, WAIT_MAX, start_with_api_keys};
+use crate::broker::{Broker, WAIT_MAX, start_with_api_keys, temp_dir};
 use crate::http::Http;
 
 #[tokio::test]
 async fn blocked_group_is_retried_released_skipped_and_dead_lettered() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir, &[]).await;
     let retry = json!({"delay": "1h", "backoff": "fixed", "maxDelay": "1h"});
     create_fifo(&http, 5, json!({"retry": retry})).await;
@@ -63,7 +63,7 @@ async fn blocked_group_is_retried_released_skipped_and_dead_lettered() {
 
 #[tokio::test]
 async fn message_of_a_standard_queue_is_named_by_its_id() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir, &[]).await;
     http.expect(400, r#"POST /v1/queues {"name":"s","onExhausted":"park"}"#)
         .await;
@@ -97,7 +97,7 @@ async fn receive_through_sqs(http: &Http) -> Value {
 
 #[tokio::test]
 async fn group_parks_after_sqs_timeouts_outlasts_a_kill_and_resumes_corrected() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (broker, http) = start(&dir, &[]).await;
     create_fifo(&http, 2, json!({"onExhausted": "park"})).await;
     send(&http, "a", &["m0", "m1"]).await;
@@ -149,7 +149,7 @@ async fn serve_webhook(listener: TcpListener, fails: Arc<AtomicBool>, accepted: 
 
 #[tokio::test]
 async fn failing_webhook_is_retried_now_then_parks_its_group_and_resumes_in_order() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (brokers, token) =
         start_with_api_keys(dir.path(), 1, ["", "webhooks.allow = '127.0.0.1'"], Broker::node);
     let http = Http::ready(&brokers[0].url, &token).await;

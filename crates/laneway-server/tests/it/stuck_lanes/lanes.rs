@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::{CONTROLS, ack, column, create_parking_queue, ctl, fail, pick, pop, push, start};
-use crate::broker::{Broker, occurrences, output};
+use crate::broker::{Broker, occurrences, output, temp_dir};
 use crate::http::Http;
 
 #[tokio::test]
 async fn stuck_lane_is_retried_released_skipped_and_dead_lettered() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir, &[]).await;
     push(&http, &["a"], 0..4).await;
     http.expect(200, &format!(r#"PATCH {CONTROLS} {{"retryBackoffMs":"1h"}}"#))
@@ -62,7 +62,7 @@ async fn stuck_lane_is_retried_released_skipped_and_dead_lettered() {
 
 #[tokio::test]
 async fn deleting_a_lane_message_takes_earlier_ones_only_on_request() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir, &[]).await;
     push(&http, &["a"], 0..5).await;
     ctl(&http, "message delete q t0 --lane a", 0, "deleted 1 message");
@@ -83,7 +83,7 @@ async fn deleting_a_lane_message_takes_earlier_ones_only_on_request() {
 
 #[tokio::test]
 async fn parked_lane_outlasts_configure_and_a_kill_and_resumes_with_an_encrypted_correction() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let key = "07".repeat(32);
     let environment = [("LANEWAY_ENCRYPTION_KEYS", key.as_str())];
     let (broker, http) = start(&dir, &environment).await;
@@ -113,7 +113,7 @@ async fn parked_lane_outlasts_configure_and_a_kill_and_resumes_with_an_encrypted
 
 #[tokio::test]
 async fn lease_expiries_park_a_lane_and_switching_off_resumes_it() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir, &[]).await;
     push(&http, &["a"], 0..2).await;
     ctl(
@@ -140,7 +140,7 @@ async fn lease_expiries_park_a_lane_and_switching_off_resumes_it() {
 
 #[tokio::test]
 async fn backup_keeps_the_option_parked_lanes_and_corrections() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (broker, http) = start(&dir, &[]).await;
     create_parking_queue(&http).await;
@@ -172,7 +172,7 @@ async fn backup_keeps_the_option_parked_lanes_and_corrections() {
 
 #[tokio::test]
 async fn healthy_head_is_not_removed_for_the_failure_of_a_later_message() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir, &[]).await;
     push(&http, &["a"], 0..3).await;
     ctl(&http, "queue update q --retry-delay 1h", 0, "");
@@ -196,7 +196,7 @@ async fn healthy_head_is_not_removed_for_the_failure_of_a_later_message() {
 
 #[tokio::test]
 async fn mistakes_are_rejected_and_change_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (_broker, http) = start(&dir, &[]).await;
     ctl(&http, "queue create q --kind lane --retry-delay 9d", 2, "1 day");
     ctl(&http, "lane list q", 1, "there is no queue");

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::delivery::numbered;
 use super::{Cluster, column};
-use crate::broker::{Broker, WAIT_MAX, occurrences, start_with_api_keys};
+use crate::broker::{Broker, WAIT_MAX, occurrences, start_with_api_keys, temp_dir};
 use crate::ctl_lanes::Ctl;
 use crate::http::Http;
 
@@ -128,7 +128,7 @@ async fn message_for_an_encrypted_lane_queue_is_never_stored_in_plain_text() {
 
 #[tokio::test]
 async fn lane_queue_cannot_subscribe_before_the_upgrade_is_finalized() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (brokers, token) = start_with_api_keys(
         dir.path(),
         1,
