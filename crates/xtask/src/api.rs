@@ -72,6 +72,18 @@ fn document(root: &Path) -> Result<PathBuf> {
     let mut cargo = repo::cargo();
     // With the packages, features, profile and flags of CI's clippy, both versions reuse its dependencies.
     cargo.args("doc --quiet --locked --lib --no-deps --workspace --all-features --profile ci".split(' '));
+    if root == repo::root() {
+        // With these settings of `cargo clippy`, our own crates need no second check either.
+        let sysroot = repo::output(repo::command("rustc").args(["--print", "sysroot"]))?;
+        cargo.env(
+            "RUSTC_WORKSPACE_WRAPPER",
+            Path::new(sysroot.trim()).join("bin/clippy-driver"),
+        );
+        cargo.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
+    } else {
+        // The release lacks this feature, so all that depends on libc would be checked again.
+        cargo.args(["--features", "libc/extra_traits"]);
+    }
     cargo.env("RUSTFLAGS", crate::sim::rustflags());
     cargo.env("RUSTDOC", repo::root().join(RUSTDOC));
     cargo.env(

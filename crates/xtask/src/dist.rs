@@ -85,18 +85,19 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
         None => build(&Compiler::portable(platform, &tools)?, args.no_pgo)?,
     };
 
+    // CI checks a large, unoptimized binary that nobody downloads.
+    let is_throwaway = args.check && prebuilt.is_some();
     let work = scratch("dist")?;
     let mut dist = Dist {
         platform,
         binary: work.join("laneway"),
         notices: licenses::notices()?,
-        // CI checks a large, unoptimized binary that nobody downloads.
-        gzip_level: if args.check && prebuilt.is_some() { 1 } else { 6 },
+        gzip_level: if is_throwaway { 1 } else { 6 },
         out: work.join("out"),
         work,
     };
     fs::create_dir(&dist.out)?;
-    compiler::strip_debug(&built, &dist.binary)?;
+    compiler::strip_debug(&built, &dist.binary, !is_throwaway)?;
     let npm_packages = write_packages(&dist, &tools, prebuilt.is_none())?;
     let names = files::write_checksums(&dist.out)?;
 

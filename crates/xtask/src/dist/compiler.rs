@@ -73,14 +73,19 @@ impl Compiler {
 
 /// Copies a binary without its debug information. Unlike the system's `strip`, Rust's tool reads those of
 /// every processor.
-pub(super) fn strip_debug(from: &Path, to: &Path) -> Result<()> {
+pub(super) fn strip_debug(from: &Path, to: &Path, keeps_symbols: bool) -> Result<()> {
     let sysroot = repo::output(command("rustc").args(["--print", "sysroot"]))?;
     let mut objcopy = command(toolchain_tool("rust-objcopy")?);
     // The tool does not find its LLVM library by itself.
     for variable in ["LD_LIBRARY_PATH", "DYLD_FALLBACK_LIBRARY_PATH"] {
         objcopy.env(variable, Path::new(sysroot.trim()).join("lib"));
     }
-    repo::run(objcopy.arg("--strip-debug").args([from, to]))
+    objcopy.arg(if keeps_symbols {
+        "--strip-debug"
+    } else {
+        "--strip-all"
+    });
+    repo::run(objcopy.args([from, to]))
 }
 
 /// Where the Rust toolchain keeps one of its LLVM tools.
