@@ -15,6 +15,9 @@ const ALLOCATION_BYTES: u64 = 48;
 /// An edit that adds more than this counts as new data.
 const EDIT_BYTES_MAX: u64 = 128;
 
+/// New data that expires within this time is [`Growth::Temporary`].
+const TEMPORARY_SECONDS_MAX: u64 = 600;
+
 /// What a command may add to the memory of a replica, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Growth {
@@ -25,6 +28,9 @@ pub enum Growth {
     Draining(u64),
     /// It edits what exists or finishes accepted work, so it may use the reserve above the limit.
     Urgent(u64),
+    /// It expires soon, like the reply queue without which a worker cannot start. It may use half of the
+    /// reserve.
+    Temporary(u64),
     New(u64),
 }
 
@@ -38,10 +44,23 @@ impl Growth {
         }
     }
 
+    /// The growth of data that expires after `seconds`, if ever.
+    pub(crate) fn lasting(self, seconds: Option<u64>) -> Self {
+        match (self, seconds) {
+            (Self::New(bytes), Some(..=TEMPORARY_SECONDS_MAX)) => Self::Temporary(bytes),
+            (_, _) => self,
+        }
+    }
+
+    /// Whether it adds a caller's new data.
+    pub fn is_new(self) -> bool {
+        matches!(self, Self::New(_) | Self::Temporary(_))
+    }
+
     pub fn bytes(self) -> u64 {
         match self {
             Self::None => 0,
-            Self::Draining(bytes) | Self::Urgent(bytes) | Self::New(bytes) => bytes,
+            Self::Draining(bytes) | Self::Urgent(bytes) | Self::Temporary(bytes) | Self::New(bytes) => bytes,
         }
     }
 
@@ -52,6 +71,7 @@ impl Growth {
         match (self, other) {
             (Self::None, Self::None) => Self::None,
             (Self::New(_), _) | (_, Self::New(_)) => Self::New(bytes),
+            (Self::Temporary(_), _) | (_, Self::Temporary(_)) => Self::Temporary(bytes),
             (Self::Urgent(_), _) | (_, Self::Urgent(_)) => Self::Urgent(bytes),
             (Self::Draining(_), _) | (_, Self::Draining(_)) => Self::Draining(bytes),
         }
@@ -64,6 +84,7 @@ impl Growth {
             Self::None => Self::None,
             Self::Draining(_) => Self::Draining(bytes),
             Self::Urgent(_) => Self::Urgent(bytes),
+            Self::Temporary(_) => Self::Temporary(bytes),
             Self::New(_) => Self::New(bytes),
         }
     }

@@ -34,6 +34,7 @@ mod query;
 mod ranking;
 mod reclaim;
 mod recovery;
+mod retries;
 mod scan;
 mod seek;
 mod settled;

@@ -9,7 +9,7 @@ mod checkpoint;
 mod depth;
 mod handle;
 mod leadership;
-mod memory;
+pub(crate) mod memory;
 mod open;
 mod proposals;
 

@@ -4,6 +4,8 @@
 //! its limit, such as an older release's data, does not shrink that rest, so acks and deletions can always
 //! run. A small reserve above the limit is for edits and for work that was already accepted.
 
+pub(crate) mod usage;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,6 +15,9 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 
 /// The reserve is this fraction of the total.
 const RESERVE_DIVISOR: u64 = 16;
+
+/// Memory is short when less than this fraction of the total is left for stored state.
+const SHORT_DIVISOR: u64 = 8;
 
 /// Work in flight gets at least a quarter of the total. So that the largest requests fit on a small node, it
 /// also gets at least this much, or half of the total if that is less.
@@ -79,6 +84,7 @@ pub struct MemoryAccount(Arc<Shared>);
 struct Shared {
     total: u64,
     stored_max: u64,
+    usage: usage::Usage,
     used: [AtomicU64; MemoryKind::ALL.len()],
 }
 
@@ -88,6 +94,7 @@ impl MemoryAccount {
         Self(Arc::new(Shared {
             total: total_bytes,
             stored_max: total_bytes - in_flight,
+            usage: usage::Usage::default(),
             used: Default::default(),
         }))
     }
@@ -113,6 +120,17 @@ impl MemoryAccount {
     /// Whether stored state is so far above its limit that not even [`Growth::Draining`] is admitted.
     pub fn is_overfull(&self) -> bool {
         self.stored_bytes() >= self.0.stored_max + self.draining_reserve()
+    }
+
+    /// Whether data that a request can do without should be left out.
+    #[doc(hidden)]
+    pub fn is_short(&self) -> bool {
+        self.free_bytes(MemoryKind::Partitions) < self.0.total / SHORT_DIVISOR
+    }
+
+    /// How far [`Growth::Urgent`] may exceed the limit of stored state.
+    pub(crate) fn reserve(&self) -> u64 {
+        self.0.total / RESERVE_DIVISOR
     }
 
     fn draining_reserve(&self) -> u64 {
@@ -150,7 +168,8 @@ impl MemoryAccount {
         let reserve = match growth {
             Growth::None => return Ok(None),
             Growth::Draining(_) => self.draining_reserve(),
-            Growth::Urgent(_) => self.0.total / RESERVE_DIVISOR,
+            Growth::Urgent(_) => self.reserve(),
+            Growth::Temporary(_) => self.reserve() / 2,
             Growth::New(_) => 0,
         };
         self.charge_within(kind, growth.bytes(), reserve).map(Some)
@@ -168,13 +187,12 @@ impl MemoryAccount {
         if used <= limit.saturating_add(reserve) {
             return Ok(charge);
         }
+        // The rejected request must not count in the advice.
+        drop(charge);
         let (share, remedy) = if kind.is_stored() {
-            (
-                "stored state",
-                "consume or delete data, delete finished jobs with laneway ctl job delete or workflow delete, or raise the limit",
-            )
+            ("stored state", format!("{}; or raise the limit", self.advice()))
         } else {
-            ("requests in flight", "retry later")
+            ("requests in flight", "retry later".to_owned())
         };
         Err(RequestError::of(
             ErrorClass::Overloaded,

@@ -2,6 +2,7 @@
 
 mod apply;
 mod ask;
+mod backpressure;
 mod bundle;
 mod checkpoint;
 #[doc(hidden)]

@@ -7,6 +7,7 @@ use super::{CatalogCommand, CatalogMachine, CatalogRowKey, GroupCommand, Setting
 use crate::access::AccessCommand;
 use crate::ids::QueueId;
 use crate::memory::{Gauge, Growth, RowKind, WeighedKey, content_bytes, count};
+use crate::messages::metadata::Setting;
 use crate::messages::{AdminAction, AdminCommand, QueueAction, QueueKey, QueuePatch};
 use crate::registry::{RegistryKey, RegistryRow, Table, Write, tables};
 use crate::settings::QueueSettings;
@@ -151,7 +152,8 @@ impl CatalogMachine {
                 let name = QueueKey::Name(new.name.clone());
                 match self.messages().find(&new.project, &name) {
                     Some(_) => Growth::None,
-                    None => Growth::New(named_bytes(&new.name) + content_bytes(&new.settings.metadata)),
+                    None => Growth::New(named_bytes(&new.name) + content_bytes(&new.settings.metadata))
+                        .lasting(new.settings.get(Setting::EXPIRES_AFTER).flatten().map(u64::from)),
                 }
             }
             AdminAction::Change(queue, action) => match action {

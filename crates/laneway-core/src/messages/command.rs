@@ -109,6 +109,7 @@ impl MessageCommand {
                 | ControlOp::ReceiveBy(..)
                 | ControlOp::ReceiveFor(..)
                 | ControlOp::ReceiveOldest(..)
+                | ControlOp::ReceiveRetries(..)
                 | ControlOp::Start(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Cancel(_)

@@ -139,6 +139,9 @@ pub enum ControlOp {
     /// Like `ReceiveFor`, but first takes so many messages from each of these lanes, in which the leader
     /// found the oldest. It skips a lane whose group does not have the turn. Needs feature level 6.
     ReceiveOldest(Receive, Option<Grant>, Recipient, Vec<(LaneId, u32)>),
+    /// Like `ReceiveFor`, but takes only messages that already have a record, from these lanes in this order.
+    /// The leader proposes it when memory is short. Needs feature level 6.
+    ReceiveRetries(Receive, Option<Grant>, Recipient, Vec<LaneId>),
 }
 
 impl Operation {

@@ -29,6 +29,9 @@ const INDEX_BYTES: u64 = 1024;
 /// its kind.
 const RECORD_BYTES: u64 = 512;
 
+/// What a stuck lane keeps about its failures.
+const STUCK_BYTES: u64 = 512;
+
 impl WeighedKey for RowKey {
     fn row_kind(self) -> RowKind {
         match self {
@@ -132,6 +135,17 @@ impl PartitionMachine {
         !tables.requests.is_empty() || !tables.settled.is_empty() || tables.messages.has_kept_replies()
     }
 
+    /// The estimated memory that deliveries have added to a queue of either kind: messages in flight or in
+    /// backoff, dead letters and failures. Call it after [`Self::measure_memory`].
+    pub fn delivery_bytes(&self, queue: QueueId) -> u64 {
+        let of_lanes = self.index.queues.get(&queue).map_or(0, |index| {
+            let all = self.memory_by_kind()[RowKind::DeadLetters as usize];
+            let average = all / count(self.tables.dead_letters.len()).max(1);
+            average * count(index.dead_letters.len()) + STUCK_BYTES * index.stuck.heads()
+        });
+        of_lanes + self.messages().delivery_bytes(queue) + count(self.tables.controls.history_bytes(queue))
+    }
+
     /// What one more consumer group of this queue adds here.
     pub fn group_bytes(&self, queue: QueueId) -> u64 {
         let lanes = self.index.queues.get(&queue).map_or(0, |index| index.lanes.len());
@@ -175,7 +189,11 @@ impl PartitionMachine {
             // The reply that is kept for a retry holds a copy of the record.
             let bytes = RECORD_BYTES + count(key.as_str().len());
             match &operation.action {
-                Action::Put { .. } | Action::Incr { .. } | Action::Schedule { .. } => {
+                Action::Put { ttl_seconds, .. } if !self.has_record(key) => {
+                    Growth::New(2 * bytes).lasting(*ttl_seconds)
+                }
+                Action::Put { .. } => Growth::Urgent(bytes),
+                Action::Incr { .. } | Action::Schedule { .. } => {
                     if self.has_record(key) {
                         Growth::Urgent(bytes)
                     } else {
@@ -218,7 +236,7 @@ impl PartitionMachine {
                 let growths = parts.iter().map(MessagePart::growth);
                 growths.fold(of_transaction(transaction), Growth::and)
             }
-            Command::Messages(command) => command.growth(),
+            Command::Messages(command) => command.growth().lasting(self.messages().lifetime_seconds(command)),
             Command::Controls(ControlCommand::History(HistoryCommand::Describe(_, details))) => {
                 Growth::New(RECORD_BYTES + count(details.bytes()))
             }

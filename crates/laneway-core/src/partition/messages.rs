@@ -21,6 +21,7 @@ mod query;
 mod queues;
 mod receive;
 mod redrive;
+mod retries;
 mod send;
 mod settle;
 mod split;
@@ -199,7 +200,13 @@ impl Engine<'_> {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
             Operation::Receive(receive) => {
                 return self
-                    .receive(queue, receive, None, &Recipient::default(), &[])
+                    .receive(
+                        queue,
+                        receive,
+                        None,
+                        &Recipient::default(),
+                        receive::Choice::IN_TURN,
+                    )
                     .map(MessageReply::Received);
             }
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),

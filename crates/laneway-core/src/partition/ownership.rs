@@ -121,6 +121,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
             | ControlOp::ReceiveBy(..)
             | ControlOp::ReceiveFor(..)
             | ControlOp::ReceiveOldest(..)
+            | ControlOp::ReceiveRetries(..)
             | ControlOp::Fence(_)
             | ControlOp::Expire
             | ControlOp::Supersede

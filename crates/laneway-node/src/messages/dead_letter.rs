@@ -18,7 +18,7 @@ use crate::routing::features::feature_level;
 const MOVE_MESSAGES_MAX: usize = 512;
 
 /// A dead letter whose retention restarts needs an age only so that its id finds it. That takes a record, and
-/// must not fill the dead-letter queue.
+/// must fill neither the dead-letter queue nor the memory.
 const RESTARTED_AGES_MAX: u64 = TRACKED_MESSAGES_MAX / 2;
 
 const DEFAULT_REASON: &str = "max receives exceeded";
@@ -53,6 +53,7 @@ impl Leader<'_> {
         let Some((target, source, has_room, due)) = due.await? else {
             return Ok(false);
         };
+        let has_room = has_room && !self.replicas.memory().is_short();
         let positions: Vec<_> = due.iter().map(|(position, ..)| *position).collect();
         let stored = self.read(positions.clone(), MOVE_BYTES_MAX).await?;
         let stored = stored.into_iter().zip(self.recent_failures(positions).await?);

@@ -4,8 +4,11 @@
 //! catalog's leader asks all nodes every second and counts down. Every doubt favours the queue: the countdown
 //! stands still unless all nodes respond, and starts again under a new leader and after any node's restart.
 
+pub(crate) mod advance;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +17,7 @@ use laneway_core::internal::controls::Setting;
 use laneway_core::messages::{AdminAction, QueueAction};
 use laneway_storage::codec;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -37,14 +41,26 @@ const DELETIONS_PER_ROUND_MAX: usize = 64;
 /// The receives that this node has served, for the queues that expire.
 #[derive(Debug)]
 pub(super) struct Usage {
-    started: Instant,
-    used_until: Mutex<BTreeMap<QueueId, Instant>>,
+    clock_offset_us: Arc<AtomicU64>,
+    started: Moment,
+    used_until: Mutex<BTreeMap<QueueId, Moment>>,
+}
+
+/// A real time, and how far `ctl dev advance` had moved the clock by then.
+#[derive(Clone, Copy, Debug)]
+struct Moment {
+    at: Instant,
+    offset_us: u64,
 }
 
 impl Usage {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(clock_offset_us: &Arc<AtomicU64>) -> Self {
         Self {
-            started: Instant::now(),
+            clock_offset_us: Arc::clone(clock_offset_us),
+            started: Moment {
+                at: Instant::now(),
+                offset_us: clock_offset_us.load(Ordering::Relaxed),
+            },
             used_until: Mutex::default(),
         }
     }
@@ -52,9 +68,13 @@ impl Usage {
     /// Records a receive that may wait for `wait`.
     pub(super) fn record(&self, queue: &Queue, wait: Duration) {
         if expires_after(queue).is_some() {
-            let (until, mut used_until) = (Instant::now() + wait, self.used_until.lock());
-            let latest = used_until.entry(queue.queue_id()).or_insert(until);
-            *latest = until.max(*latest);
+            let at = Instant::now() + wait;
+            let offset_us = self.clock_offset_us.load(Ordering::Relaxed);
+            let mut used_until = self.used_until.lock();
+            let at = used_until
+                .get(&queue.queue_id())
+                .map_or(at, |latest| latest.at.max(at));
+            used_until.insert(queue.queue_id(), Moment { at, offset_us });
         }
     }
 }
@@ -130,7 +150,8 @@ impl Messages {
         let now = Instant::now();
         let elapsed = countdowns.counted.map_or(Duration::ZERO, |counted| now - counted);
         // A peer's period ends when the request arrives, which can be that much later.
-        let Some(responses) = self.ask_all_nodes(ListUsedQueues(elapsed + PEER_TIMEOUT)).await else {
+        let request = ListUsedQueues(elapsed + PEER_TIMEOUT);
+        let Some(responses) = self.ask_all_nodes(request, self.used_queues(request)).await else {
             return Ok(Next::after(INTERVAL));
         };
         countdowns.counted = Some(now);
@@ -152,19 +173,22 @@ impl Messages {
         self.catalog(|catalog| {
             let mut used_until = self.usage.used_until.lock();
             used_until.retain(|id, _| catalog.queue(*id).is_some());
-            let recent = used_until.iter().filter(|(_, until)| until.elapsed() <= within);
-            (self.usage.started.elapsed() > within).then(|| recent.map(|(id, _)| *id).collect())
+            let recent = used_until
+                .iter()
+                .filter(|(_, until)| until.at.elapsed() <= within);
+            (self.usage.started.at.elapsed() > within).then(|| recent.map(|(id, _)| *id).collect())
         })
     }
 
-    /// `None` unless every node responds.
-    async fn ask_all_nodes(&self, request: ListUsedQueues) -> Option<Vec<UsedQueues>> {
-        let mut responses = vec![self.used_queues(request)];
+    /// `None` unless every node responds. `own` is this node's response.
+    async fn ask_all_nodes<R: Verb + Serialize, T: DeserializeOwned>(
+        &self,
+        request: R,
+        own: T,
+    ) -> Option<Vec<T>> {
+        let mut responses = vec![own];
         if let Some(peers) = &self.router.peers {
-            let body = vec![
-                Bytes::from_static(&[ListUsedQueues::NUMBER]),
-                codec::encode(&request).into(),
-            ];
+            let body = vec![Bytes::from(vec![R::NUMBER]), codec::encode(&request).into()];
             let mut calls = Vec::new();
             for peer in peers.nodes() {
                 calls.push(peers.call(peer, PEER_TIMEOUT, body.clone()));

@@ -45,6 +45,7 @@ impl Router {
             return;
         }
         let mut warned: Option<Instant> = None;
+        let mut warned_retry_only: Option<Instant> = None;
         loop {
             sleep(until_tick(&*self.replicas.clock, REPORT_EVERY)).await;
             if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
@@ -54,9 +55,20 @@ impl Router {
                     stored_bytes = full.stored_bytes,
                     stored_bytes_max = full.stored_bytes_max,
                     by_kind = ?full.kinds,
+                    advice = self.memory.advice(),
                     "the memory for stored state is full, so writes that add data get 429: delete data, or raise memory_bytes_max"
                 );
                 warned = Some(Instant::now());
+            }
+            if warned_retry_only.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+                && self.memory.is_short()
+                && !self.replicas.retry_only_queues().is_empty()
+            {
+                tracing::warn!(
+                    advice = self.memory.advice(),
+                    "deliveries fill the memory, so some queues deliver only retries: see laneway ctl overview"
+                );
+                warned_retry_only = Some(Instant::now());
             }
             if self.peers.is_some() && self.memory.free_bytes(MemoryKind::Partitions) == 0 {
                 self.stop_leaders().await;
@@ -100,12 +112,9 @@ impl Router {
         if stored_bytes < stored_bytes_max / 100 * FULL_PERCENT {
             return None;
         }
-        let mut bytes = self.replicas.partition_bytes();
-        bytes[RowKind::Definitions as usize] +=
-            self.memory.used_bytes(MemoryKind::Catalog) + self.memory.used_bytes(MemoryKind::Topics);
         let kinds = RowKind::ALL
             .into_iter()
-            .zip(bytes)
+            .map(|kind| (kind, self.memory.stored_bytes_of(kind)))
             .filter(|(_, bytes)| *bytes > 0);
         let mut kinds: Vec<_> = kinds
             .map(|(kind, bytes)| (kind.as_str().to_owned(), bytes))
@@ -183,7 +192,7 @@ pub(super) async fn admit_copies(
     }
     let partitions = replicas.partitions();
     let mut bytes = growth.bytes() * partitions.len() as u64;
-    if matches!((command, growth), (CatalogCommand::Messages(_), Growth::New(_))) {
+    if matches!(command, CatalogCommand::Messages(_)) && growth.is_new() {
         // Nothing is charged for deferred copies yet, so a new queue must leave room for them.
         let all = growth.with_bytes(bytes + growth.bytes() * deferred_copies(replicas));
         drop(replicas.memory().admit(MemoryKind::Partitions, all)?);

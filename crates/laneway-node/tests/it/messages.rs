@@ -17,6 +17,8 @@ mod queue_expiry;
 mod recovery;
 mod redrive;
 #[cfg(test)]
+mod retry_only;
+#[cfg(test)]
 mod sticky;
 mod tasks;
 

@@ -130,7 +130,8 @@ fn step<R: Replica>(replica: &mut R) {
     let Some(writer) = replica.driver().checkpoint_writer.take() else {
         return;
     };
-    let step = replica.machine().checkpoint_step(ROWS_PER_STEP);
+    let rows = replica.driver().memory.rows_to_copy_max().min(ROWS_PER_STEP);
+    let step = replica.machine().checkpoint_step(rows);
     let done = step.done;
     if writer.send(CheckpointPart::Rows(step)).is_err() {
         abandon(replica);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::Growth;
+use laneway_core::internal::{Growth, RowKind};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -15,8 +15,17 @@ use crate::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 /// How long a follower's report counts. It repeats the report for as long as it is full.
 const REPORT_LASTS: Duration = Duration::from_secs(2);
 
-/// Memory is short when less than this fraction of the total is left for stored state.
-const SHORT_DIVISOR: u64 = 8;
+/// [`Pressure::High`] begins at this share of the limit of stored state, so that other queues keep some room.
+const HIGH_PERCENT: u64 = 90;
+
+/// How full the memory is, on this node or on a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pressure {
+    Low,
+    High,
+    /// Stored state exceeds its limit and the reserve.
+    Critical,
+}
 
 /// What one replica has in the account. Dropping the replica frees it.
 #[derive(Debug)]
@@ -38,6 +47,16 @@ impl ReplicaMemory {
             kind,
             machine: account.charge(kind, 0),
         }
+    }
+
+    /// How many rows a checkpoint may copy at once. One row holds up to 32 failed messages with their errors,
+    /// so a node that has many of those copies one row for each MiB of its total.
+    pub(super) fn rows_to_copy_max(&self) -> usize {
+        let account = &self.account;
+        if account.stored_bytes_of(RowKind::Messages) <= account.reserve() {
+            return usize::MAX;
+        }
+        usize::try_from(account.total_bytes() >> 20).unwrap_or(usize::MAX)
     }
 }
 
@@ -80,8 +99,20 @@ impl<R: Replica> Driver<R> {
 
     /// Whether this node or a follower may be rejecting requests for lack of memory.
     pub(crate) fn is_memory_short(&self) -> bool {
-        let ReplicaMemory { account, kind, .. } = &self.memory;
-        account.free_bytes(*kind) < account.total_bytes() / SHORT_DIVISOR || self.full_replica().is_some()
+        self.memory.account.is_short() || self.full_replica().is_some()
+    }
+
+    pub(crate) fn memory_pressure(&self) -> Pressure {
+        let account = &self.memory.account;
+        let stored = account.stored_bytes();
+        let limit = account.stored_bytes_max();
+        if stored < limit / 100 * HIGH_PERCENT && self.full_replica().is_none() {
+            Pressure::Low
+        } else if stored <= limit + account.reserve() && self.overfull_replica().is_none() {
+            Pressure::High
+        } else {
+            Pressure::Critical
+        }
     }
 
     /// Charges data that a request can do without. Returns `None` if that would leave memory short.
@@ -94,12 +125,13 @@ impl<R: Replica> Driver<R> {
     fn admit(&self, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
         let full_node = match growth {
             Growth::None | Growth::Urgent(_) => None,
-            Growth::Draining(_) => self.handle.common().link.overfull_replica.node(),
+            Growth::Draining(_) | Growth::Temporary(_) => self.overfull_replica(),
             Growth::New(_) => self.full_replica(),
         };
         if let Some(node) = full_node {
             let message = format!(
-                "the memory for stored state is full on node {node}, which holds a replica: delete data, delete finished jobs with laneway ctl job delete or workflow delete, or raise memory_bytes_max there"
+                "the memory for stored state is full on node {node}, which holds a replica: {}; or raise memory_bytes_max there",
+                self.memory.account.advice()
             );
             return Err(RequestError::of(
                 ErrorClass::Overloaded,
@@ -108,6 +140,10 @@ impl<R: Replica> Driver<R> {
             ));
         }
         self.memory.account.admit(self.memory.kind, growth)
+    }
+
+    fn overfull_replica(&self) -> Option<u16> {
+        self.handle.common().link.overfull_replica.node()
     }
 
     fn full_replica(&self) -> Option<u16> {

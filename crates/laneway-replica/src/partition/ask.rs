@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_core::command::{Command, RequestKey};
 use laneway_core::ids::{LaneId, LeaseId, OFFSET_MAX, Offset, PartitionId, QueueId};
-use laneway_core::internal::BytesByKind;
 use laneway_core::internal::workflows::WorkflowCommand;
 use laneway_core::messages::MessageCommand;
 use laneway_core::reply::Reply;
@@ -180,8 +179,8 @@ pub struct PartitionHandle {
     pub dead_lettering: tokio::sync::Mutex<()>,
     /// Lanes with messages that had no payload location when the checkpoint was loaded.
     gaps: Mutex<Vec<LaneId>>,
-    /// The machine's memory after the last entry.
-    pub(crate) memory: Mutex<BytesByKind>,
+    /// The queues that delivered only retries at the last review (`backpressure.rs`).
+    pub(crate) retry_only: Mutex<Vec<QueueId>>,
 }
 
 impl PartitionHandle {
@@ -212,7 +211,7 @@ impl PartitionHandle {
             moving: tokio::sync::RwLock::default(),
             dead_lettering: tokio::sync::Mutex::default(),
             gaps: Mutex::default(),
-            memory: Mutex::default(),
+            retry_only: Mutex::default(),
         })
     }
 
@@ -255,7 +254,12 @@ impl PartitionHandle {
         gaps.sort_unstable();
         let first_gap = move |running: &Running| {
             let is_wanted = |lane| gaps.binary_search(&lane).is_ok();
-            super::open::missing_payloads(&running.machine, running.payloads(), is_wanted).next()
+            let missing =
+                super::open::missing_payloads(&running.machine, running.payloads(), is_wanted).next();
+            if missing.is_none() {
+                running.payloads().confirm_complete();
+            }
+            missing
         };
         self.look(first_gap).await
     }

@@ -1,7 +1,7 @@
 //! Charges a partition to the node's memory account (`crate::memory`). It also estimates each request's
 //! [`Growth`], the bytes that it would add, so that the leader can reject it before proposing it.
 
-use laneway_core::command::Command;
+use laneway_core::command::{Ack, AckStatus, Command, NackContext};
 use laneway_core::internal::Growth;
 use laneway_core::internal::state::MessagePart;
 
@@ -9,10 +9,16 @@ use super::running::Running;
 use super::state::Request;
 use super::{Ask, PushAsk};
 
+/// A lane queue's dead letter with a short error.
+const DEAD_LETTER_BYTES: u64 = 768;
+
+/// A nack that fails at most this many messages is admitted at any time, unless its queue fills the memory.
+const SMALL_NACK_MESSAGES: usize = 100;
+
 impl Running {
     pub(super) fn charge_memory(&mut self) {
         self.driver.charge_machine(self.machine.measure_memory());
-        *self.handle.memory.lock() = self.machine.memory_by_kind();
+        self.backpressure.usage.set_kinds(self.machine.memory_by_kind());
     }
 
     /// What the request may add to the machine.
@@ -36,11 +42,38 @@ impl Running {
             .fold(of_lanes.and(of_state), Growth::and);
         if !request.has_acks || growth == Growth::None {
             growth
-        } else if matches!(of_state, Growth::New(_)) || self.messages_add_rows(request) {
+        } else if of_state.is_new() || self.messages_add_rows(request) {
             Growth::Draining(growth.bytes())
         } else {
             // Like a plain ack, it leaves only a kept reply.
             Growth::None
+        }
+    }
+
+    /// What a lane queue's nacks may add. A lease takes no memory for each message, so stopping deliveries
+    /// does not limit the dead letters of the batches that are already leased.
+    pub(super) fn dead_letter_growth(&self, ask: &Ask) -> Growth {
+        let of_nack = |ack: &Ack, context: &NackContext| {
+            let failed = ack.items.iter().filter(|item| item.status >= AckStatus::Failed);
+            let count = failed.count() + context.unacked.len();
+            let fills_memory = || {
+                self.machine
+                    .lane(ack.lane)
+                    .is_some_and(|lane| self.is_retry_only(lane.queue))
+            };
+            if count > SMALL_NACK_MESSAGES || count > 0 && fills_memory() {
+                Growth::Urgent(DEAD_LETTER_BYTES * count as u64)
+            } else {
+                Growth::None
+            }
+        };
+        match ask {
+            Ask::Command(Command::Nack(nack) | Command::NackV2(nack), _) => of_nack(&nack.ack, &nack.context),
+            Ask::Bundle(bundle) => {
+                let growths = bundle.acks.iter().map(|(ack, context)| of_nack(ack, context));
+                growths.fold(Growth::None, Growth::and)
+            }
+            _ => Growth::None,
         }
     }
 

@@ -81,7 +81,12 @@ impl Running {
             }
         }
         if let MessageCommand::Queue { queue, operation, .. } = &mut command {
-            draft.bytes += ITEM_BYTES * self.choose_oldest(*queue, operation);
+            let lanes = if self.is_retry_only(*queue) {
+                self.choose_retries(*queue, operation)
+            } else {
+                self.choose_oldest(*queue, operation)
+            };
+            draft.bytes += ITEM_BYTES * lanes;
         }
         Plan::Propose(Command::Messages(command))
     }
@@ -110,7 +115,7 @@ impl Running {
         );
         // A queue's id is the version that created it. Below that version it is new here, and not deleted.
         (tables.queue(queue).is_none() && self.machine.catalog_version().0 >= queue.0)
-            || tables.is_receivable(queue)
+            || self.top_priority(queue).is_some()
             || tables.has_deadline_due(queue, now)
             || tables.has_dead_letters_due(queue)
             || replay_key.is_some_and(|key| tables.recorded_reply(key, now).is_some())

@@ -8,9 +8,9 @@ use std::collections::BinaryHeap;
 use std::sync::atomic::Ordering;
 
 use laneway_core::ids::{LaneId, Offset, QueueId};
-use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::controls::{ControlOp, Grant};
 use laneway_core::internal::jobs::Recipient;
-use laneway_core::messages::Operation;
+use laneway_core::messages::{Operation, Receive};
 use laneway_core::time::WallTime;
 
 use super::Running;
@@ -63,18 +63,8 @@ impl Running {
 
     /// Makes a receive name the lanes with the oldest messages, if it has a choice. Returns their number.
     pub(super) fn choose_oldest(&mut self, queue: QueueId, operation: &mut Operation) -> usize {
-        let (receive, grant, worker) = match &*operation {
-            Operation::Receive(receive) => (*receive, None, Recipient::default()),
-            Operation::Control(ControlOp::Receive(receive, grant)) => {
-                (*receive, Some(*grant), Recipient::default())
-            }
-            Operation::Control(ControlOp::ReceiveBy(receive, grant, name)) => {
-                (*receive, *grant, Recipient::named(name.clone()))
-            }
-            Operation::Control(ControlOp::ReceiveFor(receive, grant, worker)) => {
-                (*receive, *grant, worker.clone())
-            }
-            _ => return 0,
+        let Some((&mut receive, grant, worker)) = receive_parts(operation) else {
+            return 0;
         };
         let Some(lanes) = self.lanes_for(queue, receive.messages_max as usize) else {
             return 0;
@@ -100,4 +90,21 @@ impl Running {
         }
         Some(counts)
     }
+}
+
+/// The parts of any receive that a gateway asks for.
+pub(super) fn receive_parts(operation: &mut Operation) -> Option<(&mut Receive, Option<Grant>, Recipient)> {
+    Some(match operation {
+        Operation::Receive(receive) => (receive, None, Recipient::default()),
+        Operation::Control(ControlOp::Receive(receive, grant)) => {
+            (receive, Some(*grant), Recipient::default())
+        }
+        Operation::Control(ControlOp::ReceiveBy(receive, grant, name)) => {
+            (receive, *grant, Recipient::named(name.clone()))
+        }
+        Operation::Control(ControlOp::ReceiveFor(receive, grant, worker)) => {
+            (receive, *grant, worker.clone())
+        }
+        _ => return None,
+    })
 }

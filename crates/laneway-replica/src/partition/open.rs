@@ -31,12 +31,19 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
     };
     let mut machine = PartitionMachine::new(id, limits);
     let stores = Arc::new(open_stores(id, &recovery)?);
+    let mut gaps = BTreeSet::new();
     if let Some(cut) = recovery.load(&mut machine)? {
         stores.payloads.restore(&cut, machine.heads(), machine.pins())?;
-        let missing = missing_payloads(&machine, &stores.payloads, |_| true);
-        let lanes: BTreeSet<LaneId> = missing.map(|(lane, _)| lane).collect();
-        handle.set_gaps(lanes.into_iter().collect());
+        let suspects = stores.payloads.lanes_to_check(&cut)?;
+        if suspects.as_ref().is_none_or(|lanes| !lanes.is_empty()) {
+            let is_suspect = |lane| suspects.as_ref().is_none_or(|lanes| lanes.contains(&lane));
+            gaps.extend(missing_payloads(&machine, &stores.payloads, is_suspect).map(|(lane, _)| lane));
+        }
     }
+    if gaps.is_empty() {
+        stores.payloads.confirm_complete();
+    }
+    handle.set_gaps(gaps.into_iter().collect());
     recovery.finish()?;
     let bytes_max = context.storage.debug_journal_bytes_max;
     let journal = JournalWriter::open(
@@ -68,6 +75,7 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
         backlogged: false,
         timers: Timers::default(),
         releases: DeferredDeletes::new(),
+        backpressure: super::backpressure::Backpressure::new(&context.memory),
         retention_scan: LaneScan::new(None),
         journal,
     })
@@ -93,6 +101,7 @@ fn open_stores(id: PartitionId, recovery: &Recovery<'_>) -> Result<Stores, OpenE
         &context.forks.ancestors(id),
         options,
     )?;
+    payloads.keep_index_files();
     let options = DedupOptions {
         bytes_max: context.limits.dedup_bytes_max,
         rows_in_memory_max: context.storage.dedup_rows_in_memory_max,
@@ -111,16 +120,16 @@ fn open_stores(id: PartitionId, recovery: &Recovery<'_>) -> Result<Stores, OpenE
 pub(super) fn missing_payloads<'a>(
     machine: &'a PartitionMachine,
     payloads: &'a PayloadStore,
-    is_wanted: impl Fn(LaneId) -> bool + 'a,
+    is_wanted: impl Fn(LaneId) -> bool + Copy + 'a,
 ) -> impl Iterator<Item = (LaneId, Offset)> + 'a {
     let spans = machine
         .heads()
+        .filter(move |(lane, _)| is_wanted(*lane))
         .filter_map(|(lane, _)| Some((lane, machine.payload_span(lane)?)));
     let pins = machine
         .pinned_payloads()
         .map(|(lane, offset)| (lane, (offset, offset.plus(1))));
     spans
-        .chain(pins)
-        .filter(move |(lane, _)| is_wanted(*lane))
+        .chain(pins.filter(move |(lane, _)| is_wanted(*lane)))
         .filter_map(|(lane, (from, to))| Some((lane, payloads.first_gap(lane, from, to)?)))
 }

@@ -302,13 +302,19 @@ impl Running {
         if !self.machine.has_group(ask.queue, &ask.group) {
             return empty(Some(Refusal::GroupUnknown));
         }
-        let lane: Option<LaneId> = match &ask.lane {
+        let mut lane: Option<LaneId> = match &ask.lane {
             None => None,
             Some(name) => match self.machine.lane_id(ask.queue, name) {
                 Some(lane) => Some(lane),
                 None => return empty(None),
             },
         };
+        if self.is_retry_only(ask.queue) {
+            lane = self.choose_retry_lane(ask, lane);
+            if lane.is_none() {
+                return empty(None);
+            }
+        }
         let follows_push = lane.is_none() && self.gathering.take_woken(&group_key(ask.queue, &ask.group));
         if !follows_push
             && !self.machine.claimable(ask.queue, &ask.group, lane, draft.stamps)

@@ -23,6 +23,7 @@ use laneway_storage::codec;
 use laneway_storage::payload::PayloadStore;
 use tokio::sync::oneshot;
 
+use super::backpressure::Backpressure;
 use super::gather::Gathering;
 use super::overlay::Overlay;
 use super::pipeline::allows_pipelining;
@@ -50,6 +51,7 @@ pub struct Running {
     pub(super) context: ReplicaContext,
     pub(super) limits: Arc<NodeLimits>,
     pub(super) ready: Readiness,
+    pub(super) backpressure: Backpressure,
     pub(super) overlay: Overlay,
     pub(super) gathering: Gathering,
     /// The last entry had no room for all queued requests.
@@ -105,7 +107,7 @@ impl Replica for Running {
             drop(caller.answer(Err(overloaded("writes"))));
         } else {
             caller.hold(self.admit_texts(&mut request.ask));
-            let growth = self.growth(&request);
+            let growth = self.growth(&request).and(self.dead_letter_growth(&request.ask));
             self.driver.enqueue_within_memory(request, caller, growth);
         }
     }
@@ -166,6 +168,7 @@ impl Replica for Running {
                 self.release_values();
                 self.retain();
                 self.expire_replies();
+                self.review_backpressure();
             }
             PartitionMsg::Read(read) => read(self),
         }
@@ -252,6 +255,7 @@ impl Running {
                                 | ControlOp::ReceiveBy(..)
                                 | ControlOp::ReceiveFor(..)
                                 | ControlOp::ReceiveOldest(..)
+                                | ControlOp::ReceiveRetries(..)
                         ),
                     ..
                 })

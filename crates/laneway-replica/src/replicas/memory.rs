@@ -1,7 +1,8 @@
 //! Reports the replicas' use of memory, and takes followers' reports that theirs is full.
 
-use laneway_core::ids::PartitionId;
-use laneway_core::internal::BytesByKind;
+use std::collections::BTreeSet;
+
+use laneway_core::ids::{PartitionId, QueueId};
 
 use super::Replicas;
 use crate::driver::Handle;
@@ -13,16 +14,15 @@ impl Replicas {
         &self.context.memory
     }
 
-    /// The memory of this node's partitions.
-    pub fn partition_bytes(&self) -> BytesByKind {
-        let mut sums = BytesByKind::default();
+    /// The queues that deliver only retries in a partition that this node leads.
+    pub fn retry_only_queues(&self) -> BTreeSet<QueueId> {
+        let mut queues = BTreeSet::new();
         for partition in self.partitions() {
-            let bytes = *partition.memory.lock();
-            for (sum, bytes) in sums.iter_mut().zip(bytes) {
-                *sum += bytes;
+            if self.leads(partition.id) {
+                queues.extend(partition.retry_only.lock().iter());
             }
         }
-        sums
+        queues
     }
 
     /// Makes the group reject new data for a short time, because its replica on `node` has no memory for it.

@@ -15,7 +15,18 @@ async fn killed_node_returns_with_the_faults_and_the_moved_clock() {
     let mut cluster = DevCluster::start(laneway().args(["dev", "--seed", "7"]), 3, &data, &log).unwrap();
     cluster.wait_until_ready().unwrap();
     let first = Http::new(&cluster.nodes[&1].url, "");
-    ctl(&first, "dev advance 30d", 0, "the clock is 30d ahead");
+    for name in ["unused", "used"] {
+        let queue = json!({"name": name, "expiresAfter": "1h"});
+        first.expect(201, &format!("POST /v1/queues {queue}")).await;
+    }
+    ctl(&first, "dev advance 40m", 0, "ahead");
+    let second = Http::new(&cluster.nodes[&2].url, "");
+    second.expect(200, "POST /v1/queues/used/receive {}").await;
+    ctl(&first, "dev advance 40m", 0, "ahead");
+    first.expect(404, "GET /v1/queues/unused").await;
+    first.expect(200, "GET /v1/queues/used").await;
+    ctl(&first, "dev advance 43120m", 0, "the clock is 30d ahead");
+    first.expect(404, "GET /v1/queues/used").await;
     ctl(&first, "dev faults kill=1", 0, "--faults kill=1 --seed 7");
     // The node may be killed before it responds.
     first.ctl("kv get space key").output().unwrap();

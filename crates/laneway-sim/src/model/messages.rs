@@ -75,6 +75,8 @@ struct Choices {
     /// Visible messages that a receive set aside for the dead-letter queue, or dropped.
     skipped: Vec<Position>,
     packed: Vec<JobId>,
+    /// The lanes of a receive that takes only retries. It may be short, and ignores priorities.
+    retry_lanes: Option<Vec<laneway_core::ids::LaneId>>,
 }
 
 #[derive(Clone, Debug)]

@@ -411,3 +411,17 @@ fn receive_of_the_oldest_is_golden() {
     let stored = golden("receive-oldest-entry-1.bin", &encode_entry(origin(), &entry));
     assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
 }
+
+#[test]
+fn receive_of_retries_is_golden() {
+    let receive = Receive {
+        nonce: 74,
+        messages_max: 75,
+        visibility_seconds: None,
+        in_flight_max: 76,
+    };
+    let operation = ControlOp::ReceiveRetries(receive, None, Recipient::default(), vec![LaneId(77)]);
+    let entry = entry([MessageCommand::on(QUEUE, Operation::Control(operation))]);
+    let stored = golden("receive-retries-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}

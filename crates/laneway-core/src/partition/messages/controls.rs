@@ -14,6 +14,7 @@ mod supersede;
 
 use std::ops::{Range, RangeInclusive};
 
+use super::receive::Choice;
 use super::{Engine, MessageTables};
 use crate::ids::{Offset, QueueId, Slot};
 use crate::messages::controls::{ControlOp, ControlState, Controls, Grant, NOT_DUE, SCHEDULED, SlotKey};
@@ -41,7 +42,13 @@ impl Engine<'_> {
             ControlOp::SettleExpired(settle) => return Ok(self.settle(queue, &settle)),
             ControlOp::Receive(receive, grant) => {
                 return self
-                    .receive(queue, receive, Some(grant), &Recipient::default(), &[])
+                    .receive(
+                        queue,
+                        receive,
+                        Some(grant),
+                        &Recipient::default(),
+                        Choice::IN_TURN,
+                    )
                     .map(MessageReply::Received);
             }
             ControlOp::ReceiveBy(receive, grant, name) => {
@@ -50,12 +57,17 @@ impl Engine<'_> {
             }
             ControlOp::ReceiveFor(receive, grant, worker) => {
                 return self
-                    .receive(queue, receive, grant, &worker, &[])
+                    .receive(queue, receive, grant, &worker, Choice::IN_TURN)
                     .map(MessageReply::Received);
             }
             ControlOp::ReceiveOldest(receive, grant, worker, oldest) => {
                 return self
-                    .receive(queue, receive, grant, &worker, &oldest)
+                    .receive(queue, receive, grant, &worker, Choice::Oldest(&oldest))
+                    .map(MessageReply::Received);
+            }
+            ControlOp::ReceiveRetries(receive, grant, worker, lanes) => {
+                return self
+                    .receive(queue, receive, grant, &worker, Choice::Retries(&lanes))
                     .map(MessageReply::Received);
             }
             ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),

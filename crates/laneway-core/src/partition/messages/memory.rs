@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::MessageTables;
+use crate::ids::QueueId;
 use crate::memory::{Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes};
 use crate::messages::controls::{ControlItem, ControlOp};
 use crate::messages::jobs::{Keep, PACKED_JOB_BYTES};
+use crate::messages::metadata::Setting;
 use crate::messages::workflows::WorkflowCommand;
 use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch, SendItem, SendLane};
 use crate::parking::MessageAction;
@@ -23,7 +25,7 @@ const DELIVERY_INDEX_BYTES: u64 = 64;
 /// A moved message's entry in the index of ids.
 const MOVED_INDEX_BYTES: u64 = 48;
 
-const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
+pub(super) const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
 
 /// A row of controls and its three index entries.
 const CONTROLS_BYTES: u64 = 384;
@@ -112,6 +114,34 @@ impl MessageTables {
         }
     }
 
+    /// The memory of a queue's messages that are in flight, have failed, or are in its dead-letter queue.
+    pub(in crate::partition) fn delivery_bytes(&self, queue: QueueId) -> u64 {
+        let Some((row, index)) = self.queue(queue).zip(self.index.queues.get(&queue)) else {
+            return 0;
+        };
+        let policy = row.settings.dead_letter.as_ref();
+        let target = policy.and_then(|policy| self.index.queues.get(&policy.queue.queue_id()));
+        let dead = target.and_then(|target| target.by_source.get(&queue));
+        index.stuck.bytes()
+            + DELIVERY_BYTES * index.counts.in_flight
+            + (DELIVERY_BYTES + MOVED_INDEX_BYTES) * dead.map_or(0, |counts| counts.tracked)
+    }
+
+    /// The `expiresAfter` of the queue that the command sends to.
+    pub(in crate::partition) fn lifetime_seconds(&self, command: &MessageCommand) -> Option<u64> {
+        let MessageCommand::Queue { queue, operation, .. } = command else {
+            return None;
+        };
+        // A job's record outlives its queue.
+        if !matches!(
+            operation,
+            Operation::Send(_) | Operation::Control(ControlOp::Send(..))
+        ) {
+            return None;
+        }
+        self.queue(*queue)?.get(Setting::EXPIRES_AFTER).map(u64::from)
+    }
+
     /// Whether a transaction's sends take memory while they wait. A standard queue's own few lanes do not
     /// count.
     pub(in crate::partition) fn send_adds_rows(&self, part: &MessagePart) -> bool {
@@ -188,6 +218,7 @@ impl MessageCommand {
                 | ControlOp::ReceiveBy(..)
                 | ControlOp::ReceiveFor(..)
                 | ControlOp::ReceiveOldest(..)
+                | ControlOp::ReceiveRetries(..)
                 | ControlOp::Start(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Requeue(_)

@@ -16,6 +16,39 @@ use crate::time::{LeaseTime, WallTime};
 /// Bounds a receive that keeps meeting exhausted messages.
 const LANE_VISITS_MAX: usize = 256;
 
+/// The lanes that the leader chose for a receive, and that it has not visited yet.
+pub(super) enum Choice<'a> {
+    /// So many messages of each lane. After those the ready lanes take turns.
+    Oldest(&'a [(LaneId, u32)]),
+    /// Only these lanes, and only messages that have a record.
+    Retries(&'a [LaneId]),
+}
+
+impl Choice<'_> {
+    pub(super) const IN_TURN: Self = Self::Oldest(&[]);
+
+    /// The next lane, and the most messages to take from it.
+    fn next_lane(
+        &mut self,
+        tables: &MessageTables,
+        id: QueueId,
+        priority_min: u8,
+    ) -> Option<(LaneId, usize)> {
+        let &(_, in_turn) = tables.index.queues[&id].ready.first()?;
+        match self {
+            Self::Retries(lanes) => std::iter::from_fn(|| lanes.split_off_first())
+                .map(|lane| (*lane, tables.due_retries(id, *lane, BATCH_MESSAGES_MAX as usize)))
+                .find(|(_, count)| *count > 0),
+            Self::Oldest(_) if priority_min > 0 && tables.top_priority(id) < Some(priority_min) => None,
+            Self::Oldest(lanes) => {
+                let chosen = std::iter::from_fn(|| lanes.split_off_first())
+                    .find(|(lane, count)| *count > 0 && tables.may_take_turn(*lane, in_turn));
+                Some(chosen.map_or((in_turn, usize::MAX), |(lane, count)| (*lane, *count as usize)))
+            }
+        }
+    }
+}
+
 impl Engine<'_> {
     pub(super) fn receive(
         &mut self,
@@ -23,7 +56,7 @@ impl Engine<'_> {
         receive: Receive,
         grant: Option<Grant>,
         worker: &Recipient,
-        oldest: &[(LaneId, u32)],
+        mut choice: Choice<'_>,
     ) -> Result<Received, Rejection> {
         let queue = Arc::clone(&self.tables.queues[&id].queue);
         self.tables.check_grant(&queue, grant)?;
@@ -40,17 +73,13 @@ impl Engine<'_> {
         let (now, priority_min) = (self.now, grant.map_or(0, |grant| grant.priority_min));
         let mut messages = Vec::new();
         let (mut visited_any, mut found_any) = (false, false);
-        let mut oldest = oldest.iter();
         for _ in 0..LANE_VISITS_MAX {
-            let first = self.tables.index.queues[&id].ready.first();
-            let Some(&(_, lane)) = first.filter(|_| !settings.paused && messages.len() < wanted) else {
-                break;
-            };
-            if priority_min > 0 && self.tables.top_priority(id) < Some(priority_min) {
+            if settings.paused || messages.len() >= wanted {
                 break;
             }
-            let chosen = oldest.find(|(other, count)| *count > 0 && self.tables.may_take_turn(*other, lane));
-            let (lane, count) = chosen.map_or((lane, wanted), |(lane, count)| (*lane, *count as usize));
+            let Some((lane, count)) = choice.next_lane(self.tables, id, priority_min) else {
+                break;
+            };
             let count = count.min(wanted - messages.len());
             let messages_max = count.min(self.tables.key_room(lane, now.lease));
             let positions = self.tables.deliverable(&queue, lane, messages_max);
@@ -160,7 +189,7 @@ impl MessageTables {
     }
 
     /// The next visible messages of a ready lane.
-    fn deliverable(&self, queue: &Queue, lane: LaneId, messages_max: usize) -> Vec<Position> {
+    pub(super) fn deliverable(&self, queue: &Queue, lane: LaneId, messages_max: usize) -> Vec<Position> {
         let index = &self.index.queues[&queue.queue_id()];
         let may_track_more = index.counts.tracked < TRACKED_MESSAGES_MAX;
         if queue.is_fifo() {

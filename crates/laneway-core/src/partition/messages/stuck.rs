@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::index::rekey;
+use super::memory::DELIVERY_BYTES;
 use super::{MessageTables, MessageView};
 use crate::ids::{LaneId, QueueId};
+use crate::memory::{ROW_BYTES, content_bytes, count};
 use crate::messages::{Delivery, DeliveryState, Position};
 use crate::partition::ranking::{StuckHeads, StuckRanking};
 use crate::time::WallTime;
@@ -16,6 +18,7 @@ use crate::time::WallTime;
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct StuckIndex {
     messages: u64,
+    error_bytes: u64,
     /// Pages by the earliest first receive of a stuck message.
     pages: BTreeSet<(WallTime, Position)>,
     /// Empty in a standard queue.
@@ -28,6 +31,7 @@ pub(super) struct StuckIndex {
 #[derive(Clone, Copy, Default)]
 pub(super) struct StuckSummary {
     messages: u64,
+    error_bytes: u64,
     first_received: Option<WallTime>,
 }
 
@@ -36,14 +40,21 @@ impl StuckSummary {
         if is_stuck(record) {
             let received = record.first_received;
             self.messages += 1;
+            self.error_bytes += content_bytes(&record.last_error);
             self.first_received = Some(self.first_received.map_or(received, |other| other.min(received)));
         }
     }
 }
 
 impl StuckIndex {
+    /// The estimated memory of the stuck messages.
+    pub(super) fn bytes(&self) -> u64 {
+        DELIVERY_BYTES * self.messages + self.error_bytes + 2 * ROW_BYTES * count(self.pages.len())
+    }
+
     pub(super) fn update_page(&mut self, page: Position, old: StuckSummary, new: StuckSummary) {
         self.messages = self.messages + new.messages - old.messages;
+        self.error_bytes = self.error_bytes + new.error_bytes - old.error_bytes;
         rekey(&mut self.pages, page, old.first_received, new.first_received);
     }
 

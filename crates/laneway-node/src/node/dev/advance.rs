@@ -47,6 +47,9 @@ impl Node {
                 while self.schedules().has_run_due(now).await != Ok(false) {
                     sleep(POLL).await;
                 }
+                while messages.expire_after_advance(&self.inner.access).await.is_err() {
+                    sleep(POLL).await;
+                }
             };
             timeout(CATCH_UP_MAX, catch_up).await.map(|()| now).map_err(|_| {
                 let message = "the clock was moved, but not all that became due was released within 30 s";

@@ -164,6 +164,10 @@ impl MessageModel {
     ) -> Result<(), &'static str> {
         let first = &self.messages[self.find(queue, positions[0]).ok_or("do not exist")?];
         let group = first.group.clone();
+        let named = self.choices.retry_lanes.as_ref();
+        if named.is_some_and(|lanes| !lanes.contains(&first.position.lane)) {
+            return Err("are in a lane that the leader did not name");
+        }
         if self.key_room(queue, &group) < positions.len() as u64 {
             return Err("exceed the limits of their key");
         }
@@ -193,11 +197,12 @@ impl MessageModel {
     }
 
     fn could_deliver(&self, queue: &Queue, priority_min: u8, batch: &[Leased]) -> bool {
-        self.of(queue).any(|message| {
-            message.priority() >= priority_min
-                && self.may_deliver(queue, message, batch)
-                && self.key_room(queue, &message.group) > 0
-        })
+        self.choices.retry_lanes.is_none()
+            && self.of(queue).any(|message| {
+                message.priority() >= priority_min
+                    && self.may_deliver(queue, message, batch)
+                    && self.key_room(queue, &message.group) > 0
+            })
     }
 
     /// Whether the message may be the next one in this batch, if its key has room.

@@ -107,6 +107,18 @@ impl MessageModel {
                 }
                 return Ok(MessageReply::Received(received));
             }
+            ControlOp::ReceiveRetries(receive, grant, worker, lanes) => {
+                self.choices.retry_lanes = Some(lanes);
+                let grant = grant.map(|grant| Grant {
+                    priority_min: 0,
+                    ..grant
+                });
+                let received = self.receive(queue, receive, grant)?;
+                if worker.confirms_start {
+                    self.await_starts(queue, &received.messages);
+                }
+                return Ok(MessageReply::Received(received));
+            }
             ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),
             ControlOp::Requeue(copies) => {
                 let results = copies.into_iter().map(|copy| self.requeue(queue, copy));

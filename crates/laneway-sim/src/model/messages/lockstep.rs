@@ -224,7 +224,8 @@ impl Lockstep {
                     ControlOp::Receive(..)
                     | ControlOp::ReceiveBy(..)
                     | ControlOp::ReceiveFor(..)
-                    | ControlOp::ReceiveOldest(..),
+                    | ControlOp::ReceiveOldest(..)
+                    | ControlOp::ReceiveRetries(..),
                 ),
             ..
         } = command

@@ -90,6 +90,9 @@ impl Generator {
                             && receive.nonce.count_ones().is_multiple_of(2)
                         {
                             ControlOp::ReceiveOldest(receive, Some(grant), worker, oldest)
+                        } else if receive.nonce.count_ones().is_multiple_of(3) {
+                            let lanes = self.pair.machine.messages().heads().map(|(lane, _)| lane);
+                            ControlOp::ReceiveRetries(receive, Some(grant), worker, lanes.take(64).collect())
                         } else {
                             ControlOp::ReceiveFor(receive, Some(grant), worker)
                         }

@@ -24,6 +24,7 @@ impl JobEnd {
                 | ControlOp::ReceiveBy(..)
                 | ControlOp::ReceiveFor(..)
                 | ControlOp::ReceiveOldest(..)
+                | ControlOp::ReceiveRetries(..)
                 | ControlOp::Expire
                 | ControlOp::Retention(_)
                 | ControlOp::SettleExpired(_),

@@ -1,0 +1,118 @@
+//! What the node's stored state consists of: its kinds of rows, and the queues whose deliveries added to it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use laneway_core::ids::QueueId;
+use laneway_core::internal::{BytesByKind, RowKind};
+use parking_lot::Mutex;
+
+use super::{MemoryAccount, MemoryKind};
+
+/// The sums of every [`PartitionUsage`].
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    by_kind: [AtomicU64; RowKind::ALL.len()],
+    by_queue: Mutex<BTreeMap<QueueId, u64>>,
+}
+
+/// One partition's part of the sums. Dropping it subtracts that part.
+#[derive(Debug)]
+pub(crate) struct PartitionUsage {
+    account: MemoryAccount,
+    by_kind: BytesByKind,
+    by_queue: BTreeMap<QueueId, u64>,
+}
+
+impl PartitionUsage {
+    pub(crate) fn new(account: &MemoryAccount) -> Self {
+        Self {
+            account: account.clone(),
+            by_kind: BytesByKind::default(),
+            by_queue: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn set_kinds(&mut self, new: BytesByKind) {
+        let changes = std::mem::replace(&mut self.by_kind, new).into_iter().zip(new);
+        for (sum, (old, new)) in self.account.0.usage.by_kind.iter().zip(changes) {
+            if old != new {
+                sum.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+            }
+        }
+    }
+
+    pub(crate) fn queues(&self) -> impl Iterator<Item = QueueId> {
+        self.by_queue.keys().copied()
+    }
+
+    /// Sets what a queue's deliveries take in this partition, and returns what they take on the node.
+    pub(crate) fn set_queue(&mut self, queue: QueueId, bytes: u64) -> u64 {
+        let old = self.by_queue.remove(&queue).unwrap_or(0);
+        self.by_queue.extend((bytes > 0).then_some((queue, bytes)));
+        let mut sums = self.account.0.usage.by_queue.lock();
+        let sum = sums.remove(&queue).unwrap_or(0) + bytes - old;
+        sums.extend((sum > 0).then_some((queue, sum)));
+        sum
+    }
+
+    /// The number of queues whose deliveries take memory on the node.
+    pub(crate) fn queues_on_node(&self) -> u64 {
+        self.account.0.usage.by_queue.lock().len() as u64
+    }
+}
+
+impl Drop for PartitionUsage {
+    fn drop(&mut self) {
+        self.set_kinds(BytesByKind::default());
+        while let Some((&queue, _)) = self.by_queue.first_key_value() {
+            self.set_queue(queue, 0);
+        }
+    }
+}
+
+#[doc(hidden)]
+impl MemoryAccount {
+    pub fn stored_bytes_of(&self, kind: RowKind) -> u64 {
+        let mut bytes = self.0.usage.by_kind[kind as usize].load(Ordering::Relaxed);
+        if kind == RowKind::Definitions {
+            bytes += self.used_bytes(MemoryKind::Catalog) + self.used_bytes(MemoryKind::Topics);
+        }
+        bytes
+    }
+
+    /// Names the largest kind of stored state, and how to free it. It names no queue, because any project
+    /// may read it.
+    pub fn advice(&self) -> String {
+        let largest = RowKind::ALL
+            .into_iter()
+            .max_by_key(|kind| self.stored_bytes_of(*kind));
+        let kind = largest.expect("there are kinds");
+        format!("{} take the most, so {}", kind.as_str(), remedy(kind))
+    }
+}
+
+fn remedy(kind: RowKind) -> &'static str {
+    match kind {
+        RowKind::Definitions => {
+            "delete unused ones with laneway ctl queue delete, group delete, schedules delete or topics delete"
+        }
+        RowKind::Lanes => {
+            "consume their messages, or delete them with laneway ctl queue purge or queue delete"
+        }
+        RowKind::DeadLetters => {
+            "replay them with laneway ctl dlq retry --all, or delete them with laneway ctl dlq discard"
+        }
+        RowKind::Messages => {
+            "consume those that are delayed or have failed, or delete them with laneway ctl queue purge or dlq discard"
+        }
+        RowKind::Jobs => "delete finished ones with laneway ctl job delete or workflow delete",
+        RowKind::State => {
+            "find them with laneway ctl kv namespaces, and delete them with laneway ctl kv delete or timer cancel"
+        }
+        RowKind::Failures => {
+            "fix the consumers that laneway ctl overview shows as stuck, or delete the messages with laneway ctl queue purge"
+        }
+        RowKind::KeptResponses => "wait a few minutes until they expire",
+    }
+}
