@@ -94,6 +94,15 @@ impl Router {
 pub(crate) trait Verb {
     /// The first byte of the call.
     const NUMBER: u8;
+
+    /// The body of a call to a node. One to a group's leader has a header too: see [`wire`].
+    fn to_call(&self) -> Vec<Bytes>
+    where
+        Self: Serialize + Sized,
+    {
+        let request = laneway_storage::codec::encode(self);
+        vec![vec![Self::NUMBER].into(), request.into()]
+    }
 }
 
 /// A request that stays correct whichever slots its partition has, so it may be sent without a [`Route`].

@@ -28,10 +28,7 @@ impl Growth {
     pub(super) async fn check_disks(&self, check: DiskCheck) -> Result<(), RequestError> {
         let mut objection = self.disk_objection(check);
         if let Some(peers) = &self.router.peers {
-            let request = vec![
-                Bytes::from_static(&[DiskCheck::NUMBER]),
-                codec::encode(&check).into(),
-            ];
+            let request = check.to_call();
             let calls: Vec<_> = peers
                 .nodes()
                 .map(|node| peers.call(node, TIMEOUT, request.clone()))

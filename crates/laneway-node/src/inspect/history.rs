@@ -265,10 +265,7 @@ impl Inspector {
     }
 
     async fn read_history(&self, peer: u16, after: Option<WallTime>) -> Option<PeerHistory> {
-        let request = vec![
-            Bytes::from_static(&[ReadHistory::NUMBER]),
-            codec::encode(&ReadHistory(after)).into(),
-        ];
+        let request = ReadHistory(after).to_call();
         let response = self
             .router
             .peers

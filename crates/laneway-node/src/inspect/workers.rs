@@ -134,10 +134,7 @@ impl Inspector {
         }
         let (mut workers, mut listings) = (QueueWorkers::default(), vec![self.local_workers(&request)]);
         if let Some(peers) = &self.router.peers {
-            let body = vec![
-                Bytes::from_static(&[ListWorkers::NUMBER]),
-                codec::encode(&request).into(),
-            ];
+            let body = request.to_call();
             let (responding, mut calls) = (self.router.responding_peers(), Vec::new());
             for peer in &responding {
                 calls.push(peers.call(*peer, PEER_TIMEOUT, body.clone()));

@@ -93,10 +93,7 @@ impl Messages {
         {
             return None;
         }
-        let body = vec![
-            Bytes::from_static(&[ConfirmDeletion::NUMBER]),
-            codec::encode(&request).into(),
-        ];
+        let body = request.to_call();
         let mut calls = Vec::new();
         for node in nodes {
             calls.push(peers.call_small(node, NODE_TIMEOUT, body.clone()));

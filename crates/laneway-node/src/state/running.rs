@@ -69,10 +69,7 @@ impl State {
         if router.feature_level() < FeatureLevel::RELEASE_0_5 || !router.liveness.answers(node) {
             return false;
         }
-        let request = vec![
-            Bytes::from_static(&[IsRunning::NUMBER]),
-            codec::encode(&IsRunning(id)).into(),
-        ];
+        let request = IsRunning(id).to_call();
         let response = peers.call_small(node, CALL_TIMEOUT, request).await;
         response.is_ok_and(|response| codec::decode(&response).unwrap_or(false))
     }

@@ -229,10 +229,7 @@ impl Messages {
             let Some(peers) = &self.router.peers else {
                 return Ok((all, Vec::new()));
             };
-            let body = vec![
-                Bytes::from_static(&[ReadNames::NUMBER]),
-                codec::encode(&ReadNames(queue)).into(),
-            ];
+            let body = ReadNames(queue).to_call();
             let (responding, mut calls) = (self.router.responding_peers(), Vec::new());
             for peer in &responding {
                 calls.push(peers.call(*peer, PEER_TIMEOUT, body.clone()));

@@ -173,10 +173,7 @@ impl Messages {
             return Some(self.survey_here(request).await);
         }
         let peers = router.peers.as_ref().filter(|_| router.liveness.answers(node))?;
-        let body = vec![
-            Bytes::from_static(&[SurveyNode::NUMBER]),
-            codec::encode(request).into(),
-        ];
+        let body = request.to_call();
         codec::decode(&peers.call(node, NODE_TIMEOUT, body).await.ok()?).ok()
     }
 

@@ -53,8 +53,7 @@ impl Messages {
         }
         let Some(peers) = &self.router.peers else { return };
         for peer in dispatcher.listeners.outranked_by(priority) {
-            let notice = codec::encode(&UrgentSent(queue, priority));
-            let body = vec![Bytes::from_static(&[UrgentSent::NUMBER]), notice.into()];
+            let body = UrgentSent(queue, priority).to_call();
             let peers = peers.clone();
             tokio::spawn(async move { peers.call_small(peer, NODE_TIMEOUT, body).await });
         }
