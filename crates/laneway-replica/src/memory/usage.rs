@@ -84,11 +84,15 @@ impl MemoryAccount {
     /// Names the largest kind of stored state, and how to free it. It names no queue, because any project
     /// may read it.
     pub fn advice(&self) -> String {
-        let largest = RowKind::ALL
-            .into_iter()
-            .max_by_key(|kind| self.stored_bytes_of(*kind));
-        let kind = largest.expect("there are kinds");
-        format!("{} take the most, so {}", kind.as_str(), remedy(kind))
+        let mut kinds = RowKind::ALL;
+        kinds.sort_by_cached_key(|kind| self.stored_bytes_of(*kind));
+        let [.., second, first] = kinds;
+        let advice = format!("{} take the most, so {}", first.as_str(), remedy(first));
+        if first != RowKind::KeptResponses {
+            return advice;
+        }
+        // The responses to a burst of writes can be larger than the data that stays.
+        format!("{advice}; {} come next, so {}", second.as_str(), remedy(second))
     }
 }
 
