@@ -287,7 +287,7 @@ impl Survey {
                     fence: state.fence,
                     in_flight: counts.in_flight,
                     visible: counts.visible,
-                    top_priority: tables.top_priority(queue),
+                    top_priority: running.top_priority(queue),
                     debt_us: state.busy_until.0.saturating_sub(running.now().lease.0),
                 },
                 stamps: oldest.into_iter().map(|(stamp, _)| stamp).collect(),
