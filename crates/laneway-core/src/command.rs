@@ -98,6 +98,9 @@ pub enum Command {
     /// 140
     #[doc(hidden)]
     State(crate::state::StateCommand),
+    /// 44: makes these lanes dormant, except those in use. Needs feature level 6.
+    #[doc(hidden)]
+    PackLanes(Vec<LaneId>),
 }
 
 impl Command {
@@ -131,6 +134,7 @@ impl Command {
             Self::BundleV2(_) => 41,
             Self::PrepareBundleV2(_) => 42,
             Self::ReclaimLanes(_) => 43,
+            Self::PackLanes(_) => 44,
             Self::Controls(_) => 60,
             Self::NackV2(_) => 105,
             Self::Recovery(_) => 130,
@@ -164,6 +168,7 @@ impl Command {
             | Self::Trim(_)
             | Self::Controls(_)
             | Self::ReclaimLanes(_)
+            | Self::PackLanes(_)
             | Self::BundleV2(_)
             | Self::PrepareBundleV2(_)
             | Self::DeleteGroup(_)

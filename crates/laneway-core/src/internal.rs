@@ -2,12 +2,14 @@
 
 pub use crate::command::recovery::RecoveryCommand;
 pub use crate::command::redirect::FinishRedirect;
+pub use crate::lane_pack::LanePack;
 pub use crate::memory::{BytesByKind, Growth, RowKind};
 pub use crate::messages::on_expired::OnExpired;
 pub use crate::parking::{
     CORRECTION_BYTES_MAX, CORRECTIONS_BYTES_MAX, Correction, Intervened, Intervention, LaneAction,
     MessageAction, Parked, ParkedLane, Parking, ParkingRow,
 };
+pub use crate::partition::LaneSizes;
 
 /// The recent failures of messages.
 pub mod history {

@@ -25,6 +25,7 @@ pub mod ids;
 #[doc(hidden)]
 pub mod internal;
 pub mod journal;
+mod lane_pack;
 mod memory;
 pub mod messages;
 pub mod mutant;

@@ -17,6 +17,7 @@ mod claim;
 mod controls;
 mod counts;
 mod dead_letter;
+mod dormant;
 mod expiry;
 mod failures;
 mod history;
@@ -48,6 +49,8 @@ mod trim;
 
 pub use checkpoint::LoadError;
 pub use counts::{LaneCounts, QueueCounts, Totals};
+#[doc(hidden)]
+pub use dormant::LaneSizes;
 pub use messages::{MessageCounts, MessageTables, MessageView};
 pub use query::{GroupView, LaneView};
 #[doc(hidden)]
@@ -104,6 +107,8 @@ pub struct PartitionMachine {
     loading: bool,
     /// First row that did not fit its key while loading.
     misfit: Option<RowKey>,
+    /// Set only within a command, by [`Self::begin_queue_change`].
+    shared_ready: Option<u64>,
 }
 
 impl PartitionMachine {
@@ -130,6 +135,7 @@ impl PartitionMachine {
             tracker: Tracker::default(),
             loading: false,
             misfit: None,
+            shared_ready: None,
         }
     }
 
@@ -162,6 +168,9 @@ impl PartitionMachine {
         if !self.owns_slots_of(&command) {
             return Outcome::refused(Refusal::WrongPartition);
         }
+        if !self.tables.packs.is_empty() {
+            self.wake_for(&command);
+        }
         let mut outcome = self.apply_uncounted(command);
         outcome.changes.append(&mut self.tables.state.changes);
         self.count_lanes();
@@ -193,6 +202,7 @@ impl PartitionMachine {
             Command::Sweep(sweep) => self.sweep(sweep),
             Command::Trim(trim) => self.trim(&trim),
             Command::ReclaimLanes(reclaim) => self.reclaim_lanes(&reclaim),
+            Command::PackLanes(lanes) => self.pack_lanes(&lanes),
             Command::Seek(seek) => self.seek(&seek),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
             Command::Bundle(bundle) => self.bundle(&bundle, None),
@@ -236,7 +246,7 @@ impl PartitionMachine {
         &mut self.tables.meta
     }
 
-    /// The lane, unless its queue is gone.
+    /// The lane, unless it is dormant or its queue is gone.
     fn live_lane(&self, id: LaneId) -> Option<&LaneRow> {
         self.tables
             .lanes
@@ -325,6 +335,9 @@ impl PartitionMachine {
     }
 
     fn next_ready(&mut self) -> u64 {
+        if let Some(sequence) = self.shared_ready {
+            return sequence;
+        }
         let meta = self.meta_mut();
         let sequence = meta.ready_next;
         meta.ready_next += 1;

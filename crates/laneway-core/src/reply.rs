@@ -355,4 +355,7 @@ pub enum Effect {
     /// The job or workflow with this id has ended, or the workflow has parked.
     #[doc(hidden)]
     Ended(u128),
+    /// Any dormant lane of the queue may have become claimable by the group.
+    #[doc(hidden)]
+    DormantReady { queue: QueueId, group: String },
 }

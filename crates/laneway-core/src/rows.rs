@@ -14,6 +14,7 @@ use crate::controls::{ControlKey, ControlRow};
 use crate::ids::{
     BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot,
 };
+use crate::lane_pack::LanePack;
 use crate::messages::{MessageKey, MessageRow};
 use crate::reply::{DeadLetter, Reply};
 use crate::settings::{GroupRow, QueueRow};
@@ -62,6 +63,9 @@ pub enum RowKey {
     /// A row of the state store.
     #[doc(hidden)]
     State(StateKey),
+    /// Dormant lanes of a queue in one slot, from this id on.
+    #[doc(hidden)]
+    LanePack(QueueId, LaneId),
 }
 
 /// A row.
@@ -105,6 +109,9 @@ pub enum Row {
     /// Of [`RowKey::State`].
     #[doc(hidden)]
     State(StateRow),
+    /// Of [`RowKey::LanePack`].
+    #[doc(hidden)]
+    LanePack(Box<LanePack>),
 }
 
 /// Counters and stamps of the whole partition.

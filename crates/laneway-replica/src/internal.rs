@@ -61,6 +61,11 @@ pub trait PipelineFaults: fmt::Debug + Send + Sync {
     /// the log, as if Raft had rejected it. The leader learns of that only when the future ends.
     fn reject(&self, group: PartitionId, in_flight: usize) -> Option<BoxFuture<'static, ()>>;
 
+    /// Whether leaders make every lane dormant that can be, many times a second.
+    fn packs_lanes_eagerly(&self) -> bool {
+        false
+    }
+
     /// A delay between a snapshot's checkpoint and the export of its payloads, while entries are applied.
     fn export_delay(&self) -> Option<Duration> {
         None

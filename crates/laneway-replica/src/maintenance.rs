@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use self::scrub::Scrubs;
 
+use crate::catalog::{CatalogHandle, is_at_level_6};
 use crate::driver::{Handle, Msg};
 use crate::options::StorageOptions;
 use crate::partition::table::PartitionTable;
@@ -128,6 +129,7 @@ pub(crate) struct Work {
     pub data_dir: std::path::PathBuf,
     pub storage: Arc<StorageOptions>,
     pub catalog: AnyReplica,
+    pub(crate) catalog_handle: Arc<CatalogHandle>,
     pub(crate) table: Arc<PartitionTable>,
     /// Bytes of checkpoint files, for status.
     pub checkpoint_bytes: Arc<AtomicU64>,
@@ -305,7 +307,9 @@ impl Maintainer {
             self.work
                 .disk
                 .look(&*self.work.vfs, &self.work.data_dir, &self.work.wal);
+            let may_pack = is_at_level_6(&self.work.catalog_handle.machine());
             for partition in &partitions {
+                partition.may_pack_lanes.store(may_pack, Ordering::Relaxed);
                 partition.cast(Msg::Custom(PartitionMsg::Retain));
             }
             self.purge_deferred().await;

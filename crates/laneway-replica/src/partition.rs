@@ -33,6 +33,7 @@ mod state;
 pub(crate) mod table;
 mod texts;
 mod timers;
+mod upkeep;
 
 pub use crate::driver::LogPosition;
 pub use crate::open_error::OpenError;
@@ -52,6 +53,8 @@ pub(crate) enum PartitionMsg {
     Tick,
     /// Propose the deletions that retention calls for.
     Retain,
+    /// Take the next step of the scans that `Retain` started.
+    Upkeep,
     /// Read the machine. The closure sends its own reply.
     Read(Box<dyn FnOnce(&Running) + Send>),
 }

@@ -40,6 +40,12 @@ pub trait ReadySink: std::fmt::Debug + Send + Sync {
         false
     }
 
+    /// The single lanes of the queue on which long polls wait.
+    #[doc(hidden)]
+    fn watched_lanes(&self, _queue: QueueId) -> Vec<Consumer> {
+        Vec::new()
+    }
+
     /// The replica was reopened: what it published before no longer holds.
     fn reset(&self, partition: PartitionId);
 }

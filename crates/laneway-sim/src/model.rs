@@ -277,7 +277,7 @@ impl Model {
             Command::DeleteQueue(delete) => self.delete_queue(delete),
             Command::RegisterGroup(register) => self.register_group(register),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
-            Command::Tick => Reply::Ticked,
+            Command::Tick | Command::PackLanes(_) => Reply::Ticked,
             Command::Recovery(laneway_core::internal::RecoveryCommand::SkipIds) => {
                 let by_clock = (self.stamps.wall.0 / 1000 * 64).min(1 << 47);
                 self.dead_letters_filed = self.dead_letters_filed.max(by_clock) + (1 << 32);

@@ -10,11 +10,13 @@
 use std::collections::BTreeMap;
 
 use super::PartitionMachine;
+use super::dormant::cursors_at;
 use super::holds::Holds;
 use super::index::{GroupNumber, QueueIndex};
 use crate::command::{DeleteGroup, DeleteQueue, PutQueue, RegisterGroup};
 use crate::controls::ControlKey;
 use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
+use crate::lane_pack::Cursors;
 use crate::reply::{Effect, Outcome, Reply};
 use crate::rows::{GroupState, RowKey, TombstoneRow};
 use crate::settings::{GroupRow, GroupStart, QueueRow};
@@ -53,6 +55,7 @@ impl PartitionMachine {
     fn hold_anew(&mut self, queue: QueueId, old: Holds, new: Holds, effects: &mut Vec<Effect>) {
         let wall = self.wall();
         let lanes: Vec<LaneId> = self.index.queues[&queue].lanes.iter().copied().collect();
+        let change = self.begin_queue_change(queue);
         for id in lanes {
             if self.tables.lanes[&id].unripe.is_some() {
                 let lane = self.lane_mut(id);
@@ -61,6 +64,7 @@ impl PartitionMachine {
             }
             self.refresh_all(id, queue, effects);
         }
+        self.finish_queue_change(change, effects, |_| {});
     }
 
     pub(super) fn delete_queue(&mut self, delete: &DeleteQueue) -> Outcome {
@@ -98,7 +102,7 @@ impl PartitionMachine {
         // is of a live queue: a deletion would have come before the registration.
         self.take_row(&register.queue, CatalogVersion(0), &mut outcome.effects);
         let id = register.queue.id;
-        let Some(index) = self.index.queues.get_mut(&id) else {
+        let Some(index) = self.index.queues.get(&id) else {
             return outcome;
         };
         if let Some(&known) = index.by_name.get(&register.group.name) {
@@ -115,6 +119,8 @@ impl PartitionMachine {
             registered: self.tables.meta.stamps.wall,
             ..register.group.clone()
         };
+        let change = self.begin_queue_change(id);
+        let index = self.index.queues.get_mut(&id).expect("seen above");
         let number = index.add_group(&row);
         let lanes: Vec<LaneId> = index.lanes.iter().copied().collect();
         self.touch(RowKey::Group(id, number.0));
@@ -134,6 +140,13 @@ impl PartitionMachine {
             lane.groups = groups.into();
             self.refresh(lane_id, number, &mut outcome.effects);
         }
+        self.finish_queue_change(change, &mut outcome.effects, |pack| {
+            pack.add_group(match register.group.start {
+                GroupStart::Beginning => Cursors::Zero,
+                GroupStart::Registration => Cursors::Tail,
+                GroupStart::At(at) => cursors_at(pack, &starts, at),
+            });
+        });
         outcome
     }
 
@@ -152,7 +165,7 @@ impl PartitionMachine {
 
     /// Groups are numbered without gaps, so those registered later move up.
     pub(super) fn delete_group(&mut self, delete: &DeleteGroup) -> Outcome {
-        let outcome = Outcome::reply(Reply::CatalogTaken);
+        let mut outcome = Outcome::reply(Reply::CatalogTaken);
         if !self.advance(delete.version) {
             return outcome;
         }
@@ -164,6 +177,7 @@ impl PartitionMachine {
         };
         let last = u32::try_from(index.groups.len() - 1).expect("the catalog bounds groups");
         let lanes: Vec<LaneId> = index.lanes.iter().copied().collect();
+        let change = self.begin_queue_change(queue);
         for &lane in &lanes {
             self.clear_failures(lane, gone);
             self.forget_histories(lane, gone, Offset(u64::MAX));
@@ -189,6 +203,7 @@ impl PartitionMachine {
                 self.index_group(queue, lane, GroupNumber(number));
             }
         }
+        self.finish_queue_change(change, &mut outcome.effects, |pack| pack.remove_group(gone.at()));
         outcome
     }
 

@@ -10,6 +10,9 @@ use crate::rows::{LaneRow, Row, RowKey, Standing};
 use crate::slots::Split;
 use crate::tracker::CheckpointStep;
 
+/// A pack is some kilobytes, so a step of a checkpoint copies fewer of them than of other rows.
+const STEP_PACKS_MAX: usize = 512;
+
 /// Rows that no machine can have written: damage, or files of different checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
@@ -67,6 +70,11 @@ impl PartitionMachine {
     /// none is in progress.
     pub fn checkpoint_step(&mut self, rows_max: usize) -> CheckpointStep {
         let Self { tables, tracker, .. } = self;
+        let rows_max = if tables.packs.len() > STEP_PACKS_MAX {
+            rows_max.min(STEP_PACKS_MAX)
+        } else {
+            rows_max
+        };
         tracker.step(rows_max, |after| tables.keys_after(after), |key| tables.row(key))
     }
 
@@ -132,6 +140,7 @@ impl PartitionMachine {
         };
         self.index_queues()?;
         self.index_lanes()?;
+        self.index_packs()?;
         self.index_dead_letters()?;
         self.check_addressees()?;
         self.index_kept()?;
@@ -207,7 +216,7 @@ impl PartitionMachine {
     fn index_dead_letters(&mut self) -> Result<(), LoadError> {
         let next = DeadLetterId::new(self.partition, self.tables.meta.dead_letter_next);
         for (&id, row) in &self.tables.dead_letters {
-            let lane = self.tables.lanes.get(&row.lane);
+            let lane = self.any_lane(row.lane);
             let is_placed = lane.is_some_and(|lane| lane.queue == row.queue && row.offset < lane.tail);
             if !is_placed || !self.descends_from(id.partition()) || id >= next {
                 return Err(LoadError::DeadLetter { id });

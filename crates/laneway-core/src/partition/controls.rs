@@ -185,10 +185,12 @@ impl PartitionMachine {
         let key = ControlKey::Queue(queue.id);
         self.touch(RowKey::Controls(key));
         self.tables.controls.put(key, ControlRow::Queue(row.controls));
-        let lanes: Vec<LaneId> = self.lanes_of(queue.id).map(|(id, _)| id).collect();
-        for lane in lanes {
+        let awake = self.index.queues.get(&queue.id).map(|index| index.lanes.clone());
+        let change = self.begin_queue_change(queue.id);
+        for lane in awake.unwrap_or_default() {
             self.refresh_all(lane, queue.id, &mut outcome.effects);
         }
+        self.finish_queue_change(change, &mut outcome.effects, |_| {});
         outcome
     }
 

@@ -99,7 +99,7 @@ impl AddAssign for Totals {
 }
 
 impl QueueCounts {
-    fn add(&mut self, lane: &QueueCounts) {
+    pub(super) fn add(&mut self, lane: &QueueCounts) {
         self.lanes += lane.lanes;
         self.total += lane.total;
         self.pending += lane.pending;
@@ -111,7 +111,7 @@ impl QueueCounts {
         self.leased_messages += lane.leased_messages;
     }
 
-    fn subtract(&mut self, lane: &QueueCounts) {
+    pub(super) fn subtract(&mut self, lane: &QueueCounts) {
         self.lanes -= lane.lanes;
         self.total -= lane.total;
         self.pending -= lane.pending;
@@ -138,11 +138,13 @@ impl PartitionMachine {
 
     /// Counts of a lane; zeros when it is not there.
     pub fn lane_counts(&self, lane: LaneId) -> LaneCounts {
-        let Some(row) = self.live_lane(lane) else {
+        let Some(row) = self.lane_row(lane) else {
             return LaneCounts::default();
         };
         let now = self.now();
-        let counts = count(row, &self.index.queues[&row.queue], |state| state.live_lease(now));
+        let counts = count(&row, &self.index.queues[&row.queue], |state| {
+            state.live_lease(now)
+        });
         LaneCounts {
             dead_letters: self.dead_letters_of_lane(lane).count() as u64,
             ..counts
@@ -186,7 +188,7 @@ impl PartitionMachine {
             settled: meta.settled,
             dead_lettered: meta.dead_lettered,
             expired_leases: meta.leases_expired,
-            lanes: self.tables.lanes.len() as u64,
+            lanes: self.lane_count() as u64,
             leases: self.index.deadlines.len() as u64,
             dead_letters: self.tables.dead_letters.len() as u64,
             kept_answers: (self.tables.requests.len() + self.tables.settled.len()) as u64,

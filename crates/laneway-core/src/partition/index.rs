@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::bundle::weight;
 use super::counts::QueueCounts;
+use super::dormant::{DormantIndex, DormantReady};
 use super::ranking::StuckRanking;
 use crate::command::RequestKey;
 use crate::ids::{DeadLetterId, LaneId, LeaseId, Offset, QueueId};
@@ -34,7 +35,8 @@ pub(super) struct Index {
     pub(super) queues: BTreeMap<QueueId, QueueIndex>,
     /// Deleted queues that have rows left.
     pub(super) dead: BTreeMap<QueueId, QueueIndex>,
-    /// Lanes by hash of queue and name.
+    pub(super) dormant: DormantIndex,
+    /// Awake lanes by hash of queue and name.
     pub(super) names: BTreeSet<(u64, LaneId)>,
     /// Lanes whose counts are not in their queue's sums just now.
     pub(super) uncounted: BTreeSet<LaneId>,
@@ -59,7 +61,9 @@ pub(super) struct Index {
 /// A queue.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct QueueIndex {
+    /// Those that are awake.
     pub(super) lanes: BTreeSet<LaneId>,
+    pub(super) dormant_lanes: usize,
     pub(super) dead_letters: BTreeSet<DeadLetterId>,
     /// By number.
     pub(super) groups: Vec<GroupIndex>,
@@ -78,8 +82,15 @@ pub(super) struct QueueIndex {
 pub(super) struct GroupIndex {
     pub(super) name: String,
     pub(super) start: GroupStart,
-    /// Claimable lanes, longest-ready first.
+    pub(super) dormant: DormantReady,
+    /// Claimable lanes that are awake, longest-ready first.
     pub(super) ready: BTreeSet<(u64, LaneId)>,
+}
+
+impl GroupIndex {
+    pub(super) fn ready_lanes(&self) -> usize {
+        self.ready.len() + self.dormant.lanes
+    }
 }
 
 impl QueueIndex {
@@ -88,6 +99,7 @@ impl QueueIndex {
         self.groups.push(GroupIndex {
             name: row.name.clone(),
             start: row.start,
+            dormant: DormantReady::default(),
             ready: BTreeSet::new(),
         });
         self.by_name.insert(row.name.clone(), number);
@@ -109,11 +121,18 @@ impl QueueIndex {
     }
 
     pub(super) fn is_swept(&self) -> bool {
-        self.lanes.is_empty() && self.dead_letters.is_empty()
+        self.lanes.is_empty() && self.dormant_lanes == 0 && self.dead_letters.is_empty()
     }
 }
 
 impl Index {
+    /// A queue that is not live counts as deleted.
+    pub(super) fn live_or_dead(&mut self, queue: QueueId) -> &mut QueueIndex {
+        self.queues
+            .get_mut(&queue)
+            .unwrap_or_else(|| self.dead.entry(queue).or_default())
+    }
+
     pub(super) fn insert_standing(
         &mut self,
         queue: QueueId,

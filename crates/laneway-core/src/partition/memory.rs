@@ -1,11 +1,13 @@
 //! The memory of a partition, and which commands add to it.
 
 use super::PartitionMachine;
+use super::dormant::INDEX_BYTES_PER_LANE;
 use super::tables::Tables;
 use crate::command::{Bundle, Command, Push};
 use crate::controls::{ControlCommand, ControlKey};
 use crate::history::HistoryCommand;
-use crate::ids::QueueId;
+use crate::ids::{LaneId, QueueId};
+use crate::lane_pack::LanePack;
 use crate::memory::{
     BytesByKind, Gauge, Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes,
 };
@@ -43,7 +45,11 @@ impl WeighedKey for RowKey {
             | Self::Controls(ControlKey::Queue(_) | ControlKey::Parks(_) | ControlKey::KeepsHistories) => {
                 RowKind::Definitions
             }
-            Self::Slot(_) | Self::Lane(_) | Self::OffsetFloor(..) | Self::LaneStart(_) => RowKind::Lanes,
+            Self::Slot(_)
+            | Self::Lane(_)
+            | Self::OffsetFloor(..)
+            | Self::LaneStart(_)
+            | Self::LanePack(..) => RowKind::Lanes,
             Self::DeadLetter(_) => RowKind::DeadLetters,
             Self::Addressee(..) => RowKind::Messages,
             Self::Request(_) | Self::Settled(_) | Self::Bundle(_) | Self::NackContexts(_) => {
@@ -69,6 +75,9 @@ impl Tables {
             RowKey::Group(queue, number) => indexed(row_bytes(self.groups.get(&(queue, number)))),
             RowKey::Tombstone(queue) => row_bytes(self.tombstones.get(&queue)),
             RowKey::Lane(lane) => self.lanes.get(&lane).map_or(0, lane_bytes),
+            RowKey::LanePack(queue, first) => {
+                self.packs.get(&(queue, first)).map_or(0, |pack| pack_bytes(pack))
+            }
             RowKey::DeadLetter(id) => {
                 let row = self.dead_letters.get(&id);
                 row_bytes(row) + row.map_or(0, |_| 2 * ROW_BYTES)
@@ -96,6 +105,11 @@ impl Tables {
 /// A timer holds room for the lane that it may create, so that a full node can still fire it.
 fn room_to_fire(key: &Key) -> u64 {
     if key.kind() == Kind::Timer { LANE_BYTES } else { 0 }
+}
+
+/// The allocator rounds sizes up, by an eighth on average.
+fn pack_bytes(pack: &LanePack) -> u64 {
+    2 * ROW_BYTES + count(pack.bytes() * 9 / 8 + INDEX_BYTES_PER_LANE * pack.positions().len())
 }
 
 /// Uses lengths only, because every push, pop and ack changes a lane.
@@ -149,12 +163,12 @@ impl PartitionMachine {
     /// What one more consumer group of this queue adds here.
     pub fn group_bytes(&self, queue: QueueId) -> u64 {
         let lanes = self.index.queues.get(&queue).map_or(0, |index| index.lanes.len());
-        CURSOR_BYTES * count(lanes)
+        CURSOR_BYTES * count(lanes + 2 * self.packs_from(queue, LaneId(0)).count())
     }
 
-    /// What creating this lane adds, or 0 if it exists.
+    /// What creating or waking this lane adds, or 0 if it is awake.
     fn new_lane_bytes(&self, queue: QueueId, lane: &str) -> u64 {
-        if self.lane_id(queue, lane).is_some() {
+        if self.awake_id(queue, lane).is_some() {
             return 0;
         }
         let groups = self
@@ -174,7 +188,7 @@ impl PartitionMachine {
     /// disk space.
     pub fn push_adds_rows(&self, queue: QueueId, lane: &str) -> bool {
         let row = self.tables.queues.get(&queue);
-        self.lane_id(queue, lane).is_none()
+        self.awake_id(queue, lane).is_none()
             || row.is_none_or(|row| row.settings.delayed_processing_seconds > 0)
     }
 
@@ -260,6 +274,7 @@ impl PartitionMachine {
             | Command::Sweep(_)
             | Command::Trim(_)
             | Command::ReclaimLanes(_)
+            | Command::PackLanes(_)
             | Command::State(StateCommand::DropStreamState { .. })
             // The catalog or the first phase has admitted these.
             | Command::PutQueue(_)

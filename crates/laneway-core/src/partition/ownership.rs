@@ -63,6 +63,7 @@ impl PartitionMachine {
             | Command::Trim(_)
             | Command::Controls(_)
             | Command::ReclaimLanes(_)
+            | Command::PackLanes(_)
             | Command::FinishBundle(_)
             | Command::ForgetBundle(_)
             | Command::Recovery(_)

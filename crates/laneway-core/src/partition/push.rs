@@ -82,6 +82,7 @@ impl PartitionMachine {
         let lane = lane.unwrap_or_else(|| self.bear_lane(push.queue, &push.lane));
         if stored > 0 {
             let count = u32::try_from(stored).expect("an entry holds fewer than 2^32 items");
+            self.wake(lane);
             let offset_first = self.append(lane, count, effects);
             assert_eq!(
                 offset_first, tail,
@@ -108,7 +109,7 @@ impl PartitionMachine {
         let lanes_max = usize::try_from(self.limits.lanes_max).unwrap_or(usize::MAX);
         let slot = self.tables.slots.get(&Slot::of(push.queue, &push.lane));
         let sequence = slot.map_or(0, |row| row.lane_next);
-        self.tables.lanes.len() + more <= lanes_max && sequence.saturating_add(spare) <= LANE_SEQUENCE_MAX
+        self.lane_count() + more <= lanes_max && sequence.saturating_add(spare) <= LANE_SEQUENCE_MAX
     }
 
     fn bear_lane(&mut self, queue: QueueId, name: &str) -> LaneId {

@@ -85,6 +85,11 @@ impl PartitionMachine {
         if !self.index.queues.contains_key(&queue) {
             return None;
         }
+        self.awake_id(queue, name)
+            .or_else(|| self.dormant_id(queue, name))
+    }
+
+    pub(super) fn awake_id(&self, queue: QueueId, name: &str) -> Option<LaneId> {
         let hash = name_hash(queue, name);
         let same_hash = self
             .index
@@ -100,7 +105,8 @@ impl PartitionMachine {
 
     /// A lane of a live queue.
     pub fn lane(&self, id: LaneId) -> Option<LaneView<'_>> {
-        self.live_lane(id).map(view)
+        self.any_lane(id)
+            .filter(|lane| self.index.queues.contains_key(&lane.queue))
     }
 
     /// The lanes of a live queue, ascending.
@@ -114,28 +120,28 @@ impl PartitionMachine {
         queue: QueueId,
         first: LaneId,
     ) -> impl Iterator<Item = (LaneId, LaneView<'_>)> + '_ {
-        let index = self.index.queues.get(&queue);
-        let lanes = index
-            .into_iter()
-            .flat_map(move |index| index.lanes.range(first..));
-        lanes.map(|id| (*id, view(&self.tables.lanes[id])))
+        self.merged_lanes(queue, first, |_| true)
     }
 
     /// A registered group on a lane.
     pub fn group(&self, lane: LaneId, group: &str) -> Option<GroupView> {
-        let lane = self.live_lane(lane)?;
+        let Some(lane) = self.live_lane(lane) else {
+            let lane = self.dormant(lane)?;
+            let number = self.group_number(lane.key.0, group)?;
+            return Some(self.view_group(&lane.pack.group(lane.at, number.at())));
+        };
         let number = self.group_number(lane.queue, group)?;
         Some(self.view_group(&lane.groups[number.at()]))
     }
 
     /// All groups on a lane, in order of registration.
     pub fn groups_on(&self, lane: LaneId) -> impl Iterator<Item = (&str, GroupView)> + '_ {
-        let lane = self.live_lane(lane);
+        let lane = self.lane_row(lane);
         lane.into_iter().flat_map(move |lane| {
             let names = self.index.queues[&lane.queue].groups.iter();
             names
-                .map(|group| group.name.as_str())
-                .zip(lane.groups.iter().map(|state| self.view_group(state)))
+                .enumerate()
+                .map(move |(at, group)| (group.name.as_str(), self.view_group(&lane.groups[at])))
         })
     }
 
@@ -164,8 +170,8 @@ impl PartitionMachine {
             wall: now.wall.max(WallTime(last.wall.0.saturating_add(1))),
         };
         let finds = |lane: LaneId| {
-            let row = self.live_lane(lane).filter(|row| row.queue == queue);
-            row.is_some_and(|row| self.deliverable(lane, row, number, now).is_some())
+            let row = self.lane_row(lane).filter(|row| row.queue == queue);
+            row.is_some_and(|row| self.deliverable(lane, &row, number, now).is_some())
         };
         if let Some(lane) = lane {
             return finds(lane);
@@ -183,7 +189,7 @@ impl PartitionMachine {
             .iter()
             .take_while(|entry| entry.0 <= now.wall)
             .take(sweep_max);
-        !self.index.queues[&queue].groups[number.at()].ready.is_empty()
+        self.index.queues[&queue].groups[number.at()].ready_lanes() > 0
             || lapsed
                 .filter(|entry| entry.2 == number)
                 .any(|entry| finds(entry.1))
@@ -209,23 +215,23 @@ impl PartitionMachine {
         let number = self.group_number(queue, group);
         index
             .zip(number)
-            .map_or(0, |(index, number)| index.groups[number.at()].ready.len())
+            .map_or(0, |(index, number)| index.groups[number.at()].ready_lanes())
     }
 
     /// How many messages a claim by `group` could take of a lane at the last stamps.
     pub fn deliverable_messages(&self, lane: LaneId, group: &str) -> u64 {
-        let Some(row) = self.live_lane(lane) else { return 0 };
+        let Some(row) = self.lane_row(lane) else { return 0 };
         let Some(number) = self.group_number(row.queue, group) else {
             return 0;
         };
-        self.deliverable(lane, row, number, self.stamps())
+        self.deliverable(lane, &row, number, self.stamps())
             .map_or(0, |(from, end)| end.0 - from.0)
     }
 
     /// The end of a lane's messages that no delay or window holds back at the last stamps.
     pub fn deliverable_end(&self, lane: LaneId) -> Offset {
-        self.live_lane(lane)
-            .map_or(Offset(0), |row| self.holds(row.queue).ripe_end(row, self.wall()))
+        self.lane_row(lane)
+            .map_or(Offset(0), |row| self.holds(row.queue).ripe_end(&row, self.wall()))
     }
 
     /// The earliest deadline of a lease, lapsed or not: while there is one, entries must keep coming.
@@ -299,7 +305,7 @@ impl PartitionMachine {
         first: Offset,
         last: Offset,
     ) -> impl Iterator<Item = &DeadLetter> + '_ {
-        let live = self.live_lane(lane).map(|_| {
+        let live = self.lane(lane).map(|_| {
             let first = (lane, first, DeadLetterId(0));
             self.index
                 .pins
@@ -324,10 +330,7 @@ impl PartitionMachine {
     /// Every lane with its head, ascending, those that await a sweep included: what stores must still know
     /// of.
     pub fn heads(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
-        self.tables
-            .lanes
-            .iter()
-            .map(|(id, lane)| (*id, lane.head))
+        self.lane_heads()
             .chain(self.messages().heads())
             .chain(self.tables.state.heads())
     }
@@ -335,7 +338,7 @@ impl PartitionMachine {
     /// Head and tail of a live lane of either kind of queue. Every payload between them must exist.
     pub fn retained_span(&self, lane: LaneId) -> Option<(Offset, Offset)> {
         let of_messages = || self.messages().live_lane(lane).map(|lane| (lane.head, lane.tail));
-        self.live_lane(lane)
+        self.lane(lane)
             .map(|lane| (lane.head, lane.tail))
             .or_else(of_messages)
     }
@@ -347,15 +350,13 @@ impl PartitionMachine {
             groups: self.groups_of(row.id).cloned().collect(),
         });
         let live = self
-            .tables
-            .lanes
-            .iter()
-            .filter(|(_, lane)| self.index.queues.contains_key(&lane.queue));
+            .lane_heads()
+            .filter_map(|(id, _)| Some((id, self.lane_row(id)?)));
         StateDump {
             stamps: self.stamps(),
             catalog_version: self.catalog_version(),
             queues: queues.collect(),
-            lanes: live.map(|(id, lane)| self.dump_lane(*id, lane)).collect(),
+            lanes: live.map(|(id, lane)| self.dump_lane(id, &lane)).collect(),
             dead_letters: self.dead_letters(None).cloned().collect(),
         }
     }
@@ -390,7 +391,7 @@ impl PartitionMachine {
         }
     }
 
-    fn group_number(&self, queue: QueueId, group: &str) -> Option<GroupNumber> {
+    pub(super) fn group_number(&self, queue: QueueId, group: &str) -> Option<GroupNumber> {
         self.index.queues.get(&queue)?.by_name.get(group).copied()
     }
 }

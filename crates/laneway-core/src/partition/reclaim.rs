@@ -15,7 +15,7 @@ use crate::rows::RowKey;
 impl PartitionMachine {
     /// Whether a lane has no message, lease, dead letter or stream state.
     pub fn is_reclaimable(&self, id: LaneId) -> bool {
-        self.live_lane(id).is_some_and(|lane| {
+        self.lane_row(id).is_some_and(|lane| {
             lane.head == lane.tail
                 && lane.groups.iter().all(|group| group.lease.is_none())
                 && self.dead_letters_of_lane(id).next().is_none()
@@ -26,7 +26,7 @@ impl PartitionMachine {
     /// Whether at most a sixteenth of [`super::Limits::lanes_max`] is free.
     pub fn is_near_lane_limit(&self) -> bool {
         let lanes_max = u64::from(self.limits.lanes_max);
-        self.tables.lanes.len() as u64 >= lanes_max - lanes_max / 16
+        self.lane_count() as u64 >= lanes_max - lanes_max / 16
     }
 
     /// The offset of the next message pushed to a lane, whether or not the lane exists.
@@ -36,12 +36,15 @@ impl PartitionMachine {
 
     /// The offset at which a lane was created.
     pub fn lane_start(&self, id: LaneId) -> Offset {
-        self.tables.lane_starts.get(&id).copied().unwrap_or_default()
+        match self.dormant(id) {
+            Some(lane) => lane.pack.start(lane.at),
+            None => self.tables.lane_starts.get(&id).copied().unwrap_or_default(),
+        }
     }
 
     pub(super) fn tail_or_floor(&self, lane: Option<LaneId>, queue: QueueId, name: &str) -> Offset {
         match lane {
-            Some(lane) => self.tables.lanes[&lane].tail,
+            Some(lane) => self.any_lane(lane).expect("the caller has seen the lane").tail,
             None => self.offset_floor(queue, Slot::of(queue, name)),
         }
     }
@@ -74,6 +77,7 @@ impl PartitionMachine {
 
     /// Removes a reclaimable lane.
     pub(super) fn reclaim_lane(&mut self, id: LaneId) -> StoreChange {
+        self.wake(id);
         let lane = &self.tables.lanes[&id];
         let (queue, slot) = (lane.queue, id.slot());
         let floor = lane.tail.max(self.offset_floor(queue, slot));

@@ -2,6 +2,7 @@
 
 use super::{LaneView, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
+use crate::lane_pack::LanePack;
 
 /// Finding a lane takes tree lookups, while its groups lie in one array.
 const LANE_COST: usize = 10;
@@ -13,6 +14,15 @@ const LANE_COST: usize = 10;
 pub struct LaneScan {
     next: Option<(QueueId, LaneId)>,
     last_queue: QueueId,
+    packs: Packs,
+}
+
+/// The packs of dormant lanes that a scan visits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Packs {
+    All,
+    WithUnsettled,
+    WithEmpty,
 }
 
 /// How a scan continues after a lane.
@@ -32,6 +42,7 @@ impl LaneScan {
         Self {
             next: Some((queue.unwrap_or(QueueId(0)), LaneId(0))),
             last_queue: queue.unwrap_or(QueueId(u64::MAX)),
+            packs: Packs::All,
         }
     }
 
@@ -40,6 +51,27 @@ impl LaneScan {
         Self {
             next: Some((queue, first)),
             last_queue: queue,
+            packs: Packs::All,
+        }
+    }
+
+    /// Lets the scan skip dormant lanes that every group has settled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_unsettled(self) -> Self {
+        Self {
+            packs: Packs::WithUnsettled,
+            ..self
+        }
+    }
+
+    /// Lets the scan skip dormant lanes that have messages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_awake_or_empty(self) -> Self {
+        Self {
+            packs: Packs::WithEmpty,
+            ..self
         }
     }
 
@@ -59,13 +91,19 @@ impl LaneScan {
         let Some((first_queue, first_lane)) = self.next.take() else {
             return;
         };
+        let packs = self.packs;
+        let is_wanted = |pack: &LanePack| match packs {
+            Packs::All => true,
+            Packs::WithUnsettled => pack.may_have_unsettled(),
+            Packs::WithEmpty => pack.may_have_empty(),
+        };
         for (&queue, index) in machine.index.queues.range(first_queue..=self.last_queue) {
             let first = if queue == first_queue {
                 first_lane
             } else {
                 LaneId(0)
             };
-            for (lane, view) in machine.lanes_from(queue, first) {
+            for (lane, view) in machine.merged_lanes(queue, first, is_wanted) {
                 if budget == 0 {
                     self.next = Some((queue, lane));
                     return;

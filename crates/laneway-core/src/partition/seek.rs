@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use super::PartitionMachine;
+use super::dormant::cursors_at;
 use super::index::GroupNumber;
 use crate::command::{Seek, SeekTo};
 use crate::ids::{LaneId, Offset, QueueId};
+use crate::lane_pack::Cursors;
 use crate::reply::{Effect, Outcome, Refusal, Reply};
 use crate::rows::Lease;
 use crate::settings::GroupStart;
+use crate::time::WallTime;
 
 impl PartitionMachine {
     pub(super) fn seek(&mut self, seek: &Seek) -> Outcome {
@@ -37,8 +40,11 @@ impl PartitionMachine {
         if lanes.iter().any(is_held) {
             return Outcome::refused(Refusal::BundlePending);
         }
+        let (mut sought, mut change) = (lanes.len(), None);
         if seek.lane.is_none() {
+            sought += queue.dormant_lanes;
             self.end_wait(seek.queue, group);
+            change = Some(self.begin_queue_change(seek.queue));
         }
         let mut effects = Vec::new();
         for id in &lanes {
@@ -48,7 +54,15 @@ impl PartitionMachine {
             };
             self.seek_lane(*id, group, cursor, &mut effects);
         }
-        let sought = u32::try_from(lanes.len()).expect("a partition has fewer than 2^32 lanes");
+        if let Some(change) = change {
+            self.finish_queue_change(change, &mut effects, |pack| {
+                let listed = offsets
+                    .as_ref()
+                    .map(|offsets| cursors_at(pack, offsets, WallTime(0)));
+                pack.seek(group.at(), listed.unwrap_or(Cursors::Tail));
+            });
+        }
+        let sought = u32::try_from(sought).expect("a partition has fewer than 2^32 lanes");
         Outcome {
             reply: Reply::Sought(sought),
             changes: Vec::new(),

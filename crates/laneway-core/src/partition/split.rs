@@ -53,15 +53,7 @@ impl PartitionMachine {
         match (key, self.tables.row(key)?) {
             // Participants ask the parent for its decisions.
             (RowKey::Bundle(_) | RowKey::Split, _) => None,
-            (RowKey::Tombstone(queue), row) => self
-                .index
-                .dead
-                .get(&queue)?
-                .lanes
-                .iter()
-                .copied()
-                .any(moves)
-                .then_some(row),
+            (RowKey::Tombstone(queue), row) => self.unswept(queue).any(moves).then_some(row),
             (_, Row::Meta(meta)) => Some(Row::Meta(Box::new(MetaRow {
                 partition: split.child,
                 pushed: 0,
@@ -99,7 +91,7 @@ impl PartitionMachine {
             .index
             .dead
             .iter()
-            .filter(|(_, queue)| queue.lanes.iter().all(|lane| moves(lane.slot())));
+            .filter(|(queue, _)| self.unswept(**queue).all(|lane| moves(lane.slot())));
         for key in moved
             .chain(swept.map(|(id, _)| RowKey::Tombstone(*id)))
             .collect::<Vec<_>>()
@@ -122,6 +114,7 @@ impl PartitionMachine {
             RowKey::State(StateKey::Record(id)) => Some(id.slot),
             RowKey::Lane(lane)
             | RowKey::LaneStart(lane)
+            | RowKey::LanePack(_, lane)
             | RowKey::Addressee(lane, _)
             | RowKey::Controls(ControlKey::Failures(lane) | ControlKey::Parking(lane))
             | RowKey::Messages(MessageKey::Lane(lane) | MessageKey::Parking(lane)) => Some(lane.slot()),

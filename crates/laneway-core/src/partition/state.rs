@@ -190,7 +190,7 @@ impl PartitionMachine {
         effects: &mut Vec<Effect>,
     ) {
         for (key, record) in &changes.writes {
-            let is_orphan = key.lane().is_some_and(|lane| self.live_lane(lane).is_none());
+            let is_orphan = key.lane().is_some_and(|lane| self.lane(lane).is_none());
             let mut record = record.clone().filter(|_| !is_orphan);
             if let Some(record) = &mut record
                 && let Value::Pending(mut block) = record.value

@@ -28,11 +28,16 @@ impl PartitionMachine {
             else {
                 break;
             };
-            let Some(&lane) = lane else {
+            let dormant = self
+                .packs_from(queue, LaneId(0))
+                .next()
+                .map(|(_, pack)| pack.id(0));
+            let Some(lane) = lane.copied().into_iter().chain(dormant).min() else {
                 self.bury(queue);
                 continue;
             };
             left -= 1;
+            self.wake(lane);
             let mut pins = self.index.pins.range((lane, Offset(0), DeadLetterId(0))..);
             let pin = pins.next().filter(|pin| pin.0 == lane).map(|pin| pin.2);
             if let Some(id) = pin {

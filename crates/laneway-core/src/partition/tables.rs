@@ -5,10 +5,12 @@ use std::ops::Bound;
 
 use super::MessageTables;
 use super::controls::ControlTable;
+use super::dormant::PackKey;
 use super::settled::Settled;
 use super::state::StateTable;
 use crate::command::NackContext;
 use crate::ids::{BundleId, DeadLetterId, LaneId, Offset, QueueId, Slot};
+use crate::lane_pack::LanePack;
 use crate::reply::DeadLetter;
 use crate::rows::{BundleRow, LaneRow, MetaRow, RequestRow, Row, RowKey, SlotRow, TombstoneRow};
 use crate::settings::{GroupRow, QueueRow};
@@ -25,7 +27,9 @@ pub(super) struct Tables {
     pub(super) queues: BTreeMap<QueueId, QueueRow>,
     pub(super) groups: BTreeMap<(QueueId, u32), GroupRow>,
     pub(super) tombstones: BTreeMap<QueueId, TombstoneRow>,
+    /// The lanes that are awake.
     pub(super) lanes: BTreeMap<LaneId, LaneRow>,
+    pub(super) packs: BTreeMap<PackKey, Box<LanePack>>,
     pub(super) dead_letters: BTreeMap<DeadLetterId, DeadLetter>,
     pub(super) requests: BTreeMap<u64, RequestRow>,
     pub(super) settled: BTreeMap<u64, Settled>,
@@ -50,6 +54,7 @@ impl Tables {
             groups: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             lanes: BTreeMap::new(),
+            packs: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
             requests: BTreeMap::new(),
             settled: BTreeMap::new(),
@@ -84,6 +89,7 @@ impl Tables {
             RowKey::Messages(key) => self.messages.contains(key),
             RowKey::Controls(key) => self.controls.get(key).is_some(),
             RowKey::State(key) => self.state.contains(key),
+            RowKey::LanePack(queue, first) => self.packs.contains_key(&(queue, first)),
         }
     }
 
@@ -132,6 +138,7 @@ impl Tables {
             RowKey::Messages(key) => self.messages.row(key).map(Row::Messages),
             RowKey::Controls(key) => self.controls.get(key).cloned().map(Row::Controls),
             RowKey::State(key) => self.state.row(key).map(Row::State),
+            RowKey::LanePack(queue, first) => self.packs.get(&(queue, first)).cloned().map(Row::LanePack),
         }
     }
 
@@ -185,6 +192,9 @@ impl Tables {
             (RowKey::Messages(key), Row::Messages(row)) => return self.messages.put(key, row),
             (RowKey::Controls(key), Row::Controls(row)) => return self.controls.put(key, row),
             (RowKey::State(key), Row::State(row)) => return self.state.put(key, row),
+            (RowKey::LanePack(queue, first), Row::LanePack(pack)) => {
+                self.packs.insert((queue, first), pack);
+            }
             (_, _) => return false,
         }
         true
@@ -210,6 +220,7 @@ impl Tables {
             RowKey::Messages(key) => self.messages.remove(key),
             RowKey::Controls(key) => drop(self.controls.remove(key)),
             RowKey::State(key) => self.state.remove(key),
+            RowKey::LanePack(queue, first) => drop(self.packs.remove(&(queue, first))),
         }
     }
 
@@ -243,11 +254,8 @@ impl Tables {
                 }
             }))
             .chain(beyond(&self.lanes, after, RowKey::Lane, |key| {
-                if let RowKey::Lane(lane) = key {
-                    Some(lane)
-                } else {
-                    None
-                }
+                let RowKey::Lane(lane) = key else { return None };
+                Some(lane)
             }))
             .chain(beyond(&self.dead_letters, after, RowKey::DeadLetter, |key| {
                 if let RowKey::DeadLetter(id) = key {
@@ -283,6 +291,17 @@ impl Tables {
             .chain(self.controls.keys_after(after))
             .chain(self.addressee_keys_after(after))
             .chain(self.state.keys_after(after))
+            .chain(self.pack_keys_after(after))
+    }
+
+    fn pack_keys_after(&self, after: Option<RowKey>) -> impl Iterator<Item = RowKey> + '_ {
+        let row_key = |(queue, first)| RowKey::LanePack(queue, first);
+        beyond(&self.packs, after, row_key, |key| {
+            let RowKey::LanePack(queue, first) = key else {
+                return None;
+            };
+            Some((queue, first))
+        })
     }
 
     /// The same for rows that extend a transaction, a queue or a lane.

@@ -9,6 +9,7 @@ mod checkpoint;
 mod claim;
 mod controls;
 mod dead_letter;
+mod dormant;
 mod fuzz;
 mod history;
 mod holds;

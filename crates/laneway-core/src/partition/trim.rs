@@ -16,7 +16,9 @@ impl PartitionMachine {
 
     pub(super) fn delete_prefixes(&mut self, trim: &Trim) -> Outcome {
         let mut outcome = Outcome::reply(Reply::Trimmed);
+        let mut woken = Vec::new();
         for &(id, to) in &trim.lanes {
+            woken.extend(self.wake(id).then_some(id));
             let Some(head) = self.trim_to(trim, id, to) else {
                 continue;
             };
@@ -29,6 +31,8 @@ impl PartitionMachine {
             outcome.changes.push(StoreChange::HeadMoved { lane: id, head });
             self.refresh_all(id, trim.queue, &mut outcome.effects);
         }
+        // Otherwise a purge could wake lanes faster than the leader packs them.
+        self.pack_lanes(&woken);
         outcome
     }
 

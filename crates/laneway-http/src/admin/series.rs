@@ -58,7 +58,7 @@ pub(super) fn node(page: &mut Page, status: &NodeStatus, metrics: &Metrics) {
 }
 
 #[rustfmt::skip]
-pub(super) fn memory(page: &mut Page, account: &MemoryAccount) {
+pub(super) fn memory(page: &mut Page, account: &MemoryAccount, dormant_lanes: u64) {
     for kind in MemoryKind::ALL {
         page.add_all(&[("kind", kind.as_str())], &[
             ("memory_bytes", account.used_bytes(kind), "Memory that counts towards memory_bytes_max."),
@@ -67,6 +67,7 @@ pub(super) fn memory(page: &mut Page, account: &MemoryAccount) {
     page.add_all(&[], &[
         ("memory_bytes_max", account.total_bytes(), "The node's memory limit."),
         ("memory_stored_bytes_max", account.stored_bytes_max(), "The part of the memory limit that the kinds catalog, partitions and topics share."),
+        ("dormant_lanes", dormant_lanes, "Idle lanes that this node's replicas keep in packed form."),
     ]);
 }
 

@@ -63,6 +63,12 @@ impl Node {
         self.inner.inspector.watch_histories(self.background()).await;
     }
 
+    /// The dormant lanes in this node's replicas.
+    #[doc(hidden)]
+    pub fn dormant_lanes(&self) -> u64 {
+        self.inner.router.replicas.dormant_lanes()
+    }
+
     pub(super) async fn keep_queue_history(self) {
         self.inner.inspector.keep_history(self.background()).await;
     }

@@ -176,8 +176,14 @@ impl Scan {
         while let Some(&queue) = self.queues.last().filter(|_| visited < STEP_MAX) {
             if self.with_bytes {
                 // Both kinds of queue take their ids from one counter, so one of these is empty.
-                let of_lane_queue = machine.lanes_from(queue, self.next_lane).map(|(lane, _)| lane);
-                for lane in of_lane_queue.chain(machine.messages().lane_ids_from(queue, self.next_lane)) {
+                let (bytes, next) = running.lane_bytes_from(queue, self.next_lane, true);
+                self.share.bytes += bytes;
+                if let Some(next) = next {
+                    self.next_lane = next;
+                    return self;
+                }
+                visited += usize::try_from(machine.queue_counts(queue).lanes).unwrap_or(STEP_MAX);
+                for lane in machine.messages().lane_ids_from(queue, self.next_lane) {
                     if visited == STEP_MAX {
                         self.next_lane = lane;
                         return self;

@@ -117,6 +117,21 @@ impl ReadySink for Feed {
         self.board.has_waiters(key, count)
     }
 
+    fn watched_lanes(&self, queue: QueueId) -> Vec<Consumer> {
+        let wanted = |(consumer, of): (&Consumer, Option<QueueId>)| {
+            (of == Some(queue) && matches!(consumer, Consumer::Lane { .. })).then(|| consumer.clone())
+        };
+        let mut lanes: Vec<_> = self.board.lock().watched().filter_map(wanted).collect();
+        let state = self.state.lock();
+        lanes.extend(
+            state
+                .subscribers
+                .keys()
+                .filter_map(|(_, query)| wanted((&query.0, query.1))),
+        );
+        lanes
+    }
+
     fn reset(&self, partition: PartitionId) {
         self.board.reset(partition);
     }

@@ -43,8 +43,9 @@ impl Deferrable {
             return None;
         };
         let queues = machine.messages();
+        // A gateway of an earlier release would wait for every partition.
         // Redrives and dead-letter policies write to a queue without a gateway that would look it up.
-        if !level_allows(machine) || queues.redriving().next().is_some() {
+        if !is_at_level_6(machine) || queues.redriving().next().is_some() {
             return None;
         }
         match &command.action {
@@ -59,8 +60,7 @@ impl Deferrable {
     }
 }
 
-/// A gateway of an earlier release would wait for every partition.
-fn level_allows(machine: &CatalogMachine) -> bool {
+pub(crate) fn is_at_level_6(machine: &CatalogMachine) -> bool {
     let entry = machine.registry_entry(tables::FEATURE_LEVEL, 0);
     let bytes = entry.and_then(|entry| entry.value[..].try_into().ok());
     bytes.is_some_and(|bytes| FeatureLevel(u16::from_le_bytes(bytes)) >= FeatureLevel::RELEASE_0_6)

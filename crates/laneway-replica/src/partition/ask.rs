@@ -167,6 +167,9 @@ pub struct PartitionHandle {
     /// The feature level allows receives that name the lanes with the oldest messages.
     #[doc(hidden)]
     pub may_receive_oldest: AtomicBool,
+    /// The feature level allows dormant lanes.
+    pub(crate) may_pack_lanes: AtomicBool,
+    pub(crate) dormant_lanes: AtomicU64,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: AtomicU64,
@@ -204,6 +207,8 @@ impl PartitionHandle {
             ends: Ends::default(),
             occupancy: Occupancy::default(),
             may_receive_oldest: AtomicBool::new(false),
+            may_pack_lanes: AtomicBool::new(false),
+            dormant_lanes: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),
             link: Link::new(limits),

@@ -1,6 +1,8 @@
 //! Charges a partition to the node's memory account (`crate::memory`). It also estimates each request's
 //! [`Growth`], the bytes that it would add, so that the leader can reject it before proposing it.
 
+use std::sync::atomic::Ordering;
+
 use laneway_core::command::{Ack, AckStatus, Command, NackContext};
 use laneway_core::internal::Growth;
 use laneway_core::internal::state::MessagePart;
@@ -19,6 +21,8 @@ impl Running {
     pub(super) fn charge_memory(&mut self) {
         self.driver.charge_machine(self.machine.measure_memory());
         self.backpressure.usage.set_kinds(self.machine.memory_by_kind());
+        let dormant = self.machine.dormant_lanes() as u64;
+        self.handle.dormant_lanes.store(dormant, Ordering::Relaxed);
     }
 
     /// What the request may add to the machine.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId};
-use laneway_core::partition::{LaneScan, Limits, PartitionMachine};
+use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_storage::dedup::{DedupOptions, DedupStore};
 use laneway_storage::payload::{PayloadOptions, PayloadStore};
 
@@ -15,6 +15,7 @@ use super::overlay::Overlay;
 use super::ready::Readiness;
 use super::state::DeferredDeletes;
 use super::timers::Timers;
+use super::upkeep::Upkeep;
 use super::{OpenError, Running, Stores};
 use crate::driver::{Driver, Recovery};
 use crate::journal::JournalWriter;
@@ -76,7 +77,8 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
         timers: Timers::default(),
         releases: DeferredDeletes::new(),
         backpressure: super::backpressure::Backpressure::new(&context.memory),
-        retention_scan: LaneScan::new(None),
+        upkeep: Upkeep::default(),
+        lane_sizes: parking_lot::Mutex::default(),
         journal,
     })
 }

@@ -68,6 +68,7 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
         | Command::ReleaseClaim(_)
         | Command::Controls(ControlCommand::History(_))
         | Command::Messages(MessageCommand::Workflow(_) | MessageCommand::PackJobs(_))
+        | Command::PackLanes(_)
         | Command::Tick => true,
         Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(
             operation,

@@ -182,6 +182,9 @@ impl Running {
                 if self.driver.is_serving() {
                     self.handle.ends.note(self.machine.messages(), id);
                 }
+            } else if let Effect::DormantReady { queue, group } = effect {
+                self.publish_watched_lanes(queue, &group);
+                self.ready.raised.insert(group_key(queue, &group));
             } else if let Effect::LaneReady { queue, group, lane } = effect
                 && let Some(view) = self.machine.lane(lane)
             {
@@ -191,6 +194,17 @@ impl Running {
                 };
                 self.ready.sink.publish(self.id, &ReadyKey { consumer, queue }, 1);
                 self.ready.raised.insert(group_key(queue, &group));
+            }
+        }
+    }
+
+    /// Dormant lanes become ready without an effect each, so this checks those that a long poll waits for.
+    fn publish_watched_lanes(&self, queue: QueueId, of_group: &str) {
+        for consumer in self.ready.sink.watched_lanes(queue) {
+            let is_of_group = matches!(&consumer, Consumer::Lane { group, .. } if **group == *of_group);
+            let key = ReadyKey { consumer, queue };
+            if is_of_group && self.ready_count(&key) > 0 {
+                self.ready.sink.publish(self.id, &key, 1);
             }
         }
     }

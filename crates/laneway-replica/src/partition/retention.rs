@@ -1,6 +1,5 @@
-//! Enforces the retention of lane queues. About once a second the leader scans some lanes. It proposes
-//! *trims*, which delete old messages by moving a lane's head, and *reclaims* (deletes) lanes that have long
-//! been empty.
+//! Enforces the retention of lane queues, in the steps of `upkeep.rs`. The leader proposes *trims*, which
+//! delete old messages by moving a lane's head.
 
 use std::collections::BTreeMap;
 
@@ -11,100 +10,83 @@ use laneway_core::time::WallTime;
 use laneway_storage::dedup::DedupBound;
 
 use super::running::Running;
+use super::upkeep::STEP_BUDGET;
 
-/// Budget of one [`LaneScan::step`]: 25,000 lanes, or fewer if they have consumer groups.
-const PASS_BUDGET: usize = 250_000;
-
-const LANES_PER_COMMAND_MAX: usize = 1_000;
-
-/// An empty lane keeps its id and counters this long after its last push, unless lanes are running out.
-const LANE_IDLE_SECONDS: u64 = 7 * 24 * 3600;
-
-/// What one pass over some lanes found.
-#[derive(Default)]
-struct Pass {
-    /// New heads, by queue and [`Trim::completed_only`].
-    trims: BTreeMap<(QueueId, bool), Vec<(LaneId, Offset)>>,
-    reclaimable: Vec<LaneId>,
-}
+/// New heads, by queue and [`Trim::completed_only`].
+type Trims = BTreeMap<(QueueId, bool), Vec<(LaneId, Offset)>>;
 
 impl Running {
-    /// Proposes the trims that are due. It visits a bounded number of lanes, and reads only memory.
-    pub(super) fn retain(&mut self) {
-        if !self.driver.is_serving() || self.driver.has_internal_queued() {
-            return;
-        }
-        if self.stores.dedup.full() == Some(DedupBound::Bytes) {
-            // Dedup rows expire only when new entries advance the time, and refused pushes make none.
+    /// Dedup rows expire only when new entries advance the time, and refused pushes make none.
+    pub(super) fn expire_dedup_rows(&mut self) {
+        if !self.driver.has_internal_queued() && self.stores.dedup.full() == Some(DedupBound::Bytes) {
             self.propose_internal(Command::Tick);
         }
-        let (mut pass, mut scan) = (Pass::default(), self.retention_scan);
-        scan.step(&self.machine, PASS_BUDGET, |lane, view| {
-            self.check_lane(lane, view, &mut pass)
-        });
-        self.retention_scan = if scan.is_done() { LaneScan::new(None) } else { scan };
-        for ((queue, completed_only), heads) in pass.trims {
-            for lanes in heads.chunks(LANES_PER_COMMAND_MAX).map(Vec::from) {
-                self.propose_internal(Command::Trim(Trim {
-                    queue,
-                    completed_only,
-                    lanes,
-                }));
-            }
+    }
+
+    /// Takes one step of `scan`. It also reclaims the long-idle lanes that its trims leave empty.
+    pub(super) fn propose_trims(&mut self, scan: &mut LaneScan) {
+        let (now, empty_seconds) = (self.now().wall, self.empty_seconds());
+        let mut emptied = Vec::new();
+        for ((queue, completed_only), lanes) in self.due_trims(scan) {
+            emptied.extend(lanes.iter().filter_map(|&(lane, head)| {
+                let view = self.machine.lane(lane)?;
+                (head >= view.tail && view.newest.plus_seconds(empty_seconds) <= now).then_some(lane)
+            }));
+            self.propose_internal(Command::Trim(Trim {
+                queue,
+                completed_only,
+                lanes,
+            }));
         }
-        for lanes in pass.reclaimable.chunks(LANES_PER_COMMAND_MAX).map(Vec::from) {
-            self.propose_internal(Command::ReclaimLanes(ReclaimLanes { lanes }));
+        if !emptied.is_empty() {
+            self.propose_internal(Command::ReclaimLanes(ReclaimLanes { lanes: emptied }));
         }
     }
 
     /// Whether the next passes will delete messages.
     #[doc(hidden)]
     pub fn has_trims_due(&self) -> bool {
-        let mut pass = Pass::default();
-        LaneScan::new(None).step(&self.machine, usize::MAX, |lane, view| {
-            self.check_lane(lane, view, &mut pass)
-        });
-        !pass.trims.is_empty()
+        let mut scan = LaneScan::new(None);
+        while !scan.is_done() {
+            if !self.due_trims(&mut scan).is_empty() {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Adds the lane to `pass` if it is due to be trimmed or reclaimed.
-    fn check_lane(&self, lane: LaneId, view: LaneView<'_>, pass: &mut Pass) -> Visit {
-        let retains = self
-            .machine
-            .queue(view.queue)
-            .is_some_and(|row| row.settings.retention_enabled);
-        let needs_room = self.machine.is_near_lane_limit();
-        // Such a queue has empty lanes only if its retention was on earlier.
-        if !retains && !needs_room {
-            return Visit::SkipQueue;
-        }
-        let is_candidate = if view.head == view.tail {
-            self.machine.is_reclaimable(lane)
-        } else if retains && let Some((head, completed_only)) = self.due_trim(lane, view) {
-            pass.trims
-                .entry((view.queue, completed_only))
-                .or_default()
-                .push((lane, head));
-            head >= view.tail
-        } else {
-            false
-        };
-        if is_candidate && (needs_room || view.newest.plus_seconds(LANE_IDLE_SECONDS) <= self.now().wall) {
-            pass.reclaimable.push(lane);
-        }
-        Visit::Next
+    fn due_trims(&self, scan: &mut LaneScan) -> Trims {
+        let (mut trims, now) = (Trims::new(), self.now().wall);
+        scan.step(&self.machine, STEP_BUDGET, |lane, view| {
+            if !self
+                .machine
+                .queue(view.queue)
+                .is_some_and(|row| row.settings.retention_enabled)
+            {
+                return Visit::SkipQueue;
+            }
+            if let Some((head, completed_only)) = self.due_trim(lane, view, now) {
+                trims
+                    .entry((view.queue, completed_only))
+                    .or_default()
+                    .push((lane, head));
+            }
+            Visit::Next
+        });
+        trims
     }
 
     /// The lane's new head, and whether it applies to completed messages only.
-    fn due_trim(&self, lane: LaneId, view: LaneView<'_>) -> Option<(Offset, bool)> {
+    fn due_trim(&self, lane: LaneId, view: LaneView<'_>, now: WallTime) -> Option<(Offset, bool)> {
         let settings = &self.machine.queue(view.queue)?.settings;
         // The machine keeps what a parked lane needs. Proposing more would repeat the trim in every pass.
         let kept = self.machine.kept_from(lane).unwrap_or(view.tail);
         if kept <= view.head {
             return None;
         }
-        let expired =
-            |seconds| Some(self.older_than(lane, seconds)?.min(kept)).filter(|head| *head > view.head);
+        let expired = |seconds| {
+            Some(self.older_than(lane, view, now, seconds)?.min(kept)).filter(|head| *head > view.head)
+        };
         if let Some(head) = expired(settings.retention_seconds) {
             return Some((head, false));
         }
@@ -117,15 +99,18 @@ impl Running {
         (completed > view.head).then_some((head, true))
     }
 
-    fn older_than(&self, lane: LaneId, seconds: u64) -> Option<Offset> {
+    fn older_than(&self, lane: LaneId, view: LaneView<'_>, now: WallTime, seconds: u64) -> Option<Offset> {
         if seconds == 0 {
             return None;
         }
-        let before = self
-            .now()
-            .wall
-            .0
-            .saturating_sub(seconds.saturating_mul(1_000_000));
-        self.stores.payloads.older_than(lane, WallTime(before))
+        let before = WallTime(now.0.saturating_sub(seconds.saturating_mul(1_000_000)));
+        // The payload store may have to read the disk, so it is asked last.
+        if view.newest < before {
+            Some(view.tail)
+        } else if view.head.plus(1) == view.tail {
+            None
+        } else {
+            self.stores.payloads.older_than(lane, before)
+        }
     }
 }

@@ -15,7 +15,7 @@ use laneway_core::internal::history::HistoryCommand;
 use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::journal::Position;
 use laneway_core::messages::{MessageCommand, Operation};
-use laneway_core::partition::{LaneScan, PartitionMachine};
+use laneway_core::partition::{LaneSizes, PartitionMachine};
 use laneway_core::reply::Reply;
 use laneway_core::time::Stamps;
 use laneway_raft::{CommittedEntry, offload};
@@ -31,6 +31,7 @@ use super::plan::Plan;
 use super::ready::Readiness;
 use super::state::{DeferredDeletes, Request};
 use super::timers::Timers;
+use super::upkeep::Upkeep;
 use super::{Ask, Caller, LogPosition, OpenError, PartitionHandle, PartitionMsg, Stores};
 use crate::admission::overloaded;
 use crate::driver::{Depth, Driver, Event, Recovery, Replica};
@@ -58,8 +59,8 @@ pub struct Running {
     pub(super) backlogged: bool,
     pub(super) timers: Timers,
     pub(super) releases: DeferredDeletes,
-    /// Where the next retention pass continues.
-    pub(super) retention_scan: LaneScan,
+    pub(super) upkeep: Upkeep,
+    pub(super) lane_sizes: parking_lot::Mutex<LaneSizes>,
     /// Records applied commands for debugging; off by default.
     pub(super) journal: Option<JournalWriter>,
 }
@@ -166,10 +167,11 @@ impl Replica for Running {
             PartitionMsg::Tick => self.tick(),
             PartitionMsg::Retain => {
                 self.release_values();
-                self.retain();
+                self.start_upkeep();
                 self.expire_replies();
                 self.review_backpressure();
             }
+            PartitionMsg::Upkeep => self.step_upkeep(),
             PartitionMsg::Read(read) => read(self),
         }
     }
@@ -331,6 +333,7 @@ fn listed_bytes(command: &Command) -> usize {
         Command::Controls(ControlCommand::History(HistoryCommand::Describe(_, details))) => {
             details.class.len() + details.stack.len()
         }
+        Command::PackLanes(lanes) => 8 * lanes.len(),
         Command::Trim(trim) => 16 * trim.lanes.len(),
         Command::Seek(Seek {
             to: SeekTo::Offsets(lanes),

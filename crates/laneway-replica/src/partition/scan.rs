@@ -1,7 +1,7 @@
 //! Runs a read over many lanes, such as a listing, without blocking the partition. Each step is one message
 //! to the actor, so it handles other requests in between.
 
-use laneway_core::ids::LaneId;
+use laneway_core::ids::{LaneId, QueueId};
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 
 use super::{PartitionHandle, Running};
@@ -18,6 +18,21 @@ pub trait LaneVisitor: Send + 'static {
 
     /// Runs at the end of the last step.
     fn finish(&mut self, _running: &Running) {}
+}
+
+impl Running {
+    /// The stored bytes of some lanes of a lane queue from `first` on, and where to continue. `with_pins` adds
+    /// the dead letters that retention has passed.
+    #[doc(hidden)]
+    pub fn lane_bytes_from(&self, queue: QueueId, first: LaneId, with_pins: bool) -> (u64, Option<LaneId>) {
+        self.lane_sizes.lock().step(&self.machine, queue, first, |lane| {
+            if with_pins {
+                self.payloads().retained_and_pinned_bytes(lane)
+            } else {
+                self.payloads().retained_bytes(lane)
+            }
+        })
+    }
 }
 
 impl PartitionHandle {

@@ -1,6 +1,7 @@
 //! Reports the replicas' use of memory, and takes followers' reports that theirs is full.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use laneway_core::ids::{PartitionId, QueueId};
 
@@ -23,6 +24,13 @@ impl Replicas {
             }
         }
         queues
+    }
+
+    pub fn dormant_lanes(&self) -> u64 {
+        let partitions = self.partitions().into_iter();
+        partitions
+            .map(|it| it.dormant_lanes.load(Ordering::Relaxed))
+            .sum()
     }
 
     /// Makes the group reject new data for a short time, because its replica on `node` has no memory for it.

@@ -138,6 +138,7 @@ impl Replicas {
             storage: Arc::clone(&context.storage),
             table: Arc::clone(&table),
             catalog,
+            catalog_handle: Arc::clone(&catalog_handle),
 
             checkpoint_bytes: Arc::clone(&checkpoint_bytes),
         })

@@ -21,6 +21,7 @@ struct State {
     depth: u16,
     is_eager: bool,
     delays_exports: bool,
+    packs_lanes: bool,
     /// Share of the entries behind another that are rejected, in percent.
     rejected_percent: u32,
     /// Whether each group's newest entry was rejected.
@@ -35,6 +36,7 @@ impl Pipelines {
             depth: [1, 2, 4, 4, 8][rng.random_range(0..5)],
             is_eager: rng.random_bool(0.7),
             delays_exports: false,
+            packs_lanes: seed % 4 != 3,
             rng,
             rejected_percent: 0,
             is_newest_rejected: BTreeMap::new(),
@@ -64,6 +66,10 @@ impl Pipelines {
 impl PipelineFaults for Pipelines {
     fn is_eager(&self) -> bool {
         self.0.lock().is_eager
+    }
+
+    fn packs_lanes_eagerly(&self) -> bool {
+        self.0.lock().packs_lanes
     }
 
     fn export_delay(&self) -> Option<Duration> {

@@ -173,8 +173,22 @@ impl Run {
         );
         prop_assert_eq!(&did.reply, &should.reply, "reply to {:#?}", command);
         prop_assert_eq!(&did.changes, &should.changes, "store changes of {:#?}", command);
+        // One effect stands for all dormant lanes of a group.
+        let (of_packs, mut effects): (Vec<_>, Vec<_>) = did
+            .effects
+            .iter()
+            .cloned()
+            .partition(|it| matches!(it, Effect::DormantReady { .. }));
+        for effect in &should.effects {
+            if let Effect::LaneReady { queue, group, .. } = effect.clone()
+                && of_packs.contains(&Effect::DormantReady { queue, group })
+                && !effects.contains(effect)
+            {
+                effects.push(effect.clone());
+            }
+        }
         prop_assert_eq!(
-            sorted(&did.effects),
+            sorted(&effects),
             sorted(&should.effects),
             "effects of {:#?}",
             command
@@ -335,6 +349,16 @@ fn check(plan: &Plan, notes: &mut Vec<String>) -> TestCaseResult {
         ));
         run.begin(entry.lease_ms, entry.wall_ms)?;
         for act in &entry.acts {
+            // The model ignores this command. Each lane is left out in turn, so that some stay awake.
+            let lanes = run
+                .dump
+                .lanes
+                .iter()
+                .zip(run.log.len()..)
+                .filter(|(_, turn)| turn % 3 > 0);
+            let pack = Command::PackLanes(lanes.map(|(lane, _)| lane.id).collect());
+            notes.push(format!("  {pack:?}"));
+            run.apply(pack)?;
             if let Some(command) = run.world.command(act, &run.dump) {
                 notes.push(format!("  {command:?}"));
                 run.apply(command)?;

@@ -1,6 +1,7 @@
 //! Turns acts into commands, playing leader, catalog and clients.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use laneway_core::command::{
     Ack, AckItem, Block, Bundle, Claim, Command, DeleteDeadLetter, DeleteGroup, DeleteQueue, Extend,
@@ -10,7 +11,7 @@ use laneway_core::command::{
 use laneway_core::controls::{ControlCommand, ControlsRow};
 use laneway_core::dump::{LaneDump, StateDump};
 use laneway_core::ids::{
-    BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId,
+    BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot,
 };
 use laneway_core::internal::{FinishRedirect, Intervention, ParkingRow};
 use laneway_core::reply::Reply;
@@ -23,7 +24,18 @@ const QUEUES: usize = 2;
 /// Bytes of messages in a prepared part; two parts fill their room.
 const PREPARED_BYTES: u32 = 4;
 const GROUPS: [&str; 3] = ["__QUEUE_MODE__", "b", "c"];
-const LANES: [&str; 5] = ["v", "w", "x", "y", "z"];
+
+/// Three of the five share a slot of the first queue, and so a pack.
+static LANES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let slot = |name: &str| Slot::of(QueueId(1), name);
+    let neighbours = (0..)
+        .map(|number| format!("v{number}"))
+        .filter(|name| slot(name) == slot("v"));
+    neighbours
+        .take(2)
+        .chain(["v", "y", "z"].map(str::to_owned))
+        .collect()
+});
 
 /// What leader, catalog and clients remember.
 #[derive(Default)]
@@ -337,7 +349,7 @@ impl World {
         Some(Command::Push(Push {
             request: request_key(request),
             queue: id,
-            lane: LANES[usize::from(lane) % LANES.len()].to_owned(),
+            lane: LANES[usize::from(lane) % LANES.len()].clone(),
             rider,
             items: items.collect(),
             block: Block { at: 1, bytes: 2 },

@@ -7,6 +7,7 @@ mod codec;
 mod golden;
 mod golden_access;
 mod golden_controls;
+mod golden_dormant;
 mod golden_groups;
 mod golden_history;
 mod golden_jobs;

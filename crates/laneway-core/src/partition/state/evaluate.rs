@@ -62,7 +62,7 @@ impl PartitionMachine {
             .operations
             .iter()
             .filter_map(|operation| operation.key.lane());
-        if lanes.any(|lane| self.live_lane(lane).is_none()) {
+        if lanes.any(|lane| self.lane(lane).is_none()) {
             return Err(Rejection::LaneUnknown);
         }
         let mut evaluator = Evaluator {

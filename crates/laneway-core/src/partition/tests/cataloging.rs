@@ -49,7 +49,10 @@ fn groups_start_where_they_say() {
     let mut want = [ready("all", lane), ready("all", other)];
     want.sort_by_key(|effect| match effect {
         Effect::LaneReady { lane, .. } => *lane,
-        Effect::QueueGone { .. } | Effect::MessagesReady { .. } | Effect::Ended(_) => panic!(),
+        Effect::QueueGone { .. }
+        | Effect::MessagesReady { .. }
+        | Effect::Ended(_)
+        | Effect::DormantReady { .. } => panic!(),
     });
     assert_eq!(driver.effects, want);
     driver.register("new", GroupStart::Registration);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::super::index::{GroupNumber, Index};
 use super::checkpoint::{cut, restore};
+use super::split::{SPLIT, fork};
 use super::*;
 use crate::rows::Standing;
 
@@ -48,6 +49,7 @@ struct Fuzz {
     /// Ids of the incarnations now in use.
     queues: Vec<u64>,
     expire_max: u32,
+    names: Vec<String>,
 }
 
 impl Fuzz {
@@ -66,6 +68,7 @@ impl Fuzz {
             lanes: vec![LaneId(0)],
             queues: (1..=QUEUES).collect(),
             expire_max,
+            names: LANES.map(str::to_owned).into(),
         }
     }
 
@@ -131,13 +134,13 @@ impl Fuzz {
         let items = items.collect();
         let rider = self.random.one_in(5).then(|| self.row());
         let (queue, request) = (self.queue(), self.request());
-        let lane = self.random.pick(&LANES);
+        let lane = self.random.pick(&self.names);
         Command::Push(Push {
             queue,
             rider,
             items,
             request,
-            ..push_to(lane)
+            ..push_to(&lane)
         })
     }
 
@@ -292,8 +295,9 @@ impl Fuzz {
     }
 
     fn command(&mut self) -> Command {
-        match self.random.below(31) {
-            26.. => self.bundle(),
+        match self.random.below(35) {
+            31.. => Command::PackLanes(self.lanes.clone()),
+            26..31 => self.bundle(),
             0..7 => self.push(),
             7..12 => self.claim(),
             12..17 => self.ack(),
@@ -378,6 +382,8 @@ fn entry(fuzz: &mut Fuzz, machine: &mut PartitionMachine, twin: &mut PartitionMa
         let command = fuzz.command();
         let foreseen = foresee(machine, &command);
         let riders = matches!(&command, Command::Bundle(bundle) if bundle.pushes.iter().any(|push| push.rider.is_some()));
+        // A refused command may wake its lanes.
+        machine.wake_for(&command);
         let before = (matches!(command, Command::Bundle(_)) && !riders).then(|| machine.digest());
         let outcome = machine.apply(command.clone());
         if let (Some(before), Reply::Refused(_)) = (before, &outcome.reply) {
@@ -495,4 +501,71 @@ fn random_logs_restore_at_any_step() {
     for seed in 0..24 {
         run(seed, 300);
     }
+}
+
+/// All that a caller can read about the lanes.
+fn observe(machine: &PartitionMachine) -> impl PartialEq + std::fmt::Debug {
+    let (mut lanes, mut queues) = (Vec::new(), Vec::new());
+    for queue in machine.queue_ids() {
+        queues.push((
+            machine.queue_counts(queue),
+            GROUPS.map(|group| machine.ready_lanes(queue, group)),
+        ));
+        lanes.extend(machine.lanes_of(queue).map(|(id, view)| {
+            let groups =
+                GROUPS.map(|group| (machine.group(id, group), machine.deliverable_messages(id, group)));
+            (
+                view,
+                machine.lane_id(queue, view.name),
+                machine.lane_start(id),
+                machine.deliverable_end(id),
+                groups,
+            )
+        }));
+    }
+    (
+        lanes,
+        queues,
+        machine.totals(),
+        machine.heads().collect::<Vec<_>>(),
+    )
+}
+
+#[test]
+fn a_machine_that_packs_its_lanes_replies_like_one_that_never_does() {
+    let (names, mut dormant) = (super::dormant::names_in_one_slot(6), 0);
+    for seed in 0..12 {
+        let mut fuzz = Fuzz::new(seed);
+        fuzz.names.clone_from(&names);
+        fuzz.queues[1] = QUEUE.0;
+        let [mut packing, mut plain] = [(); 2].map(|()| PartitionMachine::new(PARTITION, fuzz.limits()));
+        for _ in 0..300 {
+            let stamps = fuzz.tick();
+            assert_eq!(packing.begin_entry(stamps), plain.begin_entry(stamps));
+            let lanes = plain
+                .heads()
+                .map(|(lane, _)| lane)
+                .filter(|_| !fuzz.random.one_in(3));
+            packing.apply(Command::PackLanes(lanes.collect()));
+            dormant += packing.dormant_lanes();
+            let command = match fuzz.command() {
+                Command::PackLanes(lanes) => Command::ReclaimLanes(ReclaimLanes { lanes }),
+                command => command,
+            };
+            let [did, should] = [&mut packing, &mut plain].map(|machine| machine.apply(command.clone()));
+            assert_eq!(
+                (&did.reply, did.changes),
+                (&should.reply, should.changes),
+                "seed {seed}: {command:?}"
+            );
+            assert_eq!(observe(&packing), observe(&plain), "seed {seed}: {command:?}");
+            fuzz.learn(&did.reply);
+        }
+        if plain.check_split(SPLIT).is_ok() {
+            let children = [&mut packing, &mut plain].map(|machine| fork(machine, SPLIT));
+            assert_eq!(observe(&children[0]), observe(&children[1]), "seed {seed}");
+            assert_eq!(observe(&packing), observe(&plain), "seed {seed}");
+        }
+    }
+    assert!(dormant > 3600, "{dormant}");
 }

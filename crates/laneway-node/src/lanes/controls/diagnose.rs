@@ -172,15 +172,20 @@ impl AtLeader for Diagnose {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<LanePage, RequestError> {
         let partition = replicas.own_partition(group)?;
         partition.read_index().await?;
-        let worst = Worst {
+        let mut worst = Worst {
+            queue: self.queue,
             query: self.query,
             total: 0,
             rows: BTreeMap::new(),
         };
-        let worst = partition
-            .scan_lanes(LaneScan::new(Some(self.queue)), worst)
-            .await?
-            .answer;
+        let mut scan = LaneScan::new(Some(self.queue));
+        while !scan.is_done() {
+            if !worst.needs_settled_lanes() {
+                scan = scan.for_unsettled();
+            }
+            worst = partition.scan_step(&mut scan, worst).await?.answer;
+            tokio::task::yield_now().await;
+        }
         Ok(LanePage {
             total: worst.total,
             lanes: worst.rows.into_values().collect(),
@@ -189,13 +194,41 @@ impl AtLeader for Diagnose {
 }
 
 struct Worst {
+    queue: QueueId,
     query: LaneQuery,
     total: u64,
     /// Groups of equal rank stay in scan order.
     rows: BTreeMap<(Rank, u64), LaneReport>,
 }
 
+impl Worst {
+    fn matches_every_lane(&self) -> bool {
+        !self.query.stuck_only && self.query.state.is_none() && self.query.search.is_none()
+    }
+
+    /// A settled lane ranks behind all lanes that were visited before it.
+    fn needs_settled_lanes(&self) -> bool {
+        let query = &self.query;
+        if self.matches_every_lane() {
+            self.rows.len() < query.skip.saturating_add(query.limit)
+        } else {
+            !query.stuck_only && query.state.is_none_or(|state| state == LaneState::Idle)
+        }
+    }
+}
+
 impl LaneVisitor for Worst {
+    fn finish(&mut self, running: &Running) {
+        if self.matches_every_lane() {
+            let machine = &running.machine;
+            let rows_per_lane = match &self.query.group {
+                Some(group) => machine.has_group(self.queue, group).into(),
+                None => machine.groups_of(self.queue).count().max(1) as u64,
+            };
+            self.total = machine.queue_counts(self.queue).lanes * rows_per_lane;
+        }
+    }
+
     fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
         let query = &self.query;
         if query

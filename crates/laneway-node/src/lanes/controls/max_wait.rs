@@ -77,7 +77,7 @@ async fn in_partition(
         ..Overdue::default()
     };
     let overdue = partition
-        .scan_lanes(LaneScan::new(Some(queue.id)), overdue)
+        .scan_lanes(LaneScan::new(Some(queue.id)).for_unsettled(), overdue)
         .await?
         .answer;
     if overdue.has_no_group {

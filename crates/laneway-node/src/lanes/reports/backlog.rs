@@ -105,7 +105,7 @@ impl AtLeader for MeasureBacklog {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
         partition.read_index().await?;
-        let (mut scan, mut backlog) = (LaneScan::new(self.0), Backlog::default());
+        let (mut scan, mut backlog) = (LaneScan::new(self.0).for_unsettled(), Backlog::default());
         loop {
             backlog = partition.scan_step(&mut scan, backlog).await?.answer;
             let stores = partition.stores()?;

@@ -93,6 +93,9 @@ impl AtLeader for DescribeGroups {
             ..Collector::default()
         };
         loop {
+            if !collector.lists_lanes() {
+                scan = scan.for_unsettled();
+            }
             let At { position, answer } = partition.scan_step(&mut scan, collector).await?;
             let stores = partition.stores()?;
             let vfs = Arc::clone(&stores.vfs);
@@ -190,14 +193,15 @@ impl LaneVisitor for Collector {
             } else {
                 up_to(deliverable_end)
             };
+            let is_listed = self.lists_lanes();
             let sums = &mut self.lags.groups[group];
-            sums.lane_count += 1;
+
             sums.lanes_behind += u64::from(lag > 0);
             sums.lag += lag;
             sums.leased_lanes += u64::from(lease.is_some());
             sums.stuck_lanes += u64::from(machine.is_stuck(lane, view, name, state));
             sums.depth.add_lane(lag, leased, ready);
-            let is_listed = self.request.with_lanes && self.rows_listed < ROWS_LISTED_MAX;
+
             if lag > 0 {
                 self.unsettled.push(FirstUnsettled {
                     group,
@@ -226,10 +230,28 @@ impl LaneVisitor for Collector {
 
     fn finish(&mut self, running: &Running) {
         self.lags.now = running.now().wall;
+        // The scan skips settled lanes that are dormant.
+        let (machine, request) = (&running.machine, &self.request);
+        for queue in machine
+            .queue_ids()
+            .filter(|queue| request.queue.is_none_or(|it| it == *queue))
+        {
+            let lanes = machine.queue_counts(queue).lanes;
+            for row in machine.groups_of(queue) {
+                if lanes > 0 && request.group.as_deref().is_none_or(|group| group == row.name) {
+                    let group = self.lags.index_of(queue, &row.name);
+                    self.lags.groups[group].lane_count = lanes;
+                }
+            }
+        }
     }
 }
 
 impl Collector {
+    fn lists_lanes(&self) -> bool {
+        self.request.with_lanes && self.rows_listed < ROWS_LISTED_MAX
+    }
+
     /// Looks up the timestamps that the last step needs. May block.
     fn end_step(mut self, payloads: &PayloadStore) -> Self {
         for same_message in self
