@@ -203,17 +203,16 @@ pub async fn offsets_at(
     let scan = LaneScan::starting_at(queue, only.unwrap_or(LaneId(0)));
     let tails = Tails {
         only,
+        at,
         ..Tails::default()
     };
-    let Tails { now, lanes, .. } = partition.scan_lanes(scan, tails).await?.answer;
-    if at > now {
-        // Every message so far is older than `at`, so each lane starts at its tail.
-        return Ok(lanes);
-    }
+    let Tails {
+        lanes, mut starts, ..
+    } = partition.scan_lanes(scan, tails).await?.answer;
+
     let stores = partition.stores()?;
     let vfs = Arc::clone(&stores.vfs);
     let resolve = move || {
-        let mut starts = Vec::new();
         for (lane, tail) in lanes {
             let start = match stores.payloads.offset_at(lane, at, tail) {
                 Err(error) if unreadable == Unreadable::FromBeginning => {
@@ -226,6 +225,7 @@ pub async fn offsets_at(
                 starts.push((lane, start));
             }
         }
+        starts.sort_unstable();
         Ok::<_, laneway_storage::payload::PayloadError>(starts)
     };
     let starts = run_blocking(&*vfs, resolve).await.map_err(internal)?;
@@ -236,8 +236,11 @@ pub async fn offsets_at(
 #[derive(Default)]
 struct Tails {
     only: Option<LaneId>,
+    at: WallTime,
+    /// The lanes whose start must be looked up in the payload store, with their tails.
     lanes: Vec<(LaneId, Offset)>,
-    now: WallTime,
+    /// The starts that follow from the lane alone.
+    starts: Vec<(LaneId, Offset)>,
 }
 
 impl LaneVisitor for Tails {
@@ -245,12 +248,14 @@ impl LaneVisitor for Tails {
         if self.only.is_some_and(|only| only != lane) {
             return Visit::Stop;
         }
-        self.lanes.push((lane, view.tail));
+        if view.newest < self.at {
+            self.starts.push((lane, view.tail));
+        } else if self.at > WallTime(0) && view.head.plus(1) < view.tail {
+            self.lanes.push((lane, view.tail));
+        } else if view.head > Offset(0) {
+            self.starts.push((lane, view.head));
+        }
         Visit::Next
-    }
-
-    fn finish(&mut self, running: &Running) {
-        self.now = running.now().wall;
     }
 }
 

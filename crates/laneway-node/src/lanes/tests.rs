@@ -1,5 +1,6 @@
 //! Tests of the exchange between a gateway and a leader, which the public API does not expose.
 
+mod dormant;
 mod exactly_once;
 
 use std::sync::Arc;
