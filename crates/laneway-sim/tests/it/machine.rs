@@ -356,9 +356,11 @@ fn check(plan: &Plan, notes: &mut Vec<String>) -> TestCaseResult {
                 .iter()
                 .zip(run.log.len()..)
                 .filter(|(_, turn)| turn % 3 > 0);
-            let pack = Command::PackLanes(lanes.map(|(lane, _)| lane.id).collect());
-            notes.push(format!("  {pack:?}"));
-            run.apply(pack)?;
+            let lanes: Vec<_> = lanes.map(|(lane, _)| lane.id).collect();
+            if lanes.iter().any(|lane| run.machine.can_pack(*lane)) {
+                notes.push(format!("  PackLanes({lanes:?})"));
+                run.apply(Command::PackLanes(lanes))?;
+            }
             if let Some(command) = run.world.command(act, &run.dump) {
                 notes.push(format!("  {command:?}"));
                 run.apply(command)?;
