@@ -155,7 +155,15 @@ impl PartitionMachine {
         let of_lanes = self.index.queues.get(&queue).map_or(0, |index| {
             let all = self.memory_by_kind()[RowKind::DeadLetters as usize];
             let average = all / count(self.tables.dead_letters.len()).max(1);
-            average * count(index.dead_letters.len()) + STUCK_BYTES * index.stuck.heads()
+            // Further deliveries would wake lanes, which stay awake while they are leased or stuck.
+            let woken = if index.dormant_lanes > 0 {
+                index.sums.leased_lanes + index.stuck.heads()
+            } else {
+                0
+            };
+            average * count(index.dead_letters.len())
+                + STUCK_BYTES * index.stuck.heads()
+                + woken * (LANE_BYTES + CURSOR_BYTES * count(index.groups.len()))
         });
         of_lanes + self.messages().delivery_bytes(queue) + count(self.tables.controls.history_bytes(queue))
     }

@@ -18,8 +18,8 @@ pub(in crate::partition) struct QueueChange {
 }
 
 impl PartitionMachine {
-    /// Call it before the queue's groups or awake lanes change. Until [`Self::finish_queue_change`], all lanes
-    /// that become ready share one sequence. They then go by id, whether they are awake or dormant.
+    /// Call it before the queue's groups or awake lanes change. Until [`Self::finish_queue_change`], all
+    /// lanes that become ready share one sequence. They then go by id, whether they are awake or dormant.
     pub(in crate::partition) fn begin_queue_change(&mut self, queue: QueueId) -> QueueChange {
         let mut packs = Vec::new();
         if let Some(index) = self.index.queues.get_mut(&queue) {

@@ -22,6 +22,9 @@ use crate::routing::AtLeader;
 /// The most lanes that one partition lists for a whole queue, and that all partitions list for a page.
 const LANES_SHOWN_MAX: usize = 10_000;
 
+/// After this many lanes, one turn of a partition's actor begins no further queue.
+const STEP_LANES: u64 = 512;
+
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Sum {
     counts: QueueCounts,
@@ -202,13 +205,19 @@ pub(crate) async fn sums(
     queue: Option<QueueId>,
     with_bytes: bool,
 ) -> Result<At<BTreeMap<QueueId, Sum>>, RequestError> {
-    let sums = QueueSums {
+    let mut sums = QueueSums {
         queue,
-        with_bytes,
+        next: with_bytes.then_some((QueueId(0), LaneId(0))),
         sums: BTreeMap::new(),
     };
-    let scanned = partition.scan_lanes(LaneScan::new(queue), sums).await?;
-    Ok(scanned.map(|scanned| scanned.sums))
+    loop {
+        let stepped = partition.look_at(move |running| sums.step(running)).await?;
+        if stepped.answer.next.is_none() {
+            return Ok(stepped.map(|done| done.sums));
+        }
+        sums = stepped.answer;
+        tokio::task::yield_now().await;
+    }
 }
 
 /// [`Sums`] without bytes, and without a quorum's confirmation. Needs feature level 6.
@@ -243,24 +252,40 @@ impl AtLeader for UnconfirmedSums {
 /// Counts are running totals; only the bytes need the lanes.
 struct QueueSums {
     queue: Option<QueueId>,
-    with_bytes: bool,
+    /// The first lane whose bytes are still to be added.
+    next: Option<(QueueId, LaneId)>,
     sums: BTreeMap<QueueId, Sum>,
 }
 
-impl LaneVisitor for QueueSums {
-    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
-        if !self.with_bytes {
-            return Visit::Stop;
+impl QueueSums {
+    fn step(mut self, running: &Running) -> Self {
+        let (machine, wanted) = (&running.machine, self.queue);
+        let queues = || {
+            machine
+                .queue_ids()
+                .filter(|queue| wanted.is_none_or(|it| it == *queue))
+        };
+        if let Some(from) = self.next.take() {
+            let mut lanes = 0;
+            for queue in queues().filter(|queue| *queue >= from.0) {
+                let first = if queue == from.0 { from.1 } else { LaneId(0) };
+                let (bytes, next) = if lanes < STEP_LANES {
+                    running.lane_bytes_from(queue, first, false)
+                } else {
+                    (0, Some(first))
+                };
+                self.sums.entry(queue).or_default().retained_bytes += bytes;
+                if let Some(next) = next {
+                    self.next = Some((queue, next));
+                    return self;
+                }
+                lanes += machine.queue_counts(queue).lanes;
+            }
         }
-        self.sums.entry(view.queue).or_default().retained_bytes += running.payloads().retained_bytes(lane);
-        Visit::Next
-    }
-
-    fn finish(&mut self, running: &Running) {
-        let is_wanted = |queue: &QueueId| self.queue.is_none_or(|wanted| wanted == *queue);
-        for queue in running.machine.queue_ids().filter(is_wanted) {
-            self.sums.entry(queue).or_default().counts = running.machine.queue_counts(queue);
+        for queue in queues() {
+            self.sums.entry(queue).or_default().counts = machine.queue_counts(queue);
         }
+        self
     }
 }
 
