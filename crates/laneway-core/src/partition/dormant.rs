@@ -202,7 +202,9 @@ impl PartitionMachine {
                 }
                 claim.lane
             }
-            Command::Ack(ack) | Command::Nack(Nack { ack, .. }) | Command::NackV2(Nack { ack, .. }) => Some(ack.lane),
+            Command::Ack(ack) | Command::Nack(Nack { ack, .. }) | Command::NackV2(Nack { ack, .. }) => {
+                Some(ack.lane)
+            }
             Command::Seek(seek) => seek.lane,
             Command::Controls(ControlCommand::Intervene(intervention)) => Some(intervention.lane),
             Command::ReplayDeadLetter(replay) | Command::ReplayToGroup(replay) => {
@@ -211,7 +213,8 @@ impl PartitionMachine {
             Command::Bundle(bundle) | Command::BundleV2(WithNacks { command: bundle, .. }) => {
                 return self.wake_acked(bundle);
             }
-            Command::PrepareBundle(prepare) | Command::PrepareBundleV2(WithNacks { command: prepare, .. }) => {
+            Command::PrepareBundle(prepare)
+            | Command::PrepareBundleV2(WithNacks { command: prepare, .. }) => {
                 return self.wake_acked(&prepare.bundle);
             }
             Command::State(command) => return self.wake_for_state(command),

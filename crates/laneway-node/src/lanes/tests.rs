@@ -492,7 +492,9 @@ async fn reads_that_walk_lanes_release_the_actor_between_steps() {
     push(&node, &names.iter().map(String::as_str).collect::<Vec<_>>()).await;
     // A step covers 100 lanes with 90 groups.
     assert!(waits(node.groups(None, false)).await >= 15);
-    assert!(waits(node.queues()).await >= 15);
+    // Sizes do not depend on groups, so they take three steps, with a yield in between.
+    let one_step = waits(node.inner.lanes.queue_gauges(true)).await;
+    assert!(waits(node.queues()).await >= one_step + 4);
     assert!(waits(node.queue("q")).await >= 15);
     assert!(waits(node.busiest_lanes(None, 1)).await >= 15);
     node.shutdown().await;

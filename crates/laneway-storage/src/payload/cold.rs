@@ -1,4 +1,4 @@
-//! A *cold* backlog file has no runs in memory or in the row store. Its blocks are looked up in *index files*,
+//! A *cold* backlog file has no runs in memory or in the row store. Its blocks are found in *index files*,
 //! which outlive the process, so history costs neither memory nor time at a start.
 //!
 //! Index files never change, so they also list deleted messages and files that are warm or gone. The lookups
@@ -98,7 +98,7 @@ impl ColdLane {
         Some(cold)
     }
 
-    /// Adds the live, cold messages of `range` to `extents`. Also returns the offset where `limit` stopped it.
+    /// Adds the live, cold messages of `range` to `extents`. Also returns where `limit` stopped it.
     pub(super) fn fill(
         &self,
         range: Range<Offset>,

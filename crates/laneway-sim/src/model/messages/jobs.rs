@@ -113,11 +113,7 @@ impl MessageModel {
                     priority_min: 0,
                     ..grant
                 });
-                let received = self.receive(queue, receive, grant)?;
-                if worker.confirms_start {
-                    self.await_starts(queue, &received.messages);
-                }
-                return Ok(MessageReply::Received(received));
+                return self.run_job(queue, ControlOp::ReceiveFor(receive, grant, worker));
             }
             ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),
             ControlOp::Requeue(copies) => {
@@ -147,19 +143,22 @@ impl MessageModel {
                     message.job.spared_until = now.plus_seconds(1);
                 }
             }
-            ControlOp::Supersede => {
-                let due = self
-                    .of(queue)
-                    .filter(|it| it.job.is_successor && it.job.due <= now);
-                let keys: Vec<_> = due.map(|it| it.job.unique).collect();
-                self.remove(id, JobEnd::Cancelled, |it| {
-                    !it.job.is_successor && matches!(it.state, Delayed(_)) && keys.contains(&it.job.unique)
-                });
-            }
+            ControlOp::Supersede => self.cancel_superseded(queue),
             ControlOp::Retention(prefixes) => self.apply_retention(queue, &prefixes),
             ControlOp::ForgetSource(source) => self.sources.retain(|key, _| (key.0, key.2) != (id, source)),
         }
         Ok(MessageReply::Done)
+    }
+
+    fn cancel_superseded(&mut self, queue: &Queue) {
+        let (id, now) = (queue.queue_id(), self.now.wall);
+        let due = self
+            .of(queue)
+            .filter(|it| it.job.is_successor && it.job.due <= now);
+        let keys: Vec<_> = due.map(|it| it.job.unique).collect();
+        self.remove(id, JobEnd::Cancelled, |it| {
+            !it.job.is_successor && matches!(it.state, Delayed(_)) && keys.contains(&it.job.unique)
+        });
     }
 
     pub(super) fn control_state(&self, queue: &Queue) -> ControlState {

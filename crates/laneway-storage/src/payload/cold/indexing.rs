@@ -177,7 +177,7 @@ impl PayloadStore {
     }
 }
 
-/// Takes the index files to merge with a batch of `entries`, smallest first: those up to twice the size of the
+/// Takes the index files to merge with a batch of `entries`, smallest first: those up to twice the
 /// result so far, and those that mostly list deleted files.
 fn take_inputs(
     indexes: &mut Vec<Arc<IndexFile>>,
