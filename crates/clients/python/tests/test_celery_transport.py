@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 import time
@@ -19,7 +18,7 @@ from conftest import WAIT, Request, forward, wait_until
 from kombu import Exchange, Queue
 from kombu.exceptions import OperationalError
 
-from laneway.celery import _http, _options
+from laneway.celery import _options
 
 DAY = 86_400
 QUIET = ("--without-mingle", "--without-heartbeat", "--queues", "celery")
@@ -243,29 +242,3 @@ def test_a_worker_starts_on_a_full_node_and_takes_commands_once_there_is_room(pr
         assert site.notes("runs") == ["a@test"]
         proxy.respond = Request.forward
         wait_until(lambda: site.app.control.ping(limit=1))
-
-
-@pytest.mark.parametrize(
-    ("rest", "expected"),
-    [
-        (b"Content-Length: 2\r\n\r\nAB", (b"AB", True)),
-        (b"Connection: Close\r\nContent-Length: 2\r\n\r\nAB", (b"AB", False)),
-        (b"Transfer-Encoding: chunked\r\n\r\n1;x\r\nA\r\n1\r\nB\r\n0\r\nTrailer: 1\r\n\r\n", (b"AB", True)),
-        (b"\r\nAB", (b"AB", False)),
-        (b"Content-Length: 3\r\n\r\nAB", None),
-        (b"Content-Length: -1\r\n\r\nAB", None),
-        (b"Transfer-Encoding: chunked\r\n\r\n1\r\nA\r\n", None),
-        (b"Content-Len", None),
-    ],
-)
-def test_each_framing_of_a_response(rest, expected):
-    client, server = socket.socketpair()
-    with client, server:
-        server.sendall(b"HTTP/1.1 200 OK\r\n" + rest)
-        server.shutdown(socket.SHUT_WR)
-        if expected:
-            response = _http.post(client, "/", {}, b"")
-            assert (response.content, response.is_reusable) == expected
-        else:
-            with pytest.raises(ValueError, match="incomplete"):
-                _http.post(client, "/", {}, b"")

@@ -24,7 +24,6 @@ from .._errors import UnavailableError
 from .._nodes import AVOID_HEADER, IDLE_SECONDS_MAX, LATE_SECONDS, Attempt, Health, Node, health_of
 from .._signals import is_from_signal_handler
 from .._transport import Settings, Transport
-from . import _http
 
 _CONNECTIONS_MAX = 16
 # After a failure to connect, the event loop makes the node's requests for this long.
@@ -114,16 +113,15 @@ class ShortcutTransport(Transport):
             if attempt.is_aborted:
                 return None
             http.sock.settimeout(min(self.settings.attempt_timeout + wait, seconds_max))
-            url = self._urls[node]
-            headers = {"Host": url.raw_authority, **self.settings.headers, **headers}
-            response = _http.post(http.sock, url.raw_path.rstrip("/") + path, headers, body)
-            if not response.is_reusable:
-                http.close()
+            target = self._urls[node].raw_path.rstrip("/") + path
+            http.request("POST", target, body, {**self.settings.headers, **headers})
+            with http.getresponse() as response:
+                content = response.read()
             health = health_of(response.status, AVOID_HEADER in response.headers)
             if response.status not in (200, 201):
                 text = f"{node.url} responded with status {response.status}"
                 raise UnavailableError(text, "connection", None, True)
-            return json.loads(response.content)
+            return json.loads(content)
         except (HTTPException, OSError, ValueError) as error:
             # A program's alarm may raise `TimeoutError` too.
             if is_from_signal_handler(error, signal.valid_signals()):
