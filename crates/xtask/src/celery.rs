@@ -1,82 +1,137 @@
-//! Runs Celery's own integration tests on Laneway, and then ours that are too slow for CI.
+//! Runs the Celery checks that are too slow for CI.
 //!
-//! Celery's source package is fetched into `target/`, and its tests run unmodified.
+//! Celery's source package is fetched into `target/`, and its tests run unmodified. Each release of Celery
+//! and each application has its own Python environment, which `uv` installs.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use laneway_rig::{Process, free_port};
 
-use crate::broker::Broker;
-use crate::repo::{self, run};
+use crate::broker::{Broker, scratch};
+use crate::release;
+use crate::repo::{self, run, say};
 
 /// Also pinned in the package's `requirements-dev.txt`.
-const VERSION: &str = "5.7.0";
+const NEWEST: Release = Release {
+    celery: "5.7.0",
+    kombu: "5.7.0",
+};
+/// What most applications pin.
+const PINNED: Release = Release {
+    celery: "5.6.3",
+    kombu: "5.6.2",
+};
+
+/// These tests of Celery 5.6 start their own worker, and two workers in a process would share one event loop.
+const RUN_ALONE: [&str; 2] = [
+    "t/integration/test_dedup_chain_dispatch.py",
+    "t/integration/test_prefork_shutdown.py",
+];
+
+const UV: &str = "uv==0.14.0";
+const AIRFLOW: [&str; 4] = [
+    "apache-airflow==3.3.2",
+    "apache-airflow-providers-celery==3.26.0",
+    "asyncpg==0.32.0",
+    "psycopg2-binary==2.9.13",
+];
+const PRETIX: [&str; 1] = ["pretix==2026.10.1"];
 
 const PACKAGE: &str = "crates/clients/python";
 
-/// Has the further requirements, a pytest plugin, and a `sitecustomize.py` that imports `laneway.celery`.
+/// Has the scripts, their requirements, and the pytest plugin that leaves out some of Celery's tests.
 const SUPPORT: &str = "chaos-tests/clients/celery";
-
-/// `suite_plugin.py` has the single tests that are left out.
-const LEFT_OUT: [&str; 2] = [
-    // It tests only Azure's backend, and cannot be imported without that SDK.
-    "--ignore=t/integration/test_backend.py",
-    // It uses no broker of the test run, but connects to a fixed address.
-    "--ignore=t/integration/test_request_backend_down.py",
-];
 
 #[derive(Args)]
 pub(crate) struct CeleryArgs {
     /// This `laneway` instead of a release build made now.
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
-    /// Only Celery's tests, or only ours.
-    #[arg(long, value_enum)]
-    only: Option<Part>,
-    /// Further arguments for pytest, such as `-k chord`.
+    /// The parts to run.
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "theirs,theirs-pinned,ours,scenarios,airflow"
+    )]
+    only: Vec<Part>,
+    /// Further arguments for pytest, such as `-k chord`, or the names of scenarios.
     #[arg(last = true)]
-    pytest: Vec<String>,
+    arguments: Vec<String>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 enum Part {
+    /// The integration tests of the newest Celery.
     Theirs,
+    /// Those of Celery 5.6.
+    TheirsPinned,
+    /// Our slow tests.
     Ours,
+    /// The same scenarios on Redis and on Laneway.
+    Scenarios,
+    /// Airflow, while each of three nodes is killed and then frozen.
+    Airflow,
+    /// pretix, under the same faults.
+    Pretix,
+}
+
+#[derive(Clone, Copy)]
+struct Release {
+    celery: &'static str,
+    kombu: &'static str,
 }
 
 pub(crate) fn run_all(args: CeleryArgs) -> Result<()> {
-    let work = repo::target_dir().join("xtask/celery");
-    fs::create_dir_all(&work)?;
-    install(&work)?;
+    let tools = work().join("tools");
+    if !tools.exists() {
+        run(Command::new("python3").args(["-m", "venv"]).arg(&tools))?;
+    }
+    run(python(&tools).args(["-m", "pip", "install", "--quiet", UV]))?;
     let binary = args
         .binary
         .map_or_else(repo::release_binary, |path| Ok(path.canonicalize()?))?;
-    let pytest = || {
-        let mut pytest = python(&work, "pytest");
-        pytest
-            .args(["--quiet", "-p", "no:cacheprovider"])
-            .args(&args.pytest);
-        pytest
-    };
-    let theirs = match args.only {
-        Some(Part::Ours) => Ok(()),
-        _ => run_suite(&work, &binary, &mut pytest()),
-    };
-    if args.only != Some(Part::Theirs) {
-        run(pytest()
-            .arg("tests/slow_celery.py")
-            .env("LANEWAY_BINARY", &binary))?;
+    let mut failed = Vec::new();
+    for part in args.only {
+        if let Err(error) = run_part(part, &binary, &args.arguments) {
+            say(format_args!("{error:#}"));
+            failed.push(part);
+        }
     }
-    theirs
+    ensure!(failed.is_empty(), "these parts failed: {failed:?}");
+    Ok(())
 }
 
-fn python(work: &Path, module: &str) -> Command {
-    let mut command = repo::command(work.join("python/bin/python"));
+fn run_part(part: Part, binary: &Path, arguments: &[String]) -> Result<()> {
+    match part {
+        Part::Theirs => run_suite(NEWEST, binary, arguments),
+        Part::TheirsPinned => run_suite(PINNED, binary, arguments),
+        Part::Ours => run(pytest(&install_celery(NEWEST)?, arguments)
+            .current_dir(repo::root().join(PACKAGE))
+            .arg("tests/slow_celery.py")
+            .env("LANEWAY_BINARY", binary)),
+        Part::Scenarios => {
+            let mut compare = python(&install_celery(NEWEST)?);
+            let previous = release::source()?.join(PACKAGE).join("src");
+            compare.args(["compare.py", "--previous"]).arg(previous);
+            run_script("scenarios", compare.args(arguments), binary)
+        }
+        Part::Airflow => run_application("airflow", &AIRFLOW, binary),
+        Part::Pretix => run_application("pretix", &PRETIX, binary),
+    }
+}
+
+fn work() -> PathBuf {
+    repo::target_dir().join("xtask/celery")
+}
+
+fn python(venv: &Path) -> Command {
+    let mut command = repo::command(venv.join("bin/python"));
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("LANEWAY_") || text.starts_with("CELERY_") {
@@ -84,45 +139,79 @@ fn python(work: &Path, module: &str) -> Command {
         }
     }
     command
-        .current_dir(repo::root().join(PACKAGE))
-        .args(["-m", module])
+        .current_dir(repo::root().join(SUPPORT))
         .env("PIP_DISABLE_PIP_VERSION_CHECK", "1");
     command
 }
 
-fn install(work: &Path) -> Result<()> {
-    if !work.join("python").exists() {
-        run(Command::new("python3")
-            .args(["-m", "venv"])
-            .arg(work.join("python")))?;
-    }
-    run(python(work, "pip")
-        .args(["install", "--quiet", "--editable", ".[celery]"])
-        .args(["--requirement", "requirements-dev.txt", "--requirement"])
-        .arg(repo::root().join(SUPPORT).join("requirements.txt")))
+fn pytest(venv: &Path, arguments: &[String]) -> Command {
+    let mut pytest = python(venv);
+    pytest
+        .args(["-m", "pytest", "--quiet", "-p", "no:cacheprovider"])
+        .args(arguments);
+    pytest
 }
 
-fn fetch_source(work: &Path) -> Result<PathBuf> {
-    let source = work.join(format!("celery-{VERSION}"));
+/// Returns an environment with the requirements and our package.
+fn install(name: &str, requirements: &[&str]) -> Result<PathBuf> {
+    let venv = work().join(name);
+    run(Command::new("python3")
+        .args(["-m", "venv", "--without-pip"])
+        .arg(&venv))?;
+    run(python(&work().join("tools"))
+        .args(["-m", "uv", "pip", "install", "--quiet", "--python"])
+        .arg(&venv)
+        .args(requirements)
+        .args(["--reinstall-package", "laneway"])
+        .arg(repo::root().join(format!("{PACKAGE}[celery]"))))?;
+    Ok(venv)
+}
+
+fn install_celery(Release { celery, kombu }: Release) -> Result<PathBuf> {
+    let requirements = [
+        "--requirement=requirements.txt",
+        &format!("celery=={celery}"),
+        &format!("kombu=={kombu}"),
+    ];
+    install(&format!("python-{celery}"), &requirements)
+}
+
+fn run_application(name: &str, requirements: &[&str], binary: &Path) -> Result<()> {
+    let venv = install(name, requirements)?;
+    run_script(name, python(&venv).args(["applications.py", name]), binary)
+}
+
+/// Keeps the logs only after a failure.
+fn run_script(name: &str, script: &mut Command, binary: &Path) -> Result<()> {
+    let folder = scratch(name)?;
+    script.arg("--binary").arg(binary);
+    run(script.arg("--logs").arg(folder.join("logs")))
+        .with_context(|| format!("the logs are in {}", folder.display()))?;
+    Ok(fs::remove_dir_all(folder)?)
+}
+
+fn fetch_source(version: &str) -> Result<PathBuf> {
+    let source = work().join(format!("celery-{version}"));
     if !source.exists() {
-        run(python(work, "pip")
-            .current_dir(work)
-            .args(["download", "--quiet", "--no-deps", "--no-binary", "celery"])
-            .arg(format!("celery=={VERSION}")))?;
+        run(python(&work().join("tools"))
+            .current_dir(work())
+            .args(["-m", "pip", "download", "--quiet", "--no-deps"])
+            .args(["--no-binary", "celery", &format!("celery=={version}")]))?;
         run(Command::new("tar")
-            .current_dir(work)
-            .args(["-xzf", &format!("celery-{VERSION}.tar.gz")]))?;
+            .current_dir(work())
+            .args(["-xzf", &format!("celery-{version}.tar.gz")]))?;
     }
     Ok(source)
 }
 
-fn run_suite(work: &Path, binary: &Path, pytest: &mut Command) -> Result<()> {
-    let source = fetch_source(work)?;
+fn run_suite(release: Release, binary: &Path, arguments: &[String]) -> Result<()> {
+    let venv = install_celery(release)?;
+    let source = fetch_source(release.celery)?;
     // The tests' tasks keep their notes in Redis, whichever broker they use.
     let port = free_port()?;
     let mut redis = Command::new("redis-server");
     redis.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
-    let mut redis = Process::spawn(redis.current_dir(work), &work.join("redis.log"))
+    let mut redis = Process::spawn(redis.current_dir(work()), &work().join("redis.log"))
         .context("Celery's tests need redis-server on the path")?;
     redis.wait_until("Redis to listen", |_| {
         TcpStream::connect(("127.0.0.1", port)).ok()
@@ -131,21 +220,28 @@ fn run_suite(work: &Path, binary: &Path, pytest: &mut Command) -> Result<()> {
     let broker = Broker::start("celery", binary)?;
     let url = broker.url.replacen("http", "laneway", 1);
     let path = env::var_os("PATH").unwrap_or_default();
-    let programs = [work.join("python/bin")]
+    let programs = [venv.join("bin")].into_iter().chain(env::split_paths(&path));
+    let path = env::join_paths(programs)?;
+    // A selection such as `-k` would leave those runs empty, which pytest takes for an error.
+    let alone = RUN_ALONE
         .into_iter()
-        .chain(env::split_paths(&path));
-    pytest
-        .current_dir(source)
-        .args(["-p", "celery.contrib.pytest", "-p", "suite_plugin"])
-        .args(["--timeout=300", "t/integration"])
-        .args(LEFT_OUT)
-        .envs([("TEST_BROKER", &url), ("TEST_BACKEND", &url)])
-        .envs([("REDIS_HOST", "127.0.0.1"), ("REDIS_PORT", &port.to_string())])
-        .env("PYTHONPATH", repo::root().join(SUPPORT))
-        .env("PATH", env::join_paths(programs)?)
-        // Some tests read the log.
-        .env("WORKER_LOGLEVEL", "INFO")
-        // Some tests accept pickles, which Celery otherwise refuses for root.
-        .env("C_FORCE_ROOT", "1");
-    run(pytest).with_context(|| format!("log of the broker:\n{}", broker.log()))
+        .filter(|file| arguments.is_empty() && source.join(file).exists());
+    for tests in alone.chain(["t/integration"]) {
+        let others = RUN_ALONE.into_iter().filter(|file| *file != tests);
+        run(pytest(&venv, arguments)
+            .current_dir(&source)
+            .args(["-p", "celery.contrib.pytest", "-p", "suite_plugin"])
+            .args(["--timeout=300", tests])
+            .args(others.map(|file| format!("--ignore={file}")))
+            .envs([("TEST_BROKER", &url), ("TEST_BACKEND", &url)])
+            .envs([("REDIS_HOST", "127.0.0.1"), ("REDIS_PORT", &port.to_string())])
+            .env("PYTHONPATH", repo::root().join(SUPPORT))
+            .env("PATH", &path)
+            // Some tests read the log.
+            .env("WORKER_LOGLEVEL", "INFO")
+            // Some tests accept pickles, which Celery otherwise refuses for root.
+            .env("C_FORCE_ROOT", "1"))
+        .with_context(|| format!("log of the broker:\n{}", broker.log()))?;
+    }
+    Ok(())
 }

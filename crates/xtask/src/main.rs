@@ -102,9 +102,9 @@ enum Task {
     ///
     /// Needs `python3` with `venv`. It takes about ten minutes, so it is not part of CI.
     QueenSuites(queen_suites::QueenSuitesArgs),
-    /// Runs Celery's own integration tests on Laneway, and our Celery tests that are too slow for CI.
+    /// Runs Celery's own integration tests, our slow ones, the comparison with Redis, and Airflow.
     ///
-    /// Needs `redis-server`, and `python3` with `venv`. Celery's tests are fetched into `target/`.
+    /// Needs `redis-server`, `postgres`, and `python3` with `venv`. Celery's tests go into `target/`.
     Celery(celery::CeleryArgs),
     /// Tests Laneway's own Rust, Python and TypeScript libraries: one list of scenarios on three nodes, then
     /// each package's linters and tests, and an example after installing it from its archive and from the
