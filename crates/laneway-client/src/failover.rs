@@ -34,6 +34,12 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The nodes of one cluster. Cheap to clone; clones share connections and know which nodes have failed.
+///
+/// A `Cluster` makes at most 72 requests at a time for its waits on jobs and workflows. The first 64 waits
+/// learn of an end at once. Each of the others reads its record every 0.4 s, up to 2,000 reads a second in
+/// all.
+///
+/// It probes failed nodes in Tokio tasks, which end by themselves once the cluster is idle.
 #[derive(Clone)]
 pub struct Cluster {
     health: Arc<Health>,
@@ -97,6 +103,20 @@ impl Cluster {
     /// minute. At a quota it fails at once, and at a full disk after trying any other nodes for 2 s.
     ///
     /// The call must be safe to repeat, as reads and the creation of a queue are.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let mut settings = wire::queues::QueueSettings::default();
+    /// settings.name = Some("emails".into());
+    /// let settings = &settings;
+    /// cluster.request(|client| async move { client.declare_message_queue(settings).await }).await?;
+    /// cluster.message_queue("emails").producer().send(NewMessage::json("hello")?.priority(5)).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn request<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, LanewayError>
     where
         F: Future<Output = Result<T, ClientError>>,

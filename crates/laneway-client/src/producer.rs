@@ -97,6 +97,18 @@ impl Queue {
 impl Producer {
     /// Sends a message and returns when it is durable. Dropping the future does not withdraw a buffered
     /// message.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let orders = cluster.lane_queue("orders").producer();
+    /// let order = NewMessage::json(&20)?.lane("customer-42").dedup_id("order-7");
+    /// assert!(!orders.send(order).await?.duplicate);
+    /// # Ok(()) }
+    /// ```
     pub async fn send(&self, message: NewMessage) -> Result<Sent, LanewayError> {
         if self.queue.cluster.middleware.sends.is_empty() {
             return self.buffer(message).await?.await;
@@ -107,6 +119,19 @@ impl Producer {
     }
 
     /// Returns when the message is in the buffer, which fixes its order. Waits while the buffer is full.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let clicks = cluster.lane_queue("clicks").producer();
+    /// let first = clicks.enqueue(NewMessage::json("home")?).await?;
+    /// let second = clicks.enqueue(NewMessage::json("cart")?).await?;
+    /// assert_ne!(first.await?.id, second.await?.id);
+    /// # Ok(()) }
+    /// ```
     pub async fn enqueue(&self, message: NewMessage) -> Result<PendingSend, LanewayError> {
         if self.queue.cluster.middleware.sends.is_empty() {
             return self.buffer(message).await;

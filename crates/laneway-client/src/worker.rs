@@ -115,6 +115,8 @@ impl Worker {
     /// Sets how many messages the worker receives beyond its concurrency, from 0 to 10,000. The broker counts
     /// them as running. By default the number adapts to the handler's speed, and is 0 if the queue's controls
     /// would be affected.
+    ///
+    /// A worker prefetches up to about 10,000 messages or 64 MiB.
     pub fn prefetch(mut self, messages: usize) -> Self {
         self.prefetch = Some(messages);
         self
@@ -130,6 +132,8 @@ impl Worker {
     /// Sets the delay after a first failure, for a queue that sets none. It doubles with each attempt, up to
     /// a minute, and has jitter. The default is 1 s, or 0 if this program has set the lane queue's
     /// `retry_backoff_ms` to 0.
+    ///
+    /// The broker stores that 0 like no setting, so give the workers of other programs `Duration::ZERO`.
     pub fn retry_delay(mut self, delay: Duration) -> Self {
         self.retry_delay = Some(delay);
         self
@@ -174,6 +178,24 @@ impl Worker {
     /// `Ok` from the handler acknowledges the message, and a [`Failure`] or a panic fails it. The handler's
     /// future is dropped if its lease is lost. Transient errors are retried for ever. Any other, such as a
     /// revoked key, cancels the handlers and is returned.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let payments = cluster.lane_queue("payments");
+    /// payments.producer().send(NewMessage::json(&20)?).await?;
+    /// let (billed, mut totals) = tokio::sync::mpsc::unbounded_channel();
+    /// let bill = move |message: Message| {
+    ///     let billed = billed.clone();
+    ///     async move { Ok(billed.send(message.data::<u32>()?)?) }
+    /// };
+    /// let stop = async { assert_eq!(totals.recv().await, Some(20)) };
+    /// payments.worker().group("billing").run(bill, stop).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn run<F>(
         self,
         handler: impl Fn(Message) -> F + Send + Sync + 'static,

@@ -65,6 +65,12 @@ pub(crate) fn check() -> Result<()> {
 
 /// Writes rustdoc's JSON for the workspace at `root`, and returns its directory.
 fn document(root: &Path) -> Result<PathBuf> {
+    let flags = "-Z unstable-options --output-format json --cap-lints allow";
+    run_rustdoc(root, RUSTDOC, flags)
+}
+
+/// Documents the workspace at `root` with the script `rustdoc`, and returns the output's directory.
+pub(crate) fn run_rustdoc(root: &Path, rustdoc: &str, flags: &str) -> Result<PathBuf> {
     let output = repo::target_dir().join("doc");
     if output.exists() {
         fs::remove_dir_all(&output)?;
@@ -85,11 +91,8 @@ fn document(root: &Path) -> Result<PathBuf> {
         cargo.args(["--features", "libc/extra_traits"]);
     }
     cargo.env("RUSTFLAGS", crate::sim::rustflags());
-    cargo.env("RUSTDOC", repo::root().join(RUSTDOC));
-    cargo.env(
-        "RUSTDOCFLAGS",
-        "-Z unstable-options --output-format json --cap-lints allow",
-    );
+    cargo.env("RUSTDOC", repo::root().join(rustdoc));
+    cargo.env("RUSTDOCFLAGS", flags);
     run(cargo
         .env("CARGO_INCREMENTAL", "0")
         .env("CARGO_TARGET_DIR", repo::target_dir())

@@ -16,6 +16,7 @@ use clap::Args;
 use self::Phase::{Background, Build, Heavy, Light, Lint, Source};
 use self::Program::{Cargo, Measure, Xtask};
 use self::output::{StepFailure, run_step};
+use crate::broker::Broker;
 use crate::repo::{self, say};
 
 /// The steps of one series run in order. The series run side by side.
@@ -168,7 +169,14 @@ impl Step {
     fn run(&self) -> Result<Report> {
         say(format_args!("=== {}", self.name));
         let started = Instant::now();
-        let failure = run_step(self.name, &mut self.command()?).err();
+        let mut command = self.command()?;
+        // Without a broker, the examples in the Rust client's doc comments are only compiled.
+        let start = || Broker::start("doc-examples", &repo::target_dir().join("ci/laneway"));
+        let broker = (self.name == "test").then(start).transpose()?;
+        if let Some(broker) = &broker {
+            command.env("LANEWAY_EXAMPLES_URL", &broker.url);
+        }
+        let failure = run_step(self.name, &mut command).err();
         Ok(Report {
             name: self.name,
             seconds: started.elapsed().as_secs(),

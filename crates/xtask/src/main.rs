@@ -20,6 +20,7 @@ mod config_reference;
 mod console;
 mod deploy;
 mod dist;
+mod docs;
 mod fuzz;
 mod libraries;
 mod licenses;
@@ -53,6 +54,10 @@ enum Task {
     LintScripts,
     /// Compares the public Rust API of the published crates with the previous release. Needs the git history.
     Api,
+    /// Builds the three client libraries' references in `target/reference/`, and fails on a broken link.
+    ///
+    /// Needs npm, and `python3` with `venv`. Tools are installed under `target/`.
+    Docs,
     /// Runs the previous release's examples, `ctl` and library tests against this tree, and upgrades three
     /// nodes from it under load.
     ///
@@ -160,6 +165,7 @@ fn main() -> ExitCode {
     let result = match Args::parse().task {
         Task::Tidy => tidy::run(),
         Task::Api => api::check(),
+        Task::Docs => docs::build(),
         Task::Upgrade(args) => release::test_upgrade(args),
         Task::Licenses => licenses::check(),
         Task::Platforms => platforms::check(),

@@ -34,7 +34,14 @@ export interface ClientOptions {
   bufferMessages?: number;
   /** The same limit in bytes. The default is 32 MiB. */
   bufferBytes?: number;
-  /** Reads every integer beyond 2^53 as a `bigint` instead of rounding it, and lets you send a `bigint`. */
+  /**
+   * Reads every integer beyond 2^53 as a `bigint` instead of rounding it, and lets you send a `bigint`.
+   *
+   * A JavaScript number holds integers up to 2^53. By default the client rounds larger ones, warns once, and
+   * refuses to send a `bigint`. A job whose arguments or `job.results` would be rounded becomes a dead letter
+   * instead. With `bigints: true`, it sends a `bigint` as a JSON number, and reads every integer beyond 2^53
+   * as a `bigint`. Smaller integers and fractions are always read as numbers.
+   */
   bigints?: boolean;
   /** The default is `console`. */
   logger?: Logger;
@@ -48,7 +55,21 @@ export type CallOptions<R extends keyof Routes> = Omit<Routes[R], 'query' | 'res
   timeoutMs?: number;
 };
 
-/** A connection to one cluster. Share one in a process. */
+/**
+ * A connection to one cluster. Share one in a process.
+ *
+ * Every call rejects options that it does not know. In the examples, `client` is a `new Client()`, and
+ * `assert` is `node:assert/strict`.
+ *
+ * A client uses at most 128 connections for waits such as `result`, 32 for the statuses of jobs and
+ * workflows, and 128 for other calls such as `kv.get`. Further waits poll, up to 1,600 times a second
+ * together, which costs CPU and can notice an end late. Sends, transactions, workers, the renewals of locks
+ * and `client.call` never wait for those connections.
+ *
+ * With several URLs, it leaves a node that fails or falls silent, and repeats its requests at another. A
+ * write that is not safe to repeat waits for its timeout instead: KV and timer writes, most deletions, a
+ * transaction with such writes or with a `dedupId` or `uniqueKey`, and a `client.call` that writes or pops.
+ */
 export class Client {
   readonly #context: Context;
   // One handle per queue keeps a lane's order across all callers.
@@ -100,7 +121,26 @@ export class Client {
     return this.#context.middleware;
   }
 
-  /** Runs `middleware` around every handler and send of this client from now on. The first one is the outermost. */
+  /**
+   * Runs `middleware` around every handler and send of this client from now on. The first one is the
+   * outermost.
+   *
+   * `kind` is `job`, `message` or `send`. The first argument also has the `data`, and a handler's `job` or
+   * `message`. A lane queue carries the attributes as headers. If a middleware skips a handler or catches its
+   * error, the message is acknowledged; doing that to a send is an error. Sends keep the order in which their
+   * middleware calls `next`. In a transaction, workflow or outbox row, `next` only prepares the message. Of
+   * outbox rows, only jobs pass through middleware.
+   *
+   * ```js
+   * const seen = [];
+   * client.use(({ kind, queue }, next) => {
+   *   seen.push(`${kind} ${queue}`);
+   *   return next();
+   * });
+   * await client.laneQueue('clicks').send({ page: 1 });
+   * assert.deepEqual(seen, ['send clicks']);
+   * ```
+   */
   use(middleware: Middleware): this {
     checkHandler(middleware, 'a middleware');
     this.#context.middleware.push(middleware);
@@ -157,6 +197,16 @@ export class Client {
     return listAll('topics', (query) => this.#context.transport.call('GET /v1/topics', { query }));
   }
 
+  /**
+   * The schedule with this name. Its `put` leaves a paused one paused.
+   *
+   * ```js
+   * await client.messageQueue('digests').create();
+   * const daily = client.schedule('daily');
+   * await daily.put({ days: 1 }, { queue: 'digests', cron: '30 2 * * MON-FRI', timeZone: 'Europe/Berlin' });
+   * assert.equal((await daily.info()).cron, '30 2 * * MON-FRI');
+   * ```
+   */
   schedule<T = unknown>(name: string): Schedule<T> {
     return new Schedule(this.#context.transport, name);
   }
@@ -165,12 +215,28 @@ export class Client {
     return listAll('schedules', (query) => this.#context.transport.call('GET /v1/schedules', { query }));
   }
 
-  /** `T` is the type of the values. It is not checked at run time. */
+  /**
+   * `T` is the type of the values. It is not checked at run time.
+   *
+   * ```js
+   * const stock = client.kv('stock');
+   * await stock.put('apples', 10, { forever: true });
+   * assert.equal((await stock.incr('apples', -1, { min: 0, forever: true })).value, 9);
+   * ```
+   */
   kv<T = unknown>(namespace: string): Kv<T> {
     return new Kv(this.#context.transport, namespace);
   }
 
-  /** With a `limit`, it is a semaphore of so many permits. */
+  /**
+   * With a `limit`, it is a semaphore of so many permits.
+   *
+   * ```js
+   * await client.lock('report').hold(async () => {
+   *   assert.equal(await client.lock('report').acquire({ ttlMs: 30_000 }), undefined);
+   * });
+   * ```
+   */
   lock(name: string, options: { limit?: number } = {}): Lock {
     return new Lock(this.#context.transport, name, options);
   }
@@ -179,6 +245,19 @@ export class Client {
     return new Timers(this.#context.transport, queue);
   }
 
+  /**
+   * Begins a transaction, of which all applies or nothing.
+   *
+   * `send` takes a queue object with its options, or a name, which means the lane queue unless only a message
+   * queue has it. It also takes a job's `call`, and returns the job's handle, unless the call has a
+   * `uniqueKey` or `dedupId`.
+   *
+   * ```js
+   * const transaction = client.transaction().kvIncr('stock', 'pears', 100, { forever: true });
+   * await transaction.send('deliveries', { crates: 4 }).commit();
+   * assert.equal((await client.kv('stock').get('pears')).value, 100);
+   * ```
+   */
   transaction(): Transaction {
     return new Transaction(this.#context);
   }

@@ -36,8 +36,10 @@ export interface LaneQueueSettings {
   /** How many failures are retried before a message becomes a dead letter. The default is 3. */
   retryLimit?: number;
   /**
-   * The delay after a first failure, which doubles with each further one. Without it, workers use their own `retryDelayMs`.
-   * With 0, this client's workers retry at once unless they set one.
+   * The delay after a first failure, which doubles with each further one. Without it, workers use their own
+   * `retryDelayMs`. With 0, this client's workers retry at once unless they set one.
+   *
+   * The broker stores 0 like no setting, so give the workers of other programs `retryDelayMs: 0`.
    */
   retryDelayMs?: number;
   /** How often a message's lease may expire, as when it kills its worker. The default of 0 allows any number. */
@@ -62,7 +64,27 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     this.#producer = new Producer(transport, buffer, new Router(transport, 'lane', name), pushSink(transport));
   }
 
-  /** Resolves when the message is durable. The first send creates the queue and the lane. */
+  /**
+   * Resolves when the message is durable. The first send creates the queue and the lane.
+   *
+   * Payloads, KV values, and a job's arguments, progress and result are JSON.
+   *
+   * - Strings, finite numbers, booleans, `null`, arrays and plain objects arrive unchanged, except that `-0`
+   * becomes `0` and a property that is `undefined` is left out.
+   * - `NaN`, an infinity, a `Promise`, a `Map` or a `Set` throws `InvalidRequestError`. As a result or
+   * progress, it makes the job a dead letter.
+   * - A `Buffer` or another typed array throws that error in the arguments of a job without a schema. Send
+   * base64 text.
+   * - A `Date`, another instance of a class, a function, a symbol, or `undefined` in an array arrives as
+   * `JSON.stringify` writes it. The client warns once for each type, unless a job's schema reads the value.
+   *
+   * ```js
+   * const purchases = client.laneQueue('purchases');
+   * const options = { lane: 'customer-42', dedupId: 'order-7' };
+   * await purchases.send({ total: 20 }, options);
+   * assert.ok((await purchases.send({ total: 20 }, options)).duplicate);
+   * ```
+   */
   async send(data: T | RawJson, options: LaneSendOptions = {}): Promise<Sent> {
     const item = pushItem(this.name, options);
     const body = this.transport.codec.encode(data);

@@ -8,7 +8,16 @@ const FLUSH_MS_MAX = 5_000;
 /** Gets the library's warnings and errors. `console` is one. */
 export interface Logger {
   warn(text: string): void;
-  /** Gets each failure that makes a dead letter, with what was thrown. A worker that stops waits up to 5 s for a promise. */
+  /**
+   * Gets each failure that makes a dead letter, with what was thrown. A worker that stops waits up to 5 s for
+   * a promise.
+   *
+   * With `--processes`, the main process reports a copy of the error, with only its name, message and stack;
+   * to keep the job's scope, capture the error in the middleware. Nothing reports an attempt that kills the
+   * whole worker. A worker whose key lacks `queues.list` cannot read a message queue's attempt limit. It
+   * reports every failure of a job that was sent without `maxAttempts`, and only the `DeadLetter` errors of
+   * plain handlers.
+   */
   error?(text: string, error: unknown): unknown;
 }
 

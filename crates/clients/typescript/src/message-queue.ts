@@ -36,7 +36,11 @@ export type { MessageSendOptions };
 export interface MessageQueueSettings {
   /** Keeps the order within each group. */
   fifo?: boolean;
-  /** The queue that gets a message after `maxReceives` attempts. It is created if it does not exist. */
+  /**
+   * The queue that gets a message after `maxReceives` attempts. It is created if it does not exist.
+   *
+   * A new one keeps messages for 14 days.
+   */
   deadLetterQueue?: string;
   /** A queue that has no such limit yet gets 5. It needs `deadLetterQueue`. */
   maxReceives?: number;
@@ -69,7 +73,17 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     this.#jobs = new JobQueue(context, name);
   }
 
-  /** Resolves when the message is durable. The queue must exist. */
+  /**
+   * Resolves when the message is durable. The queue must exist.
+   *
+   * ```js
+   * const emails = client.messageQueue('emails');
+   * await emails.create();
+   * const reminder = await emails.send({ remind: 42 }, { delayMs: 86_400_000, priority: 5 });
+   * await emails.reschedule(reminder.id, { delayMs: 3_600_000 });
+   * assert.ok(await emails.cancel(reminder.id));
+   * ```
+   */
   async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
     const message = sendMessage(this.transport.codec, data, options);
     const retries = data instanceof RawJson ? defaultRetries(message, declaredRetries.get(data)) : undefined;
@@ -84,9 +98,20 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   }
 
   /**
-   * Declares a job, and makes no request. If the queue is missing at the first send or when a worker starts, it is created
-   * with backoff, 10 attempts and the dead-letter queue `<name>-dead`. Without a `schema`, the handler gets its arguments
-   * as JSON carries them, so a `Date` is a string.
+   * Declares a job, and makes no request. If the queue is missing at the first send or when a worker starts,
+   * it is created with backoff, 10 attempts and the dead-letter queue `<name>-dead`. Without a `schema`, the
+   * handler gets its arguments as JSON carries them, so a `Date` is a string.
+   *
+   * Declare such a field as `Date | string`, or add a schema that converts it. `AsJson<T>` is the type that a
+   * `T` arrives as. In the type of a result, each field that JSON changes is `any`.
+   *
+   * ```js
+   * const media = client.messageQueue('media');
+   * const resize = media.job('resize', ({ url }) => `small-${url}`, { maxAttempts: 25 });
+   * const handle = await resize.send({ url: 'a.png' });
+   * void media.workJobs(); // until the client closes
+   * assert.equal(await handle.result(), 'small-a.png');
+   * ```
    */
   job<Input, Output, R>(
     name: string,
@@ -141,7 +166,15 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     return new Date((await this.transport.call('PATCH /v1/queues/{id}/messages/{message}', request, false)).deliverAt);
   }
 
-  /** Creates the queue, or changes the given settings of an existing one. `fifo` cannot change. */
+  /**
+   * Creates the queue, or changes the given settings of an existing one. `fifo` cannot change.
+   *
+   * ```js
+   * const reports = client.messageQueue('reports');
+   * await reports.create({ limits: { rate: { count: 100, perSeconds: 60 }, perKey: { maxInFlight: 2 } } });
+   * assert.equal((await reports.info()).name, 'reports');
+   * ```
+   */
   async create(settings: MessageQueueSettings = {}): Promise<void> {
     checkOptions("a message queue's create", settings, [
       'fifo',

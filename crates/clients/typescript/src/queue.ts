@@ -34,18 +34,34 @@ export const WORK_OPTIONS = [
 ] as const;
 
 export interface WorkOptions {
-  /** How many handlers run at once. The default is 1. */
+  /**
+   * How many handlers run at once. The default is 1.
+   *
+   * The maximum is 10,000.
+   */
   concurrency?: number;
   /**
-   * How many messages the worker receives beyond its concurrency. The broker counts them as running. By default the number
-   * adapts to the handler's speed, and is 0 if the queue's controls would be affected.
+   * How many messages the worker receives beyond its concurrency. The broker counts them as running. By
+   * default the number adapts to the handler's speed, and is 0 if the queue's controls would be affected.
+   *
+   * The range is 0 to 10,000.
    */
   prefetch?: number;
-  /** How long the messages of a worker that has died stay with it. The worker renews leases by itself. The default is 30. */
+  /**
+   * How long the messages of a worker that has died stay with it. The worker renews leases by itself. The
+   * default is 30.
+   *
+   * The maximum is 3,600. It replaces the queue's setting.
+   */
   leaseSeconds?: number;
   /** The delay after a first failure, for a queue that sets none. It doubles up to a minute, with jitter. The default is 1,000. */
   retryDelayMs?: number;
-  /** Cancels a handler and fails its message after this time, unless it has begun to commit a transaction. The default is no limit. */
+  /**
+   * Cancels a handler and fails its message after this time, unless it has begun to commit a transaction. The
+   * default is no limit.
+   *
+   * A handler that ignores its signal may overlap later handlers.
+   */
   timeoutMs?: number;
   /** How long a worker that stops waits for running handlers before it cancels them. The default is 25,000. */
   shutdownTimeoutMs?: number;
@@ -122,7 +138,22 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
     await runUntilSignal(this.worker(handler, ...options), this.#context.warn);
   }
 
-  /** Like `work`, for an application that handles signals itself. */
+  /**
+   * Like `work`, for an application that handles signals itself.
+   *
+   * ```js
+   * const payments = client.laneQueue('payments');
+   * await payments.send({ total: 20 }, { lane: 'customer-42' });
+   * const totals = [];
+   * const bill = (message) => {
+   *   totals.push(message.data.total);
+   *   worker.stop();
+   * };
+   * const worker = payments.worker(bill, { group: 'billing' });
+   * await worker.run();
+   * assert.deepEqual(totals, [20]);
+   * ```
+   */
   worker(handler: Handler<T>, ...[options]: Options): Worker {
     checkHandler(handler);
     const source = (leaseSeconds: number, concurrency: number): Source<unknown> =>

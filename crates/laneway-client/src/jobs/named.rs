@@ -166,6 +166,20 @@ impl<A, R> NamedJob<A, R> {
 
 impl<A: Serialize, R> NamedJob<A, R> {
     /// Sends the job, and returns when it is durable. Its record lasts for a day after its end.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let math = cluster.message_queue("math");
+    /// let double = math.job::<u32, u32>("double").max_attempts(25);
+    /// let handle = double.send(&21).await?;
+    /// let worker = math.worker().job(&double, |_job, number| async move { Ok(number * 2) });
+    /// worker.run(async { assert_eq!(handle.result().await.ok(), Some(42)) }).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn send(&self, arguments: &A) -> Result<JobHandle<R>, LanewayError> {
         self.send_with(arguments, |message| message).await
     }

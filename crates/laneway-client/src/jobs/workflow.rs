@@ -29,6 +29,22 @@ pub struct Step {
 
 impl Cluster {
     /// Begins to describe a workflow.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let media = cluster.message_queue("media");
+    /// let (resize, album) = (media.job::<u32, ()>("resize"), media.job::<u32, ()>("album"));
+    /// let flow = cluster
+    ///     .workflow()
+    ///     .step(Step::new("resize", [resize.call(&1), resize.call(&2)]))
+    ///     .step(Step::new("album", [album.call(&7)]).after("resize"));
+    /// assert_eq!(flow.start().await?.jobs("resize", None).await?.len(), 2);
+    /// # Ok(()) }
+    /// ```
     pub fn workflow(&self) -> Workflow {
         Workflow {
             cluster: self.clone(),

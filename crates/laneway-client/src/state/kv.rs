@@ -81,6 +81,19 @@ pub enum ConflictReason {
 
 impl Cluster {
     /// The KV namespace with this name. The first write creates it.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let quota = cluster.kv("quota");
+    /// quota.put("acme", &99, Expiry::Forever, None).await??;
+    /// assert_eq!(quota.incr("acme", 1, Expiry::Forever, ..=100).await??, 100);
+    /// assert!(quota.incr("acme", 1, Expiry::Forever, ..=100).await?.is_err());
+    /// # Ok(()) }
+    /// ```
     pub fn kv(&self, namespace: &str) -> Kv {
         Kv {
             cluster: self.clone(),

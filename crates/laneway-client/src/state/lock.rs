@@ -76,6 +76,19 @@ impl Lock {
 
     /// Takes a permit for `ttl`, rounded up to whole seconds. If none is free, it returns `None` without
     /// waiting.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let (lock, ttl) = (cluster.lock("report"), std::time::Duration::from_secs(30));
+    /// let permit = lock.acquire(ttl).await?.ok_or("another process has the lock")?;
+    /// assert!(lock.acquire(ttl).await?.is_none());
+    /// assert!(permit.release().await?);
+    /// # Ok(()) }
+    /// ```
     pub async fn acquire(&self, ttl: Duration) -> Result<Option<Permit>, LanewayError> {
         let mut permit = Permit {
             cluster: self.cluster.clone(),

@@ -61,6 +61,18 @@ impl Cluster {
 
 impl Timers {
     /// Schedules a timer, in place of a pending one with its key. Returns the id that its message will have.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let (timers, hour) = (cluster.timers("reminders"), std::time::Duration::from_secs(3600));
+    /// timers.schedule(NewTimer::new("cart-7", hour, "still there?")?).await?;
+    /// assert!(timers.cancel("cart-7").await?);
+    /// # Ok(()) }
+    /// ```
     pub async fn schedule(&self, timer: NewTimer) -> Result<String, LanewayError> {
         let timer = &timer;
         let schedule = |client: Client| async move { client.schedule_timer(&self.queue, timer).await };

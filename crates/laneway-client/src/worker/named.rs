@@ -17,6 +17,12 @@ use crate::{LanewayError, NamedJob};
 
 /// Runs the named jobs of one message queue. An unknown name fails the attempt, so that a newer worker can
 /// take it.
+///
+/// Before a job's last attempt, the worker confirms its start, so a delivery that is lost on the way uses no
+/// attempt. The worker's `timeout` begins after it. If the sender set no limit and the queue has a
+/// dead-letter queue, the worker applies its own `max_attempts`. It dead-letters a delivery beyond that limit
+/// without running it. A worker splits a request that a proxy rejects with 413. A result that is too large by
+/// itself fails its job.
 #[must_use = "a worker does nothing until it runs"]
 pub struct JobWorker {
     worker: Worker,

@@ -36,6 +36,20 @@ enum Outgoing {
 
 impl Message {
     /// Begins a transaction that acknowledges this message. Once it commits, the handler's result is ignored.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// // A handler gets its message from the worker. This one records its commits.
+    /// let (message, recording) = cluster.lane_queue("orders").test_message(NewMessage::json(&20)?);
+    /// let invoices = cluster.lane_queue("invoices");
+    /// message.transaction().send(&invoices, NewMessage::json(&20)?).commit().await?;
+    /// assert_eq!(recording.commits().len(), 1);
+    /// # Ok(()) }
+    /// ```
     pub fn transaction(&self) -> Transaction<'_> {
         Transaction {
             message: self,

@@ -49,6 +49,7 @@ pub(crate) const CI: &[Step] = &[
         Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
     ),
     Step::new("api", Lint, Xtask("api")),
+    Step::new("docs", Lint, Xtask("docs")),
     // Last, because it can use every core once the other series have ended, and a chain of crates cannot.
     simulation("sim", "sim 20 --seed 1 --seconds 20"),
 ];

@@ -1,6 +1,9 @@
 """Producers and workers for the Laneway message broker.
 
 `Client` blocks and `AsyncClient` is for asyncio. They have the same methods.
+
+The blocking classes have the details and the examples, in which `client` is a `laneway.Client`. Start with
+`laneway.MessageQueue.job`, `laneway.MessageQueue.send` or `laneway.LaneQueue.send`.
 """
 
 from ._async import AsyncClient, AsyncLaneQueue, AsyncMessageQueue

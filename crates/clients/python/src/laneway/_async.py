@@ -107,6 +107,8 @@ class AsyncClient:
 
     `urls`, `token` and `ca_file` default to `LANEWAY_URL`, `LANEWAY_TOKEN` and `LANEWAY_CA_FILE`. `timeout`
     is the seconds that one request may take, and `delivery_timeout` how long an operation is retried.
+
+    `laneway.Client` and the other blocking classes have the limits, the options and examples.
     """
 
     _is_async = True
@@ -327,7 +329,10 @@ class AsyncLaneQueue(BaseLaneQueue):
     async def work(
         self, handler: AsyncHandler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
     ) -> None:
-        """Runs a worker until SIGTERM or SIGINT."""
+        """Runs a worker until SIGTERM or SIGINT.
+
+        `laneway.Worker` describes the options.
+        """
         await _work(self.worker(handler, group=group, start=start, **options))
 
     def worker(
@@ -465,7 +470,10 @@ class AsyncMessageQueue(BaseMessageQueue):
         return str((await self._transport.call("PATCH", path, body, is_idempotent=False))["deliverAt"])
 
     async def work(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> None:
-        """Runs a worker until SIGTERM or SIGINT."""
+        """Runs a worker until SIGTERM or SIGINT.
+
+        `laneway.Worker` describes the options.
+        """
         await _work(self.worker(handler, **options))
 
     def worker(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> AsyncWorker:
@@ -518,7 +526,10 @@ class AsyncMessageQueue(BaseMessageQueue):
         return _handlers.declare(self._client, self.name, lambda via: MessageSource(via, self.name), options)
 
     async def work_jobs(self, **options: Unpack[WorkerOptions]) -> None:
-        """Runs this queue's jobs until SIGTERM or SIGINT."""
+        """Runs this queue's jobs until SIGTERM or SIGINT.
+
+        `laneway.Worker` describes the options.
+        """
         await _work(self.job_worker(**options))
 
     def job_worker(self, **options: Unpack[WorkerOptions]) -> AsyncWorker:

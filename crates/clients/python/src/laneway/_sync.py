@@ -61,6 +61,14 @@ class Client:
 
     `urls`, `token` and `ca_file` default to `LANEWAY_URL`, `LANEWAY_TOKEN` and `LANEWAY_CA_FILE`. `timeout`
     is the seconds that one request may take, and `delivery_timeout` how long an operation is retried.
+
+    Durations are seconds or `timedelta`s, and the delivery timeout is at most 300 seconds. Proxy variables
+    are ignored, and logs go to the logger `laneway`. A wrong argument raises `TypeError` or `ValueError`.
+
+    A client uses at most 128 connections for calls such as `status` and `kv.get`, and 64 for waits such as
+    `result`. Further waits take turns to poll, at most 1,600 times a second together, which costs CPU and can
+    notice an end late. Sends, transactions, workers, the renewals of locks and `client.call` never wait for
+    those connections.
     """
 
     _is_async = False
@@ -90,6 +98,10 @@ class Client:
         """Calls `middleware(item, call_next)` around each handler and send. The first one is outermost.
 
         `item` is a `Job`, a `Message` or an `Outgoing`. `call_next()` runs the rest, and returns its result.
+
+        You can change the `attributes` of an `Outgoing`. If you do not call `call_next`, the message is
+        acknowledged, or the send fails. In a transaction, a workflow or the outbox, it only adds the message
+        to the request. A lane queue carries attributes as headers, which only a client with middleware reads.
         """
         _middleware.check(middleware, self._is_async)
         self._middleware.append(middleware)
@@ -141,6 +153,18 @@ class Client:
         return WorkflowHandle(self, id)
 
     def topic(self, name: str) -> Topic:
+        """The topic with this name.
+
+        A filter sees a published `int` or `float` as a number, and a worker gets its text.
+
+        ```python
+        client.message_queue("reviews").create()
+        events = client.topic("events")
+        events.create()
+        events.subscribe(queue="reviews", raw=True, filter={"price": [{"numeric": [">", 100]}]})
+        assert not events.publish({"order": 7}, attributes={"price": 120}).duplicate
+        ```
+        """
         return Topic(self, name)
 
     def topics(self) -> views.List[views.Topic]:
@@ -148,6 +172,15 @@ class Client:
         return self._run(AsyncClient.topics)
 
     def schedule(self, name: str) -> Schedule:
+        """The schedule with this name. Its `put` leaves a paused one paused.
+
+        ```python
+        client.message_queue("digests").create()
+        daily = client.schedule("daily")
+        daily.put({"days": 1}, queue="digests", cron="30 2 * * MON-FRI", time_zone="Europe/Berlin")
+        assert daily.info()["cron"] == "30 2 * * MON-FRI"
+        ```
+        """
         return Schedule(self, lambda client: client.schedule(name))
 
     def schedules(self) -> views.List[views.Schedule]:
@@ -155,6 +188,15 @@ class Client:
         return self._run(AsyncClient.schedules)
 
     def kv(self, namespace: str) -> Kv:
+        """The keys of one namespace. A write needs `ttl` or `forever`, and returns a `laneway.Written`.
+
+        ```python
+        stock = client.kv("stock")
+        stock.put("apples", 1, forever=True)
+        assert stock.incr("apples", -1, min=0, forever=True)
+        assert not stock.incr("apples", -1, min=0, forever=True)  # sold out
+        ```
+        """
         return Kv(self, lambda client: client.kv(namespace))
 
     def lock(
@@ -165,13 +207,35 @@ class Client:
         ttl: int | timedelta = 30,
         timeout: float | timedelta | None = None,
     ) -> Lock:
-        """`ttl` and `timeout`, the longest wait, apply to `with`."""
+        """`ttl` and `timeout`, the longest wait, apply to `with`.
+
+        ```python
+        with client.lock("report", ttl=30) as permit:
+            assert permit.held
+            assert client.lock("report").acquire(ttl=30) is None
+        ```
+        """
         return Lock(self, lambda client: client.lock(name, limit=limit, ttl=ttl, timeout=timeout))
 
     def timers(self, queue: str) -> Timers:
         return Timers(self, lambda client: client.timers(queue))
 
     def transaction(self) -> Transaction:
+        """Begins a transaction, of which all applies or nothing.
+
+        `send` takes a queue object with its options, or a name, which means the lane queue unless only a
+        message queue has it. It also takes a job's `call`, as in
+        `transaction.send(resize.call(url="a.png"))`, and returns the job's handle, unless the call has a
+        `unique_key` or `dedup_id`.
+
+        ```python
+        with client.lock("restock") as permit, client.transaction() as transaction:
+            transaction.guard(permit)
+            transaction.kv_incr("stock", "pears", 100, forever=True)
+            transaction.send("deliveries", {"crates": 4})
+        assert client.kv("stock").get("pears").value == 100
+        ```
+        """
         return Transaction(self)
 
     def call(
@@ -184,6 +248,10 @@ class Client:
         """Calls any route, such as `api.get_v1_queues(limit=10)`. `timeout` is the seconds for one attempt.
 
         Any method but GET is retried only while nothing was applied.
+
+        Methods such as `info` and `status` return dicts of the same types, for example `api.Queue` and
+        `api.Job`. They also pass for `dict[str, Any]`, so annotate one with its type to have its keys and
+        `None`s checked.
         """
         return self._run(lambda client: client.call(request, headers=headers, timeout=timeout))
 
@@ -261,7 +329,27 @@ class Client:
 
 
 class Worker:
-    """Calls a handler for each message, in threads. A queue's `worker` method makes one. It runs once."""
+    """Calls a handler for each message, in threads. A queue's `worker` method makes one. It runs once.
+
+    Every call that makes a worker takes these options:
+
+    * `concurrency` is the number of handlers at once. The default is 1.
+    * `prefetch`, from 0 to 10,000, is the number of messages received beyond `concurrency`, whatever the
+      queue's controls. By default it adapts.
+    * `lease_seconds`, up to 3,600, is how soon another worker takes over after a crash. It replaces the
+      queue's setting. The default is 30.
+    * `retry_delay` is the backoff if the queue sets none. It doubles up to a minute, with jitter. The default
+      is 1 second.
+    * `timeout` cancels a handler that has not begun to commit, and fails its message. One that ignores this
+      may overlap later handlers. By default there is no limit.
+    * `shutdown_timeout` is how long running handlers get after a stop. The default is 25 seconds.
+
+    If Django is loaded, the worker checks its database connections before each handler and closes broken
+    ones, so a restart of the database costs later messages no attempt. Around a blocking handler it also
+    applies `CONN_MAX_AGE`. With the default of 0 and no pool, a thread or process keeps its connection, and
+    so its session settings, until it has been idle for five seconds. Async handlers share the connections of
+    `sync_to_async`'s thread, which stay open while they work.
+    """
 
     def __init__(
         self, client: Client, source: Callable[[Transport], Source], handler: Handler, options: WorkerOptions
@@ -332,7 +420,21 @@ class LaneQueue(BaseLaneQueue):
         self.name, self._client = name, client
 
     def send(self, data: object, **options: Unpack[LaneSendOptions]) -> Sent:
-        """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
+        """Stores a JSON value, and returns when it is durable. Concurrent sends share requests.
+
+        Messages of one `lane` keep their order, and a lane stores each `dedup_id` once.
+
+        Payloads and KV values can hold tuples, dataclasses, pydantic models, enums, `UUID`s and `datetime`s,
+        which arrive as their JSON; a model's fields have their serialization aliases. A key that is not text
+        arrives as text, with one warning. A model with a `SecretStr` raises `ValueError`, because only its
+        mask would arrive, and so does a dict with both `1` and `"1"`.
+
+        ```python
+        orders = client.lane_queue("orders")
+        orders.send({"total": 20}, lane="customer-42", dedup_id="order-7")
+        assert orders.send({"total": 20}, lane="customer-42", dedup_id="order-7").duplicate
+        ```
+        """
 
         async def send(client: AsyncClient, attributes: Mapping[str, str] | None) -> Sent:
             return await (await client.lane_queue(self.name)._submit(data, options, attributes))
@@ -346,7 +448,17 @@ class LaneQueue(BaseLaneQueue):
         )
 
     def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> Future[Sent]:
-        """Starts a send, and returns its future. It waits only while the client's buffer is full."""
+        """Starts a send, and returns its future. It waits only while the client's buffer is full.
+
+        The buffer holds 10,000 messages or 32 MiB. A process that is killed, as a `multiprocessing.Pool` does
+        to its workers, loses its unfinished sends, so wait for the futures first.
+
+        ```python
+        clicks = client.lane_queue("clicks")
+        futures = [clicks.submit({"page": page}, lane="visitor-1") for page in range(100)]
+        assert len({future.result().id for future in futures}) == 100
+        ```
+        """
 
         def submit(attributes: Mapping[str, str] | None) -> Future[Sent]:
             return self._client._submit(
@@ -358,13 +470,31 @@ class LaneQueue(BaseLaneQueue):
     def work(
         self, handler: Handler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
     ) -> None:
-        """Runs a worker until SIGTERM or SIGINT."""
+        """Runs a worker until SIGTERM or SIGINT.
+
+        `laneway.Worker` describes the options.
+        """
         self.worker(handler, group=group, start=start, **options)._work()
 
     def worker(
         self, handler: Handler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
     ) -> Worker:
-        """A worker in the consumer group `group`. `start` applies only if that group is new."""
+        """A worker in the consumer group `group`. `start` applies only if that group is new.
+
+        ```python
+        payments = client.lane_queue("payments")
+        payments.send({"total": 20}, lane="customer-42")
+        totals = []
+
+        def bill(message):
+            totals.append(message.data["total"])
+            worker.stop()
+
+        worker = payments.worker(bill, group="billing")
+        worker.run()
+        assert totals == [20]
+        ```
+        """
         return Worker(self._client, lambda via: LaneSource(via, self.name, group, start), handler, options)
 
     def handler(
@@ -376,7 +506,21 @@ class LaneQueue(BaseLaneQueue):
         )
 
     def create(self, **settings: Unpack[LaneQueueSettings]) -> None:
-        """Creates the queue, or changes the given settings of an existing one."""
+        """Creates the queue, or changes the given settings of an existing one.
+
+        * `retry_limit` is how many failures are retried before a message becomes a dead letter. The default
+          is 3.
+        * `retry_delay` is the delay after a first failure, which doubles with each further one.
+        * `lease_expiry_limit` is how often a message's lease may expire. Without it, a message that kills its
+          worker comes back for ever.
+        * `on_exhausted="park"` stops the lane instead of making a dead letter.
+        * `dedup_window` is how long a lane remembers a `dedup_id`. The default is an hour.
+        * `completed_retention` deletes messages at this age once every group has handled them. By default
+          they are kept for ever.
+
+        The broker stores a lane queue's `retry_delay` of 0 like no setting. Workers of the client that set it
+        retry at once; give those of other programs `retry_delay=0`.
+        """
         self._client._run(lambda client: client.lane_queue(self.name).create(**settings))
 
     def info(self, *, lanes: int | None = None, cursor: str | None = None) -> views.QueueDetailWithLaneCount:
@@ -416,7 +560,26 @@ class MessageQueue(BaseMessageQueue):
         self.name, self._client = name, client
 
     def send(self, data: object, **options: Unpack[MessageSendOptions]) -> Sent:
-        """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
+        """Stores a JSON value, and returns when it is durable. Concurrent sends share requests.
+
+        `laneway.LaneQueue.send` says which values a payload can hold. The main options are these:
+
+        * `group` is the FIFO group, or the key of a standard queue's limits per key.
+        * `dedup_id` makes a repeated send store nothing, and `attributes` travel beside the payload.
+        * `delay`, of up to 366 days, or `deliver_at` postpones the first delivery.
+        * `priority` is from 0, the default, to 9, which is delivered first.
+        * `unique_key` makes this a duplicate while a message with that key is waiting or in flight. With
+          `on_duplicate="replace"`, it replaces the waiting one.
+        * `ttl` lets the message expire this long after it is due.
+
+        ```python
+        emails = client.message_queue("emails")
+        emails.create()
+        reminder = emails.send({"remind": 42}, delay=86_400, priority=5)
+        emails.reschedule(reminder.id, delay=3600)
+        assert emails.cancel(reminder.id)
+        ```
+        """
 
         def send(attributes: Mapping[str, str] | None) -> Sent:
             options["attributes"] = attributes
@@ -450,7 +613,10 @@ class MessageQueue(BaseMessageQueue):
         )
 
     def work(self, handler: Handler, **options: Unpack[WorkerOptions]) -> None:
-        """Runs a worker until SIGTERM or SIGINT."""
+        """Runs a worker until SIGTERM or SIGINT.
+
+        `laneway.Worker` describes the options.
+        """
         self.worker(handler, **options)._work()
 
     def worker(self, handler: Handler, **options: Unpack[WorkerOptions]) -> Worker:
@@ -473,6 +639,38 @@ class MessageQueue(BaseMessageQueue):
 
         The first parameter gets the `Job`. The others travel as JSON, checked by their annotations.
         The function can be async; its `send` and the methods of its `Job` still block.
+
+        ```python
+        media = client.message_queue("media")
+
+        @media.job(max_attempts=25, backoff=5, retry_on=OSError, give_up_on=PermissionError)
+        def resize(job: laneway.Job, url: str) -> str:
+            return f"small-{url}"
+
+        with laneway.testing.inline():  # runs it without a worker
+            assert resize.send(url="a.png").result() == "small-a.png"
+        ```
+
+        `backoff` is the seconds after the first failure, which double up to an hour, or a `laneway.Backoff`.
+        An error in `give_up_on`, or outside `retry_on`, makes a dead letter at once.
+
+        The job's `options` takes the options of `send`, and also `max_attempts`, `backoff` and your own UUID
+        as `job_id`. The sender's `max_attempts` comes first, and otherwise the worker applies its own. Give
+        it to `declare` too: the broker returns a last attempt that never started only if it knows the limit.
+
+        Arguments and results are read by their annotations, which can be dataclasses, or pydantic models with
+        any aliases. The sender first checks what would arrive:
+
+        * A value that has the annotated type, or is its JSON, such as a dict for a dataclass, arrives as that
+          type.
+        * A wrong type, such as `1` or bytes for `str`, raises `TypeError` from `send`. For a result, `result`
+          raises it, except that bytes arrive as base64 with a warning.
+        * A value that would become another, such as infinity in a model, which pydantic writes as null,
+          raises `TypeError` from `send`. A result or progress gets one warning.
+        * A value that is converted, loses a part, or is changed by its class's own code arrives so, with one
+          warning for each parameter. Examples are a `UUID` or bytes without an annotation; base64 text for
+          `bytes`; `2**53 + 1` for `float`; a key that the dataclass lacks; `"9.5"` that `model_copy` put in a
+          `float` field.
         """
 
         def declare(function: Callable[..., Any]) -> JobFunction[..., Any]:
@@ -503,7 +701,10 @@ class MessageQueue(BaseMessageQueue):
         return _handlers.declare(self._client, self.name, lambda via: MessageSource(via, self.name), options)
 
     def work_jobs(self, **options: Unpack[WorkerOptions]) -> None:
-        """Runs this queue's jobs until SIGTERM or SIGINT."""
+        """Runs this queue's jobs until SIGTERM or SIGINT.
+
+        `laneway.Worker` describes the options.
+        """
         self.job_worker(**options)._work()
 
     def job_worker(self, **options: Unpack[WorkerOptions]) -> Worker:
@@ -514,7 +715,26 @@ class MessageQueue(BaseMessageQueue):
         return self._client._jobs.get(self.name, {})
 
     def create(self, **settings: Unpack[MessageQueueSettings]) -> None:
-        """Creates the queue, or changes the given settings of an existing one."""
+        """Creates the queue, or changes the given settings of an existing one.
+
+        * `fifo` keeps the order within each group. It cannot change.
+        * `dead_letter_queue` gets a message after `max_receives` attempts, 5 by default. A missing one is
+          created, and keeps messages for 14 days. `max_receives` needs one.
+        * `dead_letter_on_expiry` moves expired messages there too.
+        * `retry_delay` is the delay after a first failure, which doubles with each further one.
+        * `on_exhausted="park"` stops a FIFO group instead of making a dead letter.
+        * `retention` is how long a message is kept. The default is 4 days.
+        * `content_based_deduplication` makes the payload's hash the default `dedup_id` in a FIFO queue.
+        * `limits` takes `laneway.Limits`.
+        * `encryption_enabled` encrypts the bodies that are sent from now on.
+
+        ```python
+        reports = client.message_queue("reports")
+        per_key = laneway.KeyLimits(max_in_flight=2)
+        reports.create(limits=laneway.Limits(rate=laneway.Rate(100, per=60), per_key=per_key))
+        assert reports.info()["name"] == "reports"
+        ```
+        """
         self._client._run(lambda client: client.message_queue(self.name).create(**settings))
 
     def info(self) -> views.Queue:

@@ -53,6 +53,10 @@ def inline(*, raise_errors: bool = True) -> Iterator[list[SentMessage]]:
 
     It applies to every client of the process. Delays are skipped, and plain messages are only listed. With
     `raise_errors`, the send raises the error of a job's last attempt.
+
+    * Retries happen without their backoff. Delays, timeouts and the broker's limits do not apply. A job that
+      another job sends runs after that one.
+    * Other calls, such as those for KV, fail at once unless the test also has `laneway_broker`.
     """
     broker = InMemoryBroker(Transport.stand_in, runs_jobs=True, raises=raise_errors)
     with _standing_in(broker):

@@ -21,8 +21,14 @@ export interface InlineOptions {
 }
 
 /**
- * Until `stop`, no client of this process reaches a broker. A job or workflow runs before its send returns, with its
- * attempts and without delays. Plain messages and the jobs of other services are only listed.
+ * Until `stop`, no client of this process reaches a broker. A job or workflow runs before its send returns,
+ * with its attempts and without delays. Plain messages and the jobs of other services are only listed.
+ *
+ * The jobs that a job sends run after it. If one fails for the last time, the test's send throws its error,
+ * unless you pass `{ throwErrors: false }`.
+ *
+ * Other requests, such as `kv.get`, fail with the code `test_mode` unless the clients are redirected to a
+ * test broker.
  */
 export function inline(options: InlineOptions = {}): TestMode {
   checkOptions('inline', options, ['throwErrors']);
