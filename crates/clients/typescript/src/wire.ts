@@ -224,10 +224,12 @@ export interface components {
       deadLetters: number;
       fullNodes?: components['schemas']['FullNode'][];
       inFlight: number;
+      largeHistories?: components['schemas']['LargeHistory'][];
       missingPartitions?: string[];
       oldestAgeMs: number;
       oldestUnsettledAgeMs?: number | null;
       queues: number;
+      retryOnlyQueues?: components['schemas']['QueueSummary'][];
       stuckLanes?: number | null;
       timeline: components['schemas']['TimelinePoint'][];
       twins?: string[];
@@ -771,6 +773,11 @@ export interface components {
       keys: components['schemas']['KeyDetails'][];
       nextCursor?: string | null;
     };
+    KvChanges: {
+      missing: string[];
+      rows: components['schemas']['KvRow'][];
+      truncated: boolean;
+    };
     KvOperation: {
       after?: string | null;
       delta?: number | null;
@@ -823,6 +830,15 @@ export interface components {
       nextAfter?: string | null;
       rows: components['schemas']['KvRow'][];
       truncated: boolean;
+    };
+    KvVersion: {
+      key: string;
+      version?: number;
+    };
+    KvWait: {
+      keys: components['schemas']['KvVersion'][];
+      ns: string;
+      waitMs?: number;
     };
     Lag: {
       offset: components['schemas']['Spread'];
@@ -911,6 +927,13 @@ export interface components {
       pending: number;
       processing: number;
       total: number;
+    };
+    LargeHistory: {
+      command: string;
+      diskBytes: number;
+      node: number;
+      queue: string;
+      settledBytes: number;
     };
     LeaderPin: {
       node: number;
@@ -1489,6 +1512,7 @@ export interface components {
       missingPartitions?: string[];
       name: string;
       namespace: string;
+      nextCursor?: string | null;
       options: components['schemas']['QueueOptions'];
       partitionCount?: number;
       partitions: components['schemas']['LaneRow'][];
@@ -3064,8 +3088,16 @@ export interface components {
       };
       /** Run KV operations atomically; writes need the permission state.write */
       'POST /api/v1/kv': {
+        query: {
+          draining?: string;
+        };
         body: components['schemas']['KvOperationList'];
         response: components['schemas']['KvResultList'];
+      };
+      /** Get the keys that have changed, and wait until one has */
+      'POST /api/v1/kv/wait': {
+        body: components['schemas']['KvWait'];
+        response: components['schemas']['KvChanges'];
       };
       /** Delete a key */
       'DELETE /api/v1/kv/{ns}/{name}': {
@@ -4637,12 +4669,15 @@ export type KeyDetails = components['schemas']['KeyDetails'];
 export type KeyLimits = components['schemas']['KeyLimits'];
 export type KeyList = components['schemas']['KeyList'];
 export type KeyPage = components['schemas']['KeyPage'];
+export type KvChanges = components['schemas']['KvChanges'];
 export type KvOperation = components['schemas']['KvOperation'];
 export type KvOperationList = components['schemas']['KvOperationList'];
 export type KvResult = components['schemas']['KvResult'];
 export type KvResultList = components['schemas']['KvResultList'];
 export type KvRow = components['schemas']['KvRow'];
 export type KvRowPage = components['schemas']['KvRowPage'];
+export type KvVersion = components['schemas']['KvVersion'];
+export type KvWait = components['schemas']['KvWait'];
 export type Lag = components['schemas']['Lag'];
 export type LaggingRow = components['schemas']['LaggingRow'];
 export type LaneCursor = components['schemas']['LaneCursor'];
@@ -4655,6 +4690,7 @@ export type LanePage = components['schemas']['LanePage'];
 export type LaneReport = components['schemas']['LaneReport'];
 export type LaneRow = components['schemas']['LaneRow'];
 export type LaneStats = components['schemas']['LaneStats'];
+export type LargeHistory = components['schemas']['LargeHistory'];
 export type LeaderPin = components['schemas']['LeaderPin'];
 export type LeaderSettings = components['schemas']['LeaderSettings'];
 export type LeadersRequest = components['schemas']['LeadersRequest'];

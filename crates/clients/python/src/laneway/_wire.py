@@ -570,6 +570,17 @@ class KvRowPage(TypedDict):
     truncated: bool
 
 
+class KvVersion(TypedDict):
+    key: str
+    version: NotRequired[int]
+
+
+class KvWait(TypedDict):
+    keys: list[KvVersion]
+    ns: str
+    waitMs: NotRequired[int]
+
+
 class LaggingRow(TypedDict):
     consumer_group: str
     kind: str
@@ -620,6 +631,14 @@ class LaneStats(TypedDict):
     pending: int
     processing: int
     total: int
+
+
+class LargeHistory(TypedDict):
+    command: str
+    diskBytes: int
+    node: int
+    queue: str
+    settledBytes: int
 
 
 class LeaderPin(TypedDict):
@@ -2378,6 +2397,12 @@ class KeyLimits(TypedDict):
     rate: NotRequired[Rate | None]
 
 
+class KvChanges(TypedDict):
+    missing: list[str]
+    rows: list[KvRow]
+    truncated: bool
+
+
 class KvResult(TypedDict):
     applied: NotRequired[bool | None]
     expiresAt: NotRequired[str | None]
@@ -2589,6 +2614,7 @@ class QueueDetailWithLaneCount(TypedDict):
     missingPartitions: NotRequired[list[str]]
     name: str
     namespace: str
+    nextCursor: NotRequired[str | None]
     options: QueueOptions
     partitionCount: NotRequired[int]
     partitions: list[LaneRow]
@@ -3017,10 +3043,12 @@ class ClusterOverview(TypedDict):
     deadLetters: int
     fullNodes: NotRequired[list[FullNode]]
     inFlight: int
+    largeHistories: NotRequired[list[LargeHistory]]
     missingPartitions: NotRequired[list[str]]
     oldestAgeMs: int
     oldestUnsettledAgeMs: NotRequired[int | None]
     queues: int
+    retryOnlyQueues: NotRequired[list[QueueSummary]]
     stuckLanes: NotRequired[int | None]
     timeline: list[TimelinePoint]
     twins: NotRequired[list[str]]

@@ -280,9 +280,14 @@ def post_api_v1_fetch(*, body: FetchRequest) -> Request[FetchResponse]:
     return Request("POST", "/api/v1/fetch", [], {}, body)
 
 
-def post_api_v1_kv(*, body: KvOperationList) -> Request[KvResultList]:
+def post_api_v1_kv(*, body: KvOperationList, draining: str | None = None) -> Request[KvResultList]:
     """Run KV operations atomically; writes need the permission state.write"""
-    return Request("POST", "/api/v1/kv", [], {}, body)
+    return Request("POST", "/api/v1/kv", [], {"draining": draining}, body)
+
+
+def post_api_v1_kv_wait(*, body: KvWait) -> Request[KvChanges]:
+    """Get the keys that have changed, and wait until one has"""
+    return Request("POST", "/api/v1/kv/wait", [], {}, body)
 
 
 def delete_api_v1_kv_ns_name(ns: str, name: str) -> Request[KvResult]:
@@ -630,10 +635,15 @@ def delete_api_v1_resources_queues_queue(queue: str) -> Request[DeleteQueueRespo
 
 
 def get_api_v1_resources_queues_queue(
-    queue: str, *, limit: int | None = None
+    queue: str, *, limit: int | None = None, lane_limit: int | None = None, lane_cursor: str | None = None
 ) -> Request[QueueDetailWithLaneCount]:
     """Get a queue and its lanes"""
-    return Request("GET", "/api/v1/resources/queues/{queue}", [queue], {"limit": limit})
+    return Request(
+        "GET",
+        "/api/v1/resources/queues/{queue}",
+        [queue],
+        {"limit": limit, "laneLimit": lane_limit, "laneCursor": lane_cursor},
+    )
 
 
 def get_api_v1_resources_queues_queue_controls(queue: str) -> Request[Controls]:
