@@ -21,6 +21,7 @@ from .._errors import LanewayError, UnavailableError
 from ._backend_options import connection_options
 from ._channel import sending_once
 from ._chords import Chord, Parts
+from ._options import warn_once
 from ._results import Record, Results, is_ready
 from ._session import WAIT, Address, Session
 from ._waits import Waits
@@ -225,3 +226,11 @@ def _check_backend(sender: Any, **_: object) -> None:
     except exceptions.ImproperlyConfigured as error:
         # Celery logs and ignores any `Exception` of a signal's receiver.
         raise SystemExit(f"result_backend: {error}") from None
+
+
+@signals.celeryd_after_setup.connect  # type: ignore[misc]
+def _repeat_warnings(instance: Any, **_: object) -> None:
+    """A worker creates its backend before it opens its log."""
+    if isinstance(backend := instance.app.backend, Backend):
+        warn_once.cache_clear()
+        connection_options(instance.app.conf, backend.retry_policy)
