@@ -8,6 +8,7 @@ Run it with a Python that has the package `laneway[celery]` and the `redis` of r
 """
 
 import argparse
+import atexit
 import contextlib
 import http.client
 import json
@@ -67,7 +68,9 @@ def broker(name: str, binary: str, folder: Path, environment: dict[str, str]) ->
     """Yields its URL."""
     log = folder / "broker.log"
     if name == REDIS:
-        with socket.create_server(("127.0.0.1", 0)) as server:
+        # An accepted connection keeps the system from assigning the port again.
+        with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+            atexit.register(server.accept()[0].close)
             port = server.getsockname()[1]
         command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", str(folder), "--save", ""]
         with running([*command, "--appendonly", "yes", "--appendfsync", "always"], log, environment):

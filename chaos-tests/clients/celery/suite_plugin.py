@@ -1,7 +1,16 @@
 """A pytest plugin with the exceptions to Celery's integration tests, and the reason for each."""
 
+from pathlib import Path
+
 import pytest
 
+FILES_NOT_RUN = {
+    "test_backend.py": "it tests only Azure's backend, and cannot be imported without that SDK",
+    "test_request_backend_down.py": "it uses no broker of the test run, but connects to a fixed address",
+    "test_native_delayed_delivery_binding.py": "it calls RabbitMQ's management API at a fixed address",
+    "test_quorum_queue_*.py": "it tests RabbitMQ's quorum queues",
+    "test_rabbitmq_*.py": "they test RabbitMQ, at fixed addresses or in Docker",
+}
 CHILD_LOG = "it looks for the log of a prefork child in the parent process, and fails with Redis too"
 NOT_RUN = {
     "test_trace_log_arguments::test_task_success": CHILD_LOG,
@@ -10,6 +19,12 @@ NOT_RUN = {
     "test_error_propagates_from_chord": "Celery's own bug 6437, which it expects only with Redis",
     "test_run_worker": "it uses no broker of the test run, but connects to a fixed address",
 }
+# Celery 5.6 expects these to time out, but they must pass here.
+MUST_PASS = {"test_group_results_in_chain", "test_nested_chain_group_lone"}
+
+
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    return any(map(collection_path.match, FILES_NOT_RUN)) or None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -17,6 +32,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         for name, reason in NOT_RUN.items():
             if item.nodeid.endswith(f"::{name}"):
                 item.add_marker(pytest.mark.skip(reason=reason))
+        if item.name in MUST_PASS:
+            item.own_markers = [marker for marker in item.own_markers if marker.name != "xfail"]
+        if item.name == "test_nested_group_chord_body_chain" and item.get_closest_marker("xfail"):
+            item.add_marker(pytest.mark.skip(reason="in 5.6 it demands the timeout of Celery's bug 6734"))
         # It resets its flag after it has sent the task, and so fails if the worker is quicker.
         if item.name == "test_replaced_task_nesting_level_0":
             item.add_marker(pytest.mark.flaky(reruns=5))
