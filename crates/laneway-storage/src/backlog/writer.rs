@@ -14,6 +14,9 @@ use crate::sealed::cursor::{put_length, put_varint};
 use crate::sealed::{FileError, SealedWriter, numbered_name};
 use crate::vfs::Vfs;
 
+/// Retention judges a block by its newest message, so this is how late it can be for the oldest.
+const BLOCK_SPAN_SECONDS_MAX: u64 = 3600;
+
 /// One message to be written; `frame` is its whole frame.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BacklogMessage<'a> {
@@ -108,7 +111,9 @@ impl BacklogWriter {
             // Timestamps are stored as unsigned deltas, so they must not decrease within a block.
             let in_order = block.pushes.last().is_none_or(|(_, previous)| *previous <= wall);
             let has_room = self.frames.len() + frame.len() <= self.block_bytes_max;
-            block.lane == lane && block.end == offset && in_order && has_room
+            let oldest = block.pushes.first().map_or(wall, |(_, first)| *first);
+            let is_near = wall <= oldest.plus_seconds(BLOCK_SPAN_SECONDS_MAX);
+            block.lane == lane && block.end == offset && in_order && has_room && is_near
         });
         if !fits {
             self.end_block()?;
@@ -188,5 +193,30 @@ impl BacklogWriter {
         self.out.write(&footer)?;
         let bytes = self.out.publish()?;
         Ok((entries, self.messages, bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vfs::SimVfs;
+
+    #[test]
+    fn block_spans_at_most_an_hour() {
+        let vfs: Arc<dyn Vfs> = Arc::new(SimVfs::new());
+        let dir = Path::new("/backlog");
+        vfs.create_dir_all(dir).unwrap();
+        let mut writer = BacklogWriter::create(&vfs, dir, PartitionId(0), 1, &[], 1 << 16).unwrap();
+        for (offset, seconds) in (0..).zip([0, 1800, 3600, 3601, 7201, 7202]) {
+            let message = BacklogMessage {
+                lane: LaneId(0),
+                offset: Offset(offset),
+                wall: WallTime(0).plus_seconds(seconds),
+                frame: b"frame",
+            };
+            writer.push(message).unwrap();
+        }
+        let (blocks, ..) = writer.finish().unwrap();
+        assert_eq!(Vec::from_iter(blocks.iter().map(|block| block.count)), [3, 2, 1]);
     }
 }
