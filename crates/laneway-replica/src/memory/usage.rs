@@ -102,7 +102,7 @@ fn remedy(kind: RowKind) -> &'static str {
             "delete unused ones with laneway ctl queue delete, group delete, schedules delete or topics delete"
         }
         RowKind::Lanes => {
-            "consume their messages, or delete them with laneway ctl queue purge or queue delete"
+            "consume their messages and, in a lane queue, delete the settled ones with laneway ctl queue update --completed-retention; or delete them with laneway ctl queue purge or queue delete"
         }
         RowKind::DeadLetters => {
             "replay them with laneway ctl dlq retry --all, or delete them with laneway ctl dlq discard"

@@ -74,7 +74,7 @@ fn summary(overview: &OverviewReport) -> String {
     for queue in &overview.retry_only_queues {
         let _ = write!(
             totals,
-            "\n{} queue {:?} delivers only retries, because deliveries fill a node's memory: fix its consumers, then run `laneway ctl dlq retry --all` or `dlq discard` if it has dead letters",
+            "\n{} queue {:?} delivers only retries, because deliveries fill a node's memory: fix its consumers, then run `laneway ctl dlq retry --all` or `dlq discard` if it has dead letters. If none fail, it resumes when the kept responses expire, by default in a minute",
             queue.summary.kind, queue.summary.name
         );
     }

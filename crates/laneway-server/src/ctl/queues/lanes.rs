@@ -77,16 +77,16 @@ pub(super) async fn configure(
     let options = client.configure(&request).await?.options;
     let controls = client.set_lane_controls(name, &patch).await?;
     let mut table = control_rows(&controls);
-    let retention = if options.retention_enabled {
-        options.retention_seconds
-    } else {
-        0
-    };
+    let if_enabled = |seconds| if options.retention_enabled { seconds } else { 0 };
     table.row(["retry limit".to_owned(), options.retry_limit.to_string()]);
     for (label, seconds) in [
         ("lease time", options.lease_time),
         ("delay", options.delayed_processing),
-        ("retention", retention),
+        ("retention", if_enabled(options.retention_seconds)),
+        (
+            "settled retention",
+            if_enabled(options.completed_retention_seconds),
+        ),
     ] {
         table.row([label.to_owned(), duration(seconds.saturating_mul(1000))]);
     }
