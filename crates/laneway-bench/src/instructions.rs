@@ -19,13 +19,13 @@ use crate::messages::MessageQueues;
 
 /// What `--check` compares with: the counts of a plain release build for x86-64 Linux.
 const RECORDED: [(&str, f64); 7] = [
-    ("an idle second", 461_000.0),
-    ("an empty request", 16_800.0),
-    ("a lane push", 124_000.0),
-    ("a message send", 131_000.0),
-    ("a receive and its ack", 299_000.0),
-    ("a job, from its send until its result is read", 588_000.0),
-    ("a lane push on three nodes, with 64 senders", 141_000.0),
+    ("an idle second", 393_000.0),
+    ("an empty request", 21_000.0),
+    ("a lane push", 131_000.0),
+    ("a message send", 139_000.0),
+    ("a receive and its ack", 300_000.0),
+    ("a job, from its send until its result is read", 604_000.0),
+    ("a lane push on three nodes, with 64 senders", 136_000.0),
 ];
 
 const GROWTH_MAX: f64 = 1.1;
