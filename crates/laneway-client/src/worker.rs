@@ -183,7 +183,7 @@ impl Worker {
     /// # use laneway_client::*;
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let Ok(url) = std::env::var("DOC_EXAMPLES_URL") else { return Ok(()) };
     /// # let cluster = Cluster::new([Client::new(&url)?])?;
     /// let payments = cluster.lane_queue("payments");
     /// payments.producer().send(NewMessage::json(&20)?).await?;

@@ -174,7 +174,7 @@ impl Step {
         let start = || Broker::start("doc-examples", &repo::target_dir().join("ci/laneway"));
         let broker = (self.name == "test").then(start).transpose()?;
         if let Some(broker) = &broker {
-            command.env("LANEWAY_EXAMPLES_URL", &broker.url);
+            command.env("DOC_EXAMPLES_URL", &broker.url);
         }
         let failure = run_step(self.name, &mut command).err();
         Ok(Report {

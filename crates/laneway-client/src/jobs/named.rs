@@ -171,7 +171,7 @@ impl<A: Serialize, R> NamedJob<A, R> {
     /// # use laneway_client::*;
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let Ok(url) = std::env::var("DOC_EXAMPLES_URL") else { return Ok(()) };
     /// # let cluster = Cluster::new([Client::new(&url)?])?;
     /// let math = cluster.message_queue("math");
     /// let double = math.job::<u32, u32>("double").max_attempts(25);

@@ -34,7 +34,7 @@ impl Cluster {
     /// # use laneway_client::*;
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let Ok(url) = std::env::var("DOC_EXAMPLES_URL") else { return Ok(()) };
     /// # let cluster = Cluster::new([Client::new(&url)?])?;
     /// let media = cluster.message_queue("media");
     /// let (resize, album) = (media.job::<u32, ()>("resize"), media.job::<u32, ()>("album"));

@@ -81,7 +81,7 @@ impl Lock {
     /// # use laneway_client::*;
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let Ok(url) = std::env::var("DOC_EXAMPLES_URL") else { return Ok(()) };
     /// # let cluster = Cluster::new([Client::new(&url)?])?;
     /// let (lock, ttl) = (cluster.lock("report"), std::time::Duration::from_secs(30));
     /// let permit = lock.acquire(ttl).await?.ok_or("another process has the lock")?;

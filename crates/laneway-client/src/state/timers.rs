@@ -66,7 +66,7 @@ impl Timers {
     /// # use laneway_client::*;
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let Ok(url) = std::env::var("LANEWAY_EXAMPLES_URL") else { return Ok(()) };
+    /// # let Ok(url) = std::env::var("DOC_EXAMPLES_URL") else { return Ok(()) };
     /// # let cluster = Cluster::new([Client::new(&url)?])?;
     /// let (timers, hour) = (cluster.timers("reminders"), std::time::Duration::from_secs(3600));
     /// timers.schedule(NewTimer::new("cart-7", hour, "still there?")?).await?;
