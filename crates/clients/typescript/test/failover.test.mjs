@@ -78,21 +78,6 @@ describe('failover', { concurrency: true }, () => {
     });
   }
 
-  for (const [name, probed] of [
-    ['slow', undefined],
-    ['unhealthy', AVOID],
-  ]) {
-    test(`nothing is repeated if the whole cluster is ${name}`, async (t) => {
-      const { client, first, second } = await cluster(t);
-      first.fault = second.fault = (request) => (isProbe(request) ? probed : until(() => probes(first) >= 4));
-      const startedAt = performance.now();
-      await Promise.all(range(20).map(() => client.topics()));
-      assert(probes(first) <= (performance.now() - startedAt) / 250);
-      assert.equal(first.requests.length - probes(first), 20);
-      assert(second.requests.every(isProbe));
-    });
-  }
-
   test('the avoid header of a success moves the next call', async (t) => {
     const { client, first } = await cluster(t);
     first.fault = () => AVOID;
@@ -177,3 +162,19 @@ describe('failover', { concurrency: true }, () => {
     assert.doesNotMatch(stdout, /TCP|Timeout/);
   });
 });
+
+// These run alone, because other tests in this process could delay a probe until its node seems silent.
+for (const [name, probed] of [
+  ['slow', undefined],
+  ['unhealthy', AVOID],
+]) {
+  test(`nothing is repeated if the whole cluster is ${name}`, async (t) => {
+    const { client, first, second } = await cluster(t);
+    first.fault = second.fault = (request) => (isProbe(request) ? probed : until(() => probes(first) >= 4));
+    const startedAt = performance.now();
+    await Promise.all(range(20).map(() => client.topics()));
+    assert(probes(first) <= (performance.now() - startedAt) / 250);
+    assert.equal(first.requests.length - probes(first), 20);
+    assert(second.requests.every(isProbe));
+  });
+}
