@@ -5,6 +5,7 @@ mod column;
 mod sizes;
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +29,8 @@ const NOT_READY: u64 = 0;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LanePack {
     len: usize,
-    names: Box<str>,
+    /// Shared, as the columns are: a checkpoint in progress copies every pack that a new group changes.
+    names: Arc<str>,
     name_bytes: Column,
     id: Column,
     /// The offset at which the lane was created.
@@ -413,4 +415,29 @@ fn stored_cursor(cursor: Offset, tail: Offset) -> u64 {
 
 fn index(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_for_a_checkpoint_shares_the_names_after_a_new_group() {
+        let lane = LaneRow {
+            queue: QueueId(1),
+            name: "customer".into(),
+            head: Offset(0),
+            tail: Offset(1),
+            newest: WallTime(1),
+            unripe: None,
+            groups: std::iter::empty().collect(),
+        };
+        let mut pack = LanePack::new(0);
+        pack.insert(LaneId(0), Offset(0), &lane);
+        let copy = pack.clone();
+        pack.add_group(Cursors::Zero);
+        pack.refresh(0, Some(1));
+        assert!(std::ptr::eq(pack.name(0), copy.name(0)));
+        assert_eq!(copy.row(lane.queue, 0), lane);
+    }
 }

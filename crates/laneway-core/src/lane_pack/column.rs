@@ -1,5 +1,7 @@
 //! A list of numbers, stored as their differences from a base in as few bytes as the largest needs.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 /// Its owner knows its length. Equal values take no bytes.
@@ -8,7 +10,7 @@ pub(super) struct Column {
     base: u64,
     width: u8,
     /// `width` little-endian bytes for each value.
-    bytes: Box<[u8]>,
+    bytes: Arc<[u8]>,
 }
 
 impl Column {
