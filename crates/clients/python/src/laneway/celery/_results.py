@@ -16,8 +16,9 @@ from typing import Any, TypeVar
 import msgspec
 from celery import current_task, states
 
-from .._errors import LanewayError, is_disk_full
+from .._errors import LanewayError
 from .._transport import backoff, escape, new_id
+from ._exchanges import is_full
 from ._session import Operation, Session, commit_request, lasting, operation
 
 _log = logging.getLogger("laneway")
@@ -107,7 +108,7 @@ class Results:
             try:
                 response = self.commit([write]) if is_final else self._session.post(*commit_request([write]))
             except LanewayError as error:
-                if is_final or not state or not _is_full(error) or not _is_in_task():
+                if is_final or not state or not is_full(error) or not _is_in_task():
                     raise
                 self._warn("states such as STARTED are not stored", error)
                 self.discard([new])
@@ -144,7 +145,7 @@ class Results:
             try:
                 return write()
             except LanewayError as error:
-                if not _is_full(error) or not _is_in_task():
+                if not is_full(error) or not _is_in_task():
                     raise
                 self._warn("a task waits to store its result", error)
             failures += 1
@@ -175,10 +176,6 @@ def _successor(old: Record, new: Record, state: str) -> Record:
             del earlier[0]
         record["earlier"] = earlier
     return record
-
-
-def _is_full(error: LanewayError) -> bool:
-    return error.code == "limit_reached" or is_disk_full(error)
 
 
 def _is_in_task() -> bool:
