@@ -186,6 +186,20 @@ impl Cluster {
     pub(crate) fn resident_mib(&self) -> Result<f64> {
         Ok(self.usage()?.rss_bytes as f64 / f64::from(1 << 20))
     }
+
+    /// The proportional set size, which counts the code that the nodes share only once.
+    pub(crate) fn proportional_mib(&self) -> Result<f64> {
+        let of_process = |pid| {
+            let path = format!("/proc/{pid}/smaps_rollup");
+            let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+            let kib = text.split_whitespace().skip_while(|word| *word != "Pss:").nth(1);
+            Ok(kib
+                .with_context(|| format!("{path} has no Pss"))?
+                .parse::<f64>()?
+                / 1024.0)
+        };
+        self.pids().map(of_process).sum()
+    }
 }
 
 impl Drop for Cluster {

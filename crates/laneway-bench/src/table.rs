@@ -88,7 +88,7 @@ impl Results {
             .iter()
             .map(|[a, b]| format!("{} to {}", self.sides[*a], self.sides[*b]));
         let mut results = header("Workload", sides.clone().chain(ratios));
-        let mut usage = header("CPU per message, and memory", sides);
+        let mut usage = header("CPU per message, and resident (proportional) memory", sides);
         for (at, (name, workload)) in WORKLOADS.into_iter().enumerate() {
             let samples = (0..self.sides.len()).map(|side| self.samples(side, at));
             let figures = samples.clone().map(|samples| figure(workload, &samples));
@@ -99,7 +99,8 @@ impl Results {
             let used = |samples: Vec<Sample>| {
                 let cpu = median(samples.iter().map(|sample| sample.cpu_us));
                 let memory = median(samples.iter().map(|sample| sample.resident_mib));
-                format!("{cpu:.0} µs, {memory:.0} MiB")
+                let proportional = median(samples.iter().map(|sample| sample.proportional_mib));
+                format!("{cpu:.0} µs, {memory:.0} ({proportional:.0}) MiB")
             };
             usage += &row(name, samples.map(used));
         }

@@ -54,6 +54,7 @@ pub(crate) struct Sample {
     pub(crate) cpu_us: f64,
     pub(crate) context_switches: f64,
     pub(crate) resident_mib: f64,
+    pub(crate) proportional_mib: f64,
     /// Of the node that used the most, per message.
     pub(crate) busiest_cpu_us: f64,
     pub(crate) busiest_written_bytes: f64,
@@ -179,6 +180,7 @@ impl Sample {
             busiest_cpu_us: cpu_us.fold(0.0, f64::max),
             busiest_written_bytes: written.fold(0.0, f64::max),
             resident_mib: cluster.resident_mib()?,
+            proportional_mib: cluster.proportional_mib()?,
             latency_ms: median(tally.take_latencies_ms()),
         })
     }
