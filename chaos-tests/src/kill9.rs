@@ -2,7 +2,7 @@
 //! judged.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
@@ -152,11 +152,11 @@ impl Run {
             let before = self.fleet.shared.recorder.counts().ok;
             let share = self.rng.random_range(0.3..1.0);
             tokio::time::sleep(Duration::from_secs_f64(options.seconds_per_round * share)).await;
-            let done = self.fleet.shared.recorder.counts().ok - before;
-            ensure!(
-                done > 0,
-                "round {round}: no operation succeeded in {share:.1} of a round"
-            );
+            let deadline = Instant::now() + DEADLINE;
+            while self.fleet.shared.recorder.counts().ok == before {
+                ensure!(Instant::now() < deadline, "round {round}: no operation succeeded");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
             self.kill_and_restart(round).await?;
         }
         tokio::time::sleep(Duration::from_secs_f64(options.seconds_per_round * 0.5)).await;

@@ -3,14 +3,14 @@
 use laneway_rig::DevCluster;
 use serde_json::json;
 
-use crate::broker::{eventually, laneway};
+use crate::broker::{eventually, laneway, temp_dir};
 use crate::http::{Http, ctl};
 use crate::tyo::socket::Socket;
 use crate::tyo::{message, subscription};
 
 #[tokio::test]
 async fn killed_node_returns_with_the_faults_and_the_moved_clock() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (data, log) = (dir.path().join("data"), dir.path().join("log"));
     let mut cluster = DevCluster::start(laneway().args(["dev", "--seed", "7"]), 3, &data, &log).unwrap();
     cluster.wait_until_ready().unwrap();
@@ -45,7 +45,7 @@ async fn killed_node_returns_with_the_faults_and_the_moved_clock() {
 
 #[test]
 fn tyo_clients_get_faults() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (data, log) = (dir.path().join("data"), dir.path().join("log"));
     let mut dev = laneway();
     dev.args([

@@ -273,7 +273,9 @@ async fn full_node_says_what_fills_it_at_its_start_and_in_the_overview() {
     configure(dir.path(), 4 * TOTAL_BYTES);
     let broker = Broker::node(dir.path(), 1);
     let http = connect(&broker).await;
-    let item = |lane: u32| json!({"queue": "q", "partition": format!("{lane:0300}"), "payload": 1});
+    // Each queue has too few lanes to pack. Otherwise the node would make room right after its start.
+    let queue = |lane: u32| format!("q{}", lane / 300);
+    let item = |lane| json!({"queue": queue(lane), "partition": format!("{lane:0300}"), "payload": 1});
     for first in (0..3_000).step_by(600) {
         let items = Value::from_iter((first..first + 600).map(item));
         http.expect(201, &post("/api/v1/push", &json!({"items": items})))

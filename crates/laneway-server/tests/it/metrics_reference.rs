@@ -6,7 +6,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use crate::broker::{eventually, temp_dir};
+use crate::broker::{PATIENT_ELECTIONS, eventually, temp_dir};
 use crate::deployed::{Deployed, block_on};
 
 const MARKER: &str = "<!-- The rest is generated: LANEWAY_BLESS=1 cargo test -p laneway-server --test it -- metrics_reference -->\n";
@@ -33,6 +33,8 @@ fn scrape() -> [(&'static str, String); 2] {
     let url = format!("file://{}", archive.path().display());
     let settings = format!("webhooks.allow = '127.0.0.1'\narchive.url = '{url}'");
     for node in 1..=2 {
+        let file = format!("node-{node}/cluster.toml");
+        cluster.write(&file, &format!("{PATIENT_ELECTIONS}{}", cluster.read(&file)));
         cluster.start(node, &settings, "");
     }
     cluster.wait_ready("https");
