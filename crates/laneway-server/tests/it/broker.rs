@@ -19,6 +19,10 @@ use crate::in_process::InProcess;
 pub(crate) const PATIENT_ELECTIONS: &str =
     "raft = { heartbeat_ms = 250, election_ms_min = 1000, election_ms_max = 1300 }\n";
 
+/// Every node logs this where the user's hard limit is low, such as Linux's default of 4,096.
+pub(crate) const FILE_LIMIT_WARNING: &str =
+    "the open file limit is too low for connections_max: raise it with ulimit -n or LimitNOFILE";
+
 /// A directory for nodes' data, in memory if there is room. On a busy machine syncs to a disk are slow, and
 /// nodes then give up their leadership. These tests cut no power, so they cannot tell the difference.
 pub(crate) fn temp_dir() -> TempDir {
@@ -225,6 +229,7 @@ impl Broker {
             Host::InProcess(node) => node.stop().unwrap(),
         }
         let log = self.events();
+        let warnings = [warnings, &[FILE_LIMIT_WARNING]].concat();
         let loud = |event: &&Value| {
             event["level"] != "INFO" && !warnings.iter().any(|text| event["fields"]["message"] == *text)
         };

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
-use crate::broker::{Broker, output};
+use crate::broker::{Broker, FILE_LIMIT_WARNING, output};
 
 /// Runs a command line that is refused with `code`; its standard error is one line, which is returned.
 #[track_caller]
@@ -157,7 +157,7 @@ fn refused_start_says_its_version_and_where_its_data_is() {
     let stderr = String::from_utf8(command.stderr).unwrap();
     let data = dir.path().canonicalize().unwrap().with_file_name("data");
     let data = format!("data_dir={}", data.display());
-    let lines: Vec<&str> = stderr.lines().collect();
+    let lines = Vec::from_iter(stderr.lines().filter(|line| !line.contains(FILE_LIMIT_WARNING)));
     assert_eq!(lines.len(), 2, "{stderr}");
     for text in ["INFO", "starting", env!("CARGO_PKG_VERSION"), &data] {
         assert!(lines[0].contains(text), "{text:?} is not in {stderr}");

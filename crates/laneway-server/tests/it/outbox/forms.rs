@@ -192,7 +192,8 @@ impl Site {
     }
 
     fn openssl(&self, line: &str) {
-        run(Command::new("openssl")
+        // Debian's PostgreSQL depends on it, and is also found without the PATH.
+        run(Command::new("/usr/bin/openssl")
             .args(line.split(' '))
             .current_dir(&self.dir))
         .unwrap();
