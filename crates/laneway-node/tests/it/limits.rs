@@ -4,7 +4,12 @@ use std::time::Duration;
 
 use laneway_core::catalog::{Patch, SettingsPatch};
 use laneway_core::ids::Offset;
-use laneway_node::{FetchRead, FetchRequest, Node, NodeOptions, PushReply, PushRequest, Trace};
+use laneway_core::internal::state::{Action, Key, Kind, Operation};
+use laneway_node::budget::ResponseBudget;
+use laneway_node::internal::state::{Fetch, StateOp, StateRequest};
+use laneway_node::{
+    FetchRead, FetchRequest, Node, NodeOptions, PushReply, PushRequest, Trace, TransactRequest,
+};
 use tokio::time::sleep;
 
 use crate::support::{configure, item, payloads, pop, pop_request, push};
@@ -156,5 +161,26 @@ async fn reads_of_many_lanes_stay_exact_across_steps() {
     let queue = node.queue("q").await.unwrap().unwrap();
     assert_eq!((queue.lanes.len(), queue.counts.total), (2_000, 2_002));
     assert_eq!(node.busiest_lanes(None, 3).await.unwrap()[0].name, "1234");
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_of_a_value_needs_room_for_its_response() {
+    let node = lone_node(|options| options.partitions = 1).await;
+    let get = Operation {
+        key: Key::new(Kind::Kv, "n", "k"),
+        action: Action::Get,
+        required: false,
+    };
+    let state = StateRequest {
+        operations: vec![StateOp::new(get, &[], Fetch::Always)],
+        ..StateRequest::default()
+    };
+    let (budget, request) = (ResponseBudget::new(0), TransactRequest::default());
+    let read = async || budget.scope(node.state().transact(&request, &state)).await.0;
+    let all = budget.charge(budget.capacity_bytes());
+    assert_eq!(read().await.unwrap_err().code, "overloaded");
+    drop(all);
+    assert!(read().await.unwrap().outcome.is_ok());
     node.shutdown().await;
 }

@@ -1,4 +1,6 @@
 use super::*;
+use crate::messages::controls::ControlOp;
+use crate::messages::jobs::Recipient;
 
 #[test]
 fn receipt_names_one_delivery() {
@@ -222,4 +224,16 @@ fn lane_queue_queries_see_nothing() {
     assert_eq!(lane.slot(), Slot(7));
     assert!(lane.to_string().parse::<LaneId>().is_err());
     assert!(driver.machine.lane(lane).is_none() && driver.machine.queue(SOURCE).is_none());
+}
+
+#[test]
+fn receive_of_retries_leaves_the_new_messages_of_their_lane() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.send("", &[0; 3]);
+    let failed = driver.receive(SOURCE, 1);
+    driver.settle(&failed, NACK).unwrap();
+    let lanes = vec![failed[0].receipt.position.lane];
+    let retries = ControlOp::ReceiveRetries(driver.receive_request(9), None, Recipient::default(), lanes);
+    driver.run(SOURCE, Operation::Control(retries));
+    assert_eq!(offsets(&driver.receive(SOURCE, 9)), [1, 2]);
 }
