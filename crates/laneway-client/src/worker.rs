@@ -107,6 +107,9 @@ impl Worker {
     }
 
     /// Sets how many handlers run at once, from 1 to 10,000. The default is 1.
+    ///
+    /// One worker runs the messages of a standard queue's group one at a time, so a limit per key above 1
+    /// takes several workers.
     pub fn concurrency(mut self, handlers: usize) -> Self {
         self.concurrency = handlers;
         self

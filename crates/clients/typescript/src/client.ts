@@ -69,6 +69,8 @@ export type CallOptions<R extends keyof Routes> = Omit<Routes[R], 'query' | 'res
  * With several URLs, it leaves a node that fails or falls silent, and repeats its requests at another. A
  * write that is not safe to repeat waits for its timeout instead: KV and timer writes, most deletions, a
  * transaction with such writes or with a `dedupId` or `uniqueKey`, and a `client.call` that writes or pops.
+ *
+ * A batch that a proxy rejects with 413 is split. Fields that a later broker adds to a response are ignored.
  */
 export class Client {
   readonly #context: Context;

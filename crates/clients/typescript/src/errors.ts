@@ -93,7 +93,12 @@ export class OutcomeUnknownError extends LanewayError {
   }
 }
 
-/** Thrown by a handler: deliver the message again after `delayMs`. It counts as an attempt. */
+/**
+ * Thrown by a handler: deliver the message again after `delayMs`. It counts as an attempt.
+ *
+ * In a lane queue, the worker itself holds the lane during a `RetryAfter` or its own backoff, even after the
+ * last attempt, so stopping the worker ends that delay.
+ */
 export class RetryAfter extends Error {
   override readonly name = 'RetryAfter';
   readonly delayMs: number;

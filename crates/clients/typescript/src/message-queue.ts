@@ -105,6 +105,9 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
    * Declare such a field as `Date | string`, or add a schema that converts it. `AsJson<T>` is the type that a
    * `T` arrives as. In the type of a result, each field that JSON changes is `any`.
    *
+   * With `--processes`, an uncaught error, as in a timer, ends the child and fails the job that it is
+   * running, with that error's text and stack.
+   *
    * ```js
    * const media = client.messageQueue('media');
    * const resize = media.job('resize', ({ url }) => `small-${url}`, { maxAttempts: 25 });

@@ -38,6 +38,9 @@ export interface WorkOptions {
    * How many handlers run at once. The default is 1.
    *
    * The maximum is 10,000.
+   *
+   * One worker runs the messages of a standard queue's group one at a time, so a limit per key above 1 takes
+   * several workers.
    */
   concurrency?: number;
   /**
@@ -45,6 +48,10 @@ export interface WorkOptions {
    * default the number adapts to the handler's speed, and is 0 if the queue's controls would be affected.
    *
    * The range is 0 to 10,000.
+   *
+   * Prefetch adapts to about 25 ms of work, or up to a second in lanes and FIFO groups. Waiting messages go
+   * back when the handlers stall. Without prefetch, one receive fills the idle handlers of a FIFO queue with
+   * one message of each group.
    */
   prefetch?: number;
   /**

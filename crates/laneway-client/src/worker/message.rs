@@ -158,6 +158,9 @@ pub enum Failure {
     /// reason.
     Error(String),
     /// Deliver it again after this time, at most 12 hours. Its lane or FIFO group waits too.
+    ///
+    /// In a lane queue, the worker itself holds the lane during a `RetryAfter` or its own backoff, even after
+    /// the last attempt, so stopping the worker ends that delay.
     RetryAfter(Duration),
     /// Dead-letter it now, with this reason. In a message queue without a dead-letter queue it is an `Error`.
     DeadLetter(String),

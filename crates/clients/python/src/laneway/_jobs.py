@@ -29,7 +29,6 @@ class Rate:
     """At most `count` deliveries in any `per` seconds, evenly paced.
 
     With a `burst` of 1 to `count`, that many can come at once after a lull, on top of the rate.
-    Setting a rate of an hour or more without a `burst`, which may be 0, logs a warning.
 
     A `Rate` is evenly paced unless it has a `burst`, so `Rate(1000, per=86400)` runs one job every 86.4
     seconds. Setting a period of an hour or more without a `burst`, which may be 0, logs one warning.

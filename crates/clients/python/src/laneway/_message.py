@@ -71,7 +71,8 @@ class Message:
         self.lane = lane
         """The lane, or in a message queue the message's group; `None` if it has none."""
         self.attempt = attempt
-        """Counts deliveries from 1. In a lane queue it counts those of the batch."""
+        """Counts deliveries from 1. In a lane queue it counts those of the batch, including returned
+        messages, so leave the limit to the queue's `retry_limit`."""
         self.attributes = attributes or {}
         self._data, self._body = data, body
         # What settles it in a message queue, and in a lane queue.

@@ -65,6 +65,10 @@ class Client:
     Durations are seconds or `timedelta`s, and the delivery timeout is at most 300 seconds. Proxy variables
     are ignored, and logs go to the logger `laneway`. A wrong argument raises `TypeError` or `ValueError`.
 
+    In a lane queue without deduplication, keep the delivery timeout below the time for which the broker
+    remembers a push, by default 144 seconds. A batch that a proxy rejects with 413 is split. Fields that a
+    later broker adds to a response are ignored.
+
     A client uses at most 128 connections for calls such as `status` and `kv.get`, and 64 for waits such as
     `result`. Further waits take turns to poll, at most 1,600 times a second together, which costs CPU and can
     notice an end late. Sends, transactions, workers, the renewals of locks and `client.call` never wait for
@@ -343,6 +347,18 @@ class Worker:
     * `timeout` cancels a handler that has not begun to commit, and fails its message. One that ignores this
       may overlap later handlers. By default there is no limit.
     * `shutdown_timeout` is how long running handlers get after a stop. The default is 25 seconds.
+
+    Prefetch adapts to about 25 ms of work, or up to a second in lanes and FIFO groups. Waiting messages go
+    back when the handlers stall. Without prefetch, one receive fills the idle handlers of a FIFO queue with
+    one message of each group.
+
+    One worker runs the messages of a standard queue's group one at a time, so a limit per key above 1 takes
+    several workers. In a lane queue, the worker itself holds the lane during a `RetryAfter` or its own
+    backoff, even after the last attempt, so stopping the worker ends that delay.
+
+    A job's last failure is logged at ERROR. So is every failure if the worker does not know which attempt is
+    the last: in a plain handler, or for a job without `max_attempts` whose key may not read the queue's
+    settings.
 
     If Django is loaded, the worker checks its database connections before each handler and closes broken
     ones, so a restart of the database costs later messages no attempt. Around a blocking handler it also
@@ -653,6 +669,9 @@ class MessageQueue(BaseMessageQueue):
 
         `backoff` is the seconds after the first failure, which double up to an hour, or a `laneway.Backoff`.
         An error in `give_up_on`, or outside `retry_on`, makes a dead letter at once.
+
+        With `--processes`, an exception in a thread that the job has started goes to standard error, and does
+        not fail the job.
 
         The job's `options` takes the options of `send`, and also `max_attempts`, `backoff` and your own UUID
         as `job_id`. The sender's `max_attempts` comes first, and otherwise the worker applies its own. Give

@@ -41,6 +41,19 @@ _lock = threading.Lock()
 
 
 class Backend(BaseTaskBackend):
+    """Runs tasks as jobs, in the worker of `manage.py laneway_work`.
+
+    The worker imports each application's `tasks.py` at its start, and any other module when one of its tasks
+    arrives. With empty `QUEUES`, it serves only the queues of the tasks imported at its start.
+
+    A task whose delivery was lost before it started keeps its attempt. A result above 64 KiB fails the task.
+    In a queue without a dead-letter queue, the worker cancels a task after its last attempt, which needs a
+    key that may send. The task is then `FAILED`, and keeps only its error's text.
+
+    Django's 201 priorities share the broker's ten. A result from `get_result` has no `args` or `kwargs` if
+    they exceed 4 KiB, or if the key may not peek.
+    """
+
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
