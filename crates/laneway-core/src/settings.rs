@@ -11,8 +11,7 @@ pub const QUEUE_MODE_GROUP: &str = "__QUEUE_MODE__";
 /// First character of the names of queues that the broker keeps for itself. No client can send it.
 pub const HIDDEN_QUEUE: char = '\u{1}';
 
-/// Every option of Queen's `configure`. Units stand in the names; see the wire contract §2.5 for what is
-/// enforced.
+/// Every option of Queen's `configure`. `docs/api/queen.md` says which of them are enforced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct QueueSettings {
     /// For discovery pops.

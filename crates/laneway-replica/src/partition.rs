@@ -3,7 +3,6 @@
 mod apply;
 mod ask;
 mod backpressure;
-mod bundle;
 mod checkpoint;
 #[doc(hidden)]
 pub mod ends;
@@ -33,17 +32,18 @@ mod state;
 pub(crate) mod table;
 mod texts;
 mod timers;
+mod transaction;
 mod upkeep;
 
 pub use crate::driver::LogPosition;
 pub use crate::open_error::OpenError;
 pub use crate::stores::Stores;
 pub use ask::{Ask, ClaimAsk, PartitionHandle, PushAsk, PushAskItem};
-pub use bundle::BundleAsk;
 pub use running::Running;
 pub use scan::LaneVisitor;
 #[doc(hidden)]
 pub use texts::shortened_id;
+pub use transaction::BundleAsk;
 
 type Caller = crate::driver::Caller<Running>;
 

@@ -1,8 +1,8 @@
 //! The partition machine once more, written to be read: vectors and scans.
 //!
 //! It keeps every message's stamp and flag for ever, looks at everything when something may have changed, and
-//! shares only data types with `laneway-core`. Rules come from the wire contract (§2.1–2.5, §5) and
-//! architecture §4.
+//! shares only data types with `laneway-core`. Rules come from `docs/api/queen.md` and
+//! `docs/internals/time.md`.
 //!
 //! The oracle feeds it the journals of whole runs. So a few questions that every command asks are not
 //! answered by a scan of all there is: lanes are kept in id order and found by halving, kept answers by their

@@ -53,7 +53,7 @@ use self::witness::Witness;
 
 pub use self::table::{RULES, RuleRow};
 
-/// A rule of `invariants.md` §1 that a history breaks.
+/// One of the [`RULES`] that a history breaks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// Its number there.

@@ -4,8 +4,7 @@
 //! that retention has taken out of a leased batch is unresolvable and the rest of the target goes on, but for
 //! one case: the lowest signal is on it and asks to file it. Its payload is gone, so nothing moves, the lease
 //! stays, and all items are answered [`AckedItem::DeadLetterRejected`]: passing over it would lose a message
-//! that somebody wanted kept. Source: wire contract §2.3.1, with §5's choices that no message above the head
-//! is filed, and what a lost one is answered.
+//! that somebody wanted kept. `docs/api/queen.md` has the rules as a client sees them.
 
 mod unleased;
 

@@ -1,10 +1,10 @@
-//! Transactions: acks and pushes that take effect together or not at all.
+//! One partition's part of a transaction. The stored types call a part a `Bundle`, and its coordinator the
+//! `decider`. `docs/internals/transactions.md` describes the protocol.
 //!
-//! One partition: check, then carry out. Several: each checks its part and *holds* what that rests on. A held
-//! (lane, group) has a lease that does not lapse, and whoever else wants to settle it or to move its cursor
-//! is refused for the moment; retention stops at it; transaction ids are reserved. So the decision can be
-//! carried out whenever it comes. Only the deletion of a queue or a group is not held up: what was to be done
-//! there is then done as if it had been a moment earlier.
+//! A transaction's only part is checked and committed in one command. Otherwise each part is checked and
+//! *holds* what it depends on, so that a later commit cannot fail. On a held lane and group, the lease does
+//! not expire, other acks and seeks must retry, and retention stops. The pushes' transaction ids are
+//! reserved. Deleting a queue or group does not wait: the part then counts as committed just before that.
 
 use std::collections::BTreeSet;
 
@@ -19,11 +19,11 @@ use crate::rows::{BundleRow, BundleState, Held, Lease, Prepared, RowKey};
 use crate::settings::HIDDEN_QUEUE;
 use crate::time::LeaseTime;
 
-/// Lanes that prepared parts may bear in a slot beyond what it had room for when they were checked: more than
-/// fit their bytes.
+/// A prepare needs this many free lane numbers in a slot. That is more than all prepared parts can create, so
+/// no commit runs out of them.
 const SPARE_LANES: u32 = 1 << 20;
 
-/// What a prepared part counts for beside its messages.
+/// The estimated size of a prepared part without its messages.
 const PREPARED_BYTES_GUESS: u64 = 1024;
 
 /// What becomes of a transaction that pushes a duplicate.
@@ -38,10 +38,10 @@ impl PartitionMachine {
     /// A transaction that concerns this partition alone.
     pub(super) fn bundle(&mut self, bundle: &Bundle, contexts: Option<&[NackContext]>) -> Outcome {
         let mut effects = Vec::new();
-        self.take_riders(bundle, &mut effects);
+        self.apply_piggybacked_rows(bundle, &mut effects);
         let mut changes = Vec::new();
-        let reply = match self.check_bundle(bundle, 0, Duplicates::Reject) {
-            Ok(()) => Reply::Bundled(self.carry_out_bundle(
+        let reply = match self.check_part(bundle, 0, Duplicates::Reject) {
+            Ok(()) => Reply::Bundled(self.commit_part(
                 bundle,
                 contexts,
                 0,
@@ -64,10 +64,10 @@ impl PartitionMachine {
         contexts: Option<Vec<NackContext>>,
     ) -> Outcome {
         let mut effects = Vec::new();
-        self.take_riders(&prepare.bundle, &mut effects);
+        self.apply_piggybacked_rows(&prepare.bundle, &mut effects);
         let reply = match self.check_prepare(&prepare, Duplicates::Reject) {
             Ok(()) => {
-                self.hold_bundle(prepare, contexts, &[], &mut effects);
+                self.store_prepared(prepare, contexts, &[], &mut effects);
                 Reply::BundlePrepared
             }
             Err(refusal) => Reply::Refused(refusal),
@@ -92,11 +92,11 @@ impl PartitionMachine {
         if self.tables.bundles.contains_key(&prepare.id) {
             return Err(Refusal::PlanOutdated);
         }
-        self.check_bundle(&prepare.bundle, SPARE_LANES, duplicates)
+        self.check_part(&prepare.bundle, SPARE_LANES, duplicates)
     }
 
-    /// Whether all of it can be done now.
-    pub(super) fn check_bundle(
+    /// Checks that the whole part could be committed now.
+    pub(super) fn check_part(
         &self,
         bundle: &Bundle,
         spare_lanes: u32,
@@ -112,7 +112,7 @@ impl PartitionMachine {
             }
         }
         self.check_acks(bundle)?;
-        let mut born = 0;
+        let mut new_lanes = 0;
         for (at, push) in (0..).zip(&bundle.pushes) {
             let planned = self.plan_push(push)?;
             let stored_before = |item: &PushItem| matches!(item, PushItem::DuplicateOf { .. });
@@ -121,8 +121,8 @@ impl PartitionMachine {
             {
                 return Err(Refusal::BundleDuplicate { push: at, item });
             }
-            born += usize::from(planned.lane.is_none());
-            if planned.lane.is_none() && !self.has_room_for_lane(push, born, spare_lanes) {
+            new_lanes += usize::from(planned.lane.is_none());
+            if planned.lane.is_none() && !self.has_room_for_lane(push, new_lanes, spare_lanes) {
                 return Err(Refusal::LanesFull);
             }
         }
@@ -150,9 +150,9 @@ impl PartitionMachine {
         Ok(())
     }
 
-    /// Carries a checked bundle out. Targets that are `gone` went with their queue or group since.
+    /// Applies a checked part. `gone` lists the lanes and groups that were deleted since the check.
     /// `contexts` is `None` for the first version of the commands.
-    pub(super) fn carry_out_bundle(
+    pub(super) fn commit_part(
         &mut self,
         bundle: &Bundle,
         contexts: Option<&[NackContext]>,
@@ -174,13 +174,13 @@ impl PartitionMachine {
             changes.extend(outcome.changes);
             effects.extend(outcome.effects);
             let Reply::Acked(acked) = outcome.reply else {
-                unreachable!("its lane was let go of, and nothing else refuses an ack")
+                unreachable!("its lane is no longer held, and nothing else refuses an ack")
             };
             acks.push(acked);
         }
         let mut pushes = Vec::with_capacity(bundle.pushes.len());
         for push in &bundle.pushes {
-            // Its queue was there when it was checked.
+            // This fails only if the queue was deleted since the check.
             let planned: Option<PlannedPush> = self.plan_push(push).ok();
             let mut block = push.block;
             block.at += payload_at;
@@ -194,14 +194,14 @@ impl PartitionMachine {
         Bundled { acks, pushes }
     }
 
-    pub(super) fn take_riders(&mut self, bundle: &Bundle, effects: &mut Vec<Effect>) {
+    pub(super) fn apply_piggybacked_rows(&mut self, bundle: &Bundle, effects: &mut Vec<Effect>) {
         for rider in bundle.pushes.iter().filter_map(|push| push.rider.as_ref()) {
             self.take_row(rider, self.catalog_version(), effects);
         }
     }
 
     /// Keeps a checked part until it is decided. It also holds `cursors`, each a lane and a group.
-    pub(super) fn hold_bundle(
+    pub(super) fn store_prepared(
         &mut self,
         prepare: PrepareBundle,
         contexts: Option<Vec<NackContext>>,
@@ -243,8 +243,8 @@ impl PartitionMachine {
         self.tables.bundles.insert(id, row);
     }
 
-    /// Keeps the lease from lapsing; where there is none, keeps others from taking one. `None` when it is
-    /// held already.
+    /// Keeps the lease from expiring. Without a lease, it keeps consumers from taking one. Returns `None` if
+    /// the lane and group are already held.
     fn hold(
         &mut self,
         id: BundleId,
@@ -276,8 +276,8 @@ impl PartitionMachine {
         })
     }
 
-    /// Gives leases back to time. Tells which (lane, group) are gone.
-    fn let_go<'a>(
+    /// Restores the deadlines of held leases. Returns the lanes and groups that were deleted meanwhile.
+    fn release_holds<'a>(
         &mut self,
         id: BundleId,
         held: &'a [Held],
@@ -292,7 +292,7 @@ impl PartitionMachine {
             };
             match *lease {
                 Some(lease) => {
-                    // What is decided is done as if it had been in time.
+                    // The commit's acks need a live lease, even if its deadline has passed.
                     let at_least = if commit {
                         self.now().plus_ms(1)
                     } else {
@@ -308,7 +308,7 @@ impl PartitionMachine {
         gone
     }
 
-    /// The group, if it is still the one that is held: its name may be that of a later one.
+    /// The held group, unless it was deleted. A new group may have the same name.
     fn held_group(
         &self,
         id: BundleId,
@@ -324,7 +324,7 @@ impl PartitionMachine {
     }
 
     pub(super) fn finish_bundle(&mut self, finish: &FinishBundle) -> Outcome {
-        let key = kept_as(finish.id);
+        let key = reply_key(finish.id);
         if let Some(reply) = self.kept_answer(&key) {
             return Outcome::reply(reply.clone());
         }
@@ -345,12 +345,12 @@ impl PartitionMachine {
             self.remove_row(RowKey::NackContexts(finish.id));
         }
         let (mut changes, mut effects) = (Vec::new(), Vec::new());
-        let gone = self.let_go(finish.id, &prepared.held, finish.commit, &mut effects);
+        let gone = self.release_holds(finish.id, &prepared.held, finish.commit, &mut effects);
         let parts = self.finish_messages(finish, &mut effects);
         let end = if finish.commit {
             let payload_at = finish.block.at;
             let bundle = &prepared.bundle;
-            let mut bundled = self.carry_out_bundle(
+            let mut bundled = self.commit_part(
                 bundle,
                 contexts.as_deref(),
                 payload_at,
@@ -361,7 +361,7 @@ impl PartitionMachine {
             bundled
                 .pushes
                 .extend(self.commit_messages(parts, &mut changes, &mut effects));
-            self.note_decision(finish);
+            self.record_decision(finish);
             BundleEnd::Committed(Some(bundled))
         } else {
             BundleEnd::Aborted
@@ -377,8 +377,8 @@ impl PartitionMachine {
         }
     }
 
-    /// The others may ask for it until they have finished.
-    fn note_decision(&mut self, finish: &FinishBundle) {
+    /// The coordinator keeps its decision until every participant has committed.
+    fn record_decision(&mut self, finish: &FinishBundle) {
         if finish.others.is_empty() {
             return;
         }
@@ -401,7 +401,7 @@ impl PartitionMachine {
         self.remove_row(RowKey::Bundle(id));
     }
 
-    /// Lengthens a lease that a transaction holds, for the case that it is dropped. Gives its deadline.
+    /// Extends a held lease, in case its transaction aborts. Returns the new deadline.
     pub(super) fn extend_held(&mut self, lane: LaneId, group: GroupNumber, wanted: LeaseTime) -> LeaseTime {
         let queue = self.tables.lanes[&lane].queue;
         let name = &self.index.queues[&queue].groups[group.at()].name;
@@ -451,8 +451,8 @@ pub(super) fn weight(payload_bytes: usize) -> u64 {
         .saturating_add(PREPARED_BYTES_GUESS)
 }
 
-/// Answers are kept like those of requests. No client can guess the id.
-fn kept_as(id: BundleId) -> RequestKey {
+/// The key under which a part's final reply is kept for retries. No client can guess the id.
+fn reply_key(id: BundleId) -> RequestKey {
     RequestKey {
         id: format!("transaction {id}"),
         part: 0,

@@ -14,7 +14,7 @@ use super::{GroupView, LaneView, PartitionMachine};
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::rows::{GroupState, LaneRow, Lease, Standing};
 
-/// Counts of a lane as the wire contract derives them (§2.8), at the last stamps.
+/// Counts of a lane as Queen's API reports them, at the last stamps.
 ///
 /// The reference cursor is the lowest one of the named groups; without any, that of queue mode; without
 /// that, 0.

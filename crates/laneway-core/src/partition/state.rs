@@ -57,7 +57,7 @@ impl PartitionMachine {
             return Outcome::reply(reply.clone());
         }
         let mut outcome = Outcome::reply(Reply::Ticked);
-        self.take_riders(lanes.bundle(), &mut outcome.effects);
+        self.apply_piggybacked_rows(lanes.bundle(), &mut outcome.effects);
         let evaluation = match self.check_transaction(&lanes, &parts, &state) {
             Ok(evaluation) => evaluation,
             Err(reply) => {
@@ -77,14 +77,8 @@ impl PartitionMachine {
             _ if !is_accepted => {}
             LaneWork::Whole(WithNacks { command, contexts }) => {
                 let (stores, effects, gone) = (&mut outcome.changes, &mut outcome.effects, BTreeSet::new());
-                let done = bundled.insert(self.carry_out_bundle(
-                    &command,
-                    Some(&contexts),
-                    0,
-                    &gone,
-                    stores,
-                    effects,
-                ));
+                let done =
+                    bundled.insert(self.commit_part(&command, Some(&contexts), 0, &gone, stores, effects));
                 done.pushes.extend(self.commit_messages(parts, stores, effects));
                 self.reserve_versions(&changes);
                 self.commit(&changes, frames.at, &gone, effects);
@@ -128,7 +122,7 @@ impl PartitionMachine {
             Duplicates::Reject
         };
         let checked: Result<(), Refusal> = match lanes {
-            LaneWork::Whole(whole) => self.check_bundle(&whole.command, 0, duplicates),
+            LaneWork::Whole(whole) => self.check_part(&whole.command, 0, duplicates),
             LaneWork::Prepare(prepare) => self.check_prepare(&prepare.command, duplicates),
         };
         checked.map_err(Reply::Refused)?;
@@ -147,7 +141,7 @@ impl PartitionMachine {
         let moves = prepared.changes.moves.iter();
         let cursors: Vec<_> = moves.map(|moved| (moved.lane, moved.group.as_str())).collect();
         let key = StateKey::Prepared(command.id);
-        self.hold_bundle(command, Some(contexts), &cursors, effects);
+        self.store_prepared(command, Some(contexts), &cursors, effects);
         self.put_state_row(key, StateRow::Prepared(Arc::new(prepared)));
     }
 

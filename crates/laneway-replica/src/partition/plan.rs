@@ -46,7 +46,7 @@ impl Running {
             Ask::Claim(claim) => self.plan_claim(&claim, draft),
             Ask::Command(Command::Messages(command), blob) => self.plan_messages(command, &blob, draft),
             Ask::Command(command, blob) => self.plan_command(command, &blob, draft),
-            Ask::Bundle(bundle) => self.plan_bundle(bundle, draft),
+            Ask::Bundle(part) => self.plan_part(part, draft),
             Ask::Changes(_) => unreachable!("changes are drafted as a whole"),
         }
     }

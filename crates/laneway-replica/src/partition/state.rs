@@ -13,9 +13,9 @@ use laneway_core::reply::{Refusal, Reply, StoreChange};
 use laneway_core::time::WallTime;
 use laneway_storage::dedup::DedupKey;
 
-use super::bundle::put_frames;
 use super::plan::{Plan, dedup_full};
 use super::running::{Draft, Running};
+use super::transaction::put_frames;
 use super::{Ask, BundleAsk, PartitionHandle};
 use crate::clock::Clock as _;
 use crate::driver::Handle;
@@ -26,7 +26,7 @@ use crate::position::At;
 /// afterwards, also for a retry after a failover.
 const REPLACED_VALUES_KEPT_US: u64 = 10_000_000;
 
-/// The state store's share of a transaction in one partition.
+/// The state operations and message queues in one part of a transaction.
 #[derive(Debug)]
 pub(crate) struct StateAsk {
     pub(super) part: StatePart,
@@ -40,11 +40,11 @@ pub(super) type DeferredDeletes = VecDeque<(u64, StoreChange)>;
 impl PartitionHandle {
     /// [`Self::ask`] for a transaction on lane queues. `has_acks` says whether any of its parts acks.
     #[doc(hidden)]
-    pub async fn ask_bundle(&self, bundle: BundleAsk, has_acks: bool) -> Result<At<Reply>, RequestError> {
-        let bytes = bundle.bytes();
+    pub async fn ask_bundle(&self, lanes: BundleAsk, has_acks: bool) -> Result<At<Reply>, RequestError> {
+        let bytes = lanes.bytes();
         let request = Request {
             has_acks,
-            ..Ask::Bundle(bundle).into()
+            ..Ask::Bundle(lanes).into()
         };
         self.submit(request, bytes)?.outcome(self.link.waits, self).await
     }
@@ -53,15 +53,15 @@ impl PartitionHandle {
     #[doc(hidden)]
     pub async fn ask_with_state(
         &self,
-        bundle: BundleAsk,
+        lanes: BundleAsk,
         part: StatePart,
         messages: Vec<MessagePart>,
         frames: Bytes,
         has_acks: bool,
     ) -> Result<At<Reply>, RequestError> {
-        let bytes = bundle.bytes() + listed_bytes(&part, &messages) + frames.len();
+        let bytes = lanes.bytes() + listed_bytes(&part, &messages) + frames.len();
         let request = Request {
-            ask: Ask::Bundle(bundle),
+            ask: Ask::Bundle(lanes),
             state: Some(Box::new(StateAsk {
                 part,
                 messages,
@@ -120,8 +120,8 @@ impl Running {
         if let Some(key) = self.machine.held_key(&part, draft.stamps) {
             return Plan::Answer(Ok(Reply::State(StateReply::Rejected(Rejection::Held(key)))));
         }
-        if let Ask::Bundle(bundle) = &ask {
-            match self.plan_sends(bundle, &mut messages, draft.stamps.wall) {
+        if let Ask::Bundle(lanes) = &ask {
+            match self.plan_sends(lanes, &mut messages, draft.stamps.wall) {
                 Ok(true) => {}
                 Ok(false) => return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending))),
                 Err(error) => return Plan::Answer(Err(error)),
@@ -163,18 +163,20 @@ impl Running {
     /// It adds nothing to the overlay, because the rest of the transaction may still be rejected.
     fn plan_sends(
         &self,
-        bundle: &BundleAsk,
+        lanes: &BundleAsk,
         parts: &mut [MessagePart],
         now: WallTime,
     ) -> Result<bool, RequestError> {
         // If the transaction commits here, its FIFO sends must not overtake those of a prepared one.
-        let decides = bundle.prepare.is_none_or(|(_, decider)| decider == self.id);
+        let is_coordinator = lanes
+            .prepare
+            .is_none_or(|(_, coordinator)| coordinator == self.id);
         let must_wait = |part: &MessagePart| {
             self.machine
                 .fifo_groups(part)
                 .any(|group| self.waits_for_prepared(group, None))
         };
-        if decides && parts.iter().any(must_wait) {
+        if is_coordinator && parts.iter().any(must_wait) {
             return Ok(false);
         }
         for lane in parts.iter_mut().flat_map(|part| &mut part.send.lanes) {

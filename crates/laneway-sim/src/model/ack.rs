@@ -1,4 +1,4 @@
-//! Ack: the cursor arithmetic of the wire contract §2.3.1.
+//! Ack: how it moves the cursor. See "Ack and extend" in `docs/api/queen.md`.
 
 use laneway_core::command::{Ack, AckItem, AckStatus, NackContext, REASON_UNACKED};
 use laneway_core::ids::Offset;

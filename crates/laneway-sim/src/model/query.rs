@@ -9,7 +9,7 @@ use super::{Lane, Model};
 /// Group of queue mode: never counted as a named group.
 const QUEUE_MODE: &str = "__QUEUE_MODE__";
 
-/// Counts of a lane by the wire contract §2.8.
+/// Counts of a lane, as core's `LaneCounts` defines them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Retained messages.

@@ -9,7 +9,7 @@ use super::Violation;
 /// Reasons kept of one rule; more are only counted.
 const REASONS_KEPT_MAX: usize = 5;
 
-/// The rules of `invariants.md` §1, by their numbers there.
+/// The rules that every history must keep, with the numbers that reports give them.
 pub const RULES: [(u8, &str); 29] = [
     (1, "no acked push is lost or doubled"),
     (2, "nothing is read that was not pushed"),

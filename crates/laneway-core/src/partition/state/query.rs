@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::LaneId;
+use crate::ids::{BundleId, LaneId};
 use crate::partition::PartitionMachine;
 use crate::state::{Clock, Key, Kind, Record, Rejection, StatePart, StateReply};
 use crate::time::Stamps;
@@ -79,6 +79,14 @@ impl PartitionMachine {
             return None;
         };
         Some(key)
+    }
+
+    /// The prepared transactions that write or delete a matching key.
+    pub fn prepared_writers(&self, matches: impl Fn(&Key) -> bool) -> impl Iterator<Item = BundleId> {
+        let prepared = self.tables.state.prepared.iter();
+        prepared
+            .filter(move |(_, part)| part.changes.writes.iter().any(|(key, _)| matches(key)))
+            .map(|(id, _)| *id)
     }
 
     /// The records with this key or a later one, including expired ones.

@@ -16,7 +16,7 @@ use crate::state::{Key, PreparedChanges, PreparedMessages, SlotState, StateKey, 
 pub(in crate::partition) struct StateTable {
     pub(super) slots: BTreeMap<Slot, SlotState>,
     pub(super) records: Records,
-    prepared: BTreeMap<BundleId, Arc<PreparedChanges>>,
+    pub(super) prepared: BTreeMap<BundleId, Arc<PreparedChanges>>,
     pub(in crate::partition) messages: BTreeMap<BundleId, Arc<PreparedMessages>>,
     /// Derived from `prepared`.
     pub(super) holds: BTreeMap<Key, Hold>,

@@ -103,7 +103,7 @@ pub(super) fn acked_item(reply: &AckReply) -> Attempt<AckedItem> {
         // Whatever its class: other parts of the request may have been done.
         AckOutcome::Refused(error) => return Err(Failure::Unknown(error.to_string())),
     };
-    // The texts of the wire contract, which the oracle knows.
+    // The error texts of Queen's API, which the oracle knows.
     let error = match verdict {
         Verdict::Done | Verdict::DeadLettered | Verdict::Noop => None,
         Verdict::LeaseInvalid => Some("invalid or expired lease"),

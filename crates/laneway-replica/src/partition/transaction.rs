@@ -1,7 +1,9 @@
-//! Turns a *bundle*, one partition's share of a transaction's acks and pushes, into a command for the log.
+//! Turns the acks and pushes of a transaction's *part*, which is all that it does in one partition, into a
+//! command for the log.
 //!
-//! A transaction over several partitions uses two-phase commit: it is prepared in each, and then finished.
-//! One of them, the *decider*, records whether it commits.
+//! A transaction with several parts uses two-phase commit, and one partition, the *coordinator*, records the
+//! decision. The released types call a part a `Bundle`, and the coordinator the `decider`. See
+//! `docs/internals/transactions.md`.
 
 use std::sync::Arc;
 
@@ -18,10 +20,10 @@ use super::PushAsk;
 use super::plan::{Plan, dedup_full, dedup_window, stored_frames};
 use super::running::{Draft, Running};
 
-/// One partition's share of a transaction.
+/// One partition's part of a transaction.
 #[derive(Debug)]
 pub struct BundleAsk {
-    /// The transaction's id and its decider, if it spans several partitions.
+    /// The transaction's id and its coordinator, if it spans several partitions.
     pub prepare: Option<(BundleId, PartitionId)>,
     pub leases: Vec<LeaseId>,
     pub acks: Vec<(Ack, NackContext)>,
@@ -42,24 +44,24 @@ impl BundleAsk {
 }
 
 impl Running {
-    pub(super) fn plan_bundle(&mut self, ask: BundleAsk, draft: &mut Draft) -> Plan {
+    pub(super) fn plan_part(&mut self, ask: BundleAsk, draft: &mut Draft) -> Plan {
         if let Some(bound) = self.stores.dedup.full().filter(|_| !ask.pushes.is_empty()) {
             return Plan::Answer(Err(dedup_full(bound)));
         }
         if ask.pushes.iter().any(|push| self.lacks_encryption(&push.queue)) {
             return Plan::Answer(Ok(Reply::Refused(Refusal::PlanOutdated)));
         }
-        let decides = ask.prepare.is_none_or(|(_, decider)| decider == self.id);
+        let is_coordinator = ask.prepare.is_none_or(|(_, coordinator)| coordinator == self.id);
         let mut lanes = ask.pushes.iter().map(|push| (push.queue.id, &*push.lane));
-        if decides && lanes.any(|lane| self.waits_for_prepared(lane, None)) {
+        if is_coordinator && lanes.any(|lane| self.waits_for_prepared(lane, None)) {
             return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending)));
         }
-        self.plan_admitted_bundle(ask, draft)
+        self.plan_admitted_part(ask, draft)
     }
 
     /// Marks the duplicates and places the other payloads. A prepared transaction carries its payloads in the
     /// command, because the machine must keep them until the commit.
-    fn plan_admitted_bundle(&mut self, ask: BundleAsk, draft: &mut Draft) -> Plan {
+    fn plan_admitted_part(&mut self, ask: BundleAsk, draft: &mut Draft) -> Plan {
         let mut planned = Vec::with_capacity(ask.pushes.len());
         for push in ask.pushes {
             let window = dedup_window(self.machine.queue(push.queue.id), &push.queue);
@@ -105,7 +107,7 @@ impl Running {
             acks,
             pushes,
         };
-        let Some((id, decider)) = ask.prepare else {
+        let Some((id, coordinator)) = ask.prepare else {
             return Plan::Propose(Command::BundleV2(WithNacks {
                 command: bundle,
                 contexts,
@@ -114,7 +116,7 @@ impl Running {
         draft.bytes += payload.len();
         let command = PrepareBundle {
             id,
-            decider,
+            decider: coordinator,
             bundle,
             payload: payload.freeze(),
             keys,
@@ -124,8 +126,9 @@ impl Running {
 
     /// Whether the lane or FIFO group must wait for a transaction that was prepared here, before `before`.
     ///
-    /// If another partition decides it, it may have committed there, and consumers may have moved past its
-    /// acks. Their later output must not overtake its messages. One decided here has not committed yet.
+    /// If another partition coordinates it, it may have committed there, and consumers may have moved past
+    /// its acks. Their later output must not overtake its messages. If this partition does, it has not
+    /// committed.
     pub(super) fn waits_for_prepared(&self, lane: (QueueId, &str), before: Option<LeaseTime>) -> bool {
         self.machine.bundles().any(|(id, row)| {
             let BundleState::Prepared(prepared) = &row.state else {
@@ -138,13 +141,13 @@ impl Running {
     }
 
     /// Whether a commit must wait, so that each lane gets messages in the order in which they were prepared.
-    /// The decider never waits, which rules out a deadlock.
+    /// The coordinator never waits, which rules out a deadlock.
     pub(super) fn must_wait(&self, finish: &FinishBundle) -> bool {
-        let mut bundles = self
+        let mut parts = self
             .machine
             .bundles()
             .filter(|(id, _)| finish.commit && *id == finish.id);
-        let Some((_, row)) = bundles.next() else {
+        let Some((_, row)) = parts.next() else {
             return false;
         };
         let BundleState::Prepared(prepared) = &row.state else {
