@@ -1,232 +1,74 @@
-//! Transactions and the state store: KV entries, locks, timers and stream state. Every change is a
-//! transaction, which may also ack and send on both kinds of queue.
+//! The state store: KV entries, locks, timers and stream state. Every change is a
+//! [transaction](crate::transactions), which may also ack and send on both kinds of queue.
 
 mod firing;
-pub(crate) mod leader;
 pub(crate) mod listing;
-mod overdue;
-pub(crate) mod part;
-pub(crate) mod running;
 mod sizes;
 pub(crate) mod streams;
 pub(crate) mod traces;
-pub(crate) mod transact;
-mod turns;
-mod values;
 pub(crate) mod wait;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use laneway_core::command::Block;
-use laneway_core::ids::{BundleId, LaneId, MessageId, Offset};
-use laneway_core::internal::state::{
-    Action, CursorMove, Key, Kind, Operation, Record, TimerMessage, Verdict,
-};
+use laneway_core::ids::{LaneId, MessageId, Offset};
+use laneway_core::internal::state::{Action, CursorMove, Key, Kind, Operation, TimerMessage};
 use laneway_core::reply::AckedItem;
 use laneway_core::settings::GroupStart;
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::api::{PushItem, PushReply, QUEUE_MODE_GROUP, RequestError, Rollback, TransactRequest};
+use crate::api::{PushItem, QUEUE_MODE_GROUP, RequestError, TransactRequest};
 use crate::background::{Runner, Task};
 use crate::budget;
 use crate::encryption::is_sealed;
 use crate::lanes::Lanes;
 use crate::lanes::annotations::Annotations;
-use crate::messages::Messages;
 use crate::messages::outgoing::Accepted;
-use crate::messages::transaction::{MessageOp, MessageRollback};
+use crate::messages::transaction::MessageOp;
 use crate::routing::unreadable;
+use crate::transactions::Transactions;
+use crate::transactions::request::{Committed, Fetch, Found, StateOp, StateRequest, Transacted};
 
 /// The KV namespace of the progress of schedules. It sorts before every namespace that a client can name.
 pub(crate) const SCHEDULES_NAMESPACE: &str = ".schedules";
 
 type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
-/// Runs transactions, and owns what the state store keeps per node.
+/// What the state store keeps per node.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) lanes: Arc<Lanes>,
-    messages: Arc<Messages>,
-    turns: turns::Turns,
+    transactions: Arc<Transactions>,
     wait_room: wait::WaitRoom,
-    running: running::RunningTransactions,
     timers_fired: AtomicU64,
     timers_postponed: AtomicU64,
 }
 
 impl State {
-    pub(crate) fn new(lanes: Arc<Lanes>, messages: Arc<Messages>) -> Self {
+    pub(crate) fn new(transactions: Arc<Transactions>) -> Self {
+        let lanes = Arc::clone(&transactions.lanes);
         Self {
             wait_room: wait::WaitRoom::new(lanes.replicas.memory()),
             lanes,
-            messages,
-            turns: turns::Turns::default(),
-            running: running::RunningTransactions::default(),
+            transactions,
             timers_fired: AtomicU64::new(0),
             timers_postponed: AtomicU64::new(0),
         }
     }
 
-    /// Starts the background tasks that finish abandoned transactions and fire timers.
+    /// Starts the background task that fires timers.
     pub(crate) fn spawn_tasks(self: &Arc<Self>, runner: &Runner) {
         let replicas = &self.lanes.replicas;
-        runner.on_partition_leaders(Task::Transactions, replicas, self, |state, partition| {
-            Box::pin(overdue::finish_overdue_transactions(state, partition))
-        });
         runner.on_partition_leaders(Task::Timers, replicas, self, |state, partition| {
             Box::pin(firing::fire_timers(state, partition))
         });
     }
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct StateRequest {
-    pub operations: Vec<StateOp>,
-    /// A move that settles the next messages comes with the transaction id of the last one.
-    pub moves: Vec<(CursorMove, Option<Arc<str>>)>,
-    /// Acks and sends of message queues. They need feature level 4.
-    pub messages: Vec<MessageOp>,
-    /// How many bytes of [`Fetch::IfRoom`] values each partition reads.
-    pub room: u64,
-    pub drops_duplicates: bool,
-    /// Its pushes are encrypted even if their queues are not.
-    pub encrypts: bool,
-    /// It stores the outcome of consumed work, so a full node admits it like a transaction that acks.
-    pub is_draining: bool,
-}
-
-impl StateRequest {
-    pub fn is_empty(&self) -> bool {
-        self.operations.is_empty() && self.moves.is_empty() && self.messages.is_empty()
-    }
-
-    /// Whether it acks on a message queue, or settles the input of a stream.
-    fn has_acks(&self) -> bool {
-        let mut moves = self.moves.iter();
-        !self.messages.iter().all(MessageOp::is_send)
-            || moves.any(|(cursor_move, _)| matches!(cursor_move, CursorMove::Settle { .. }))
-    }
-
-    fn fires_timers(&self) -> bool {
-        let is_timer = |op: &StateOp| op.operation.key.kind() == Kind::Timer;
-        self.drops_duplicates && self.operations.iter().all(is_timer)
-    }
-}
-
-#[derive(Clone, Debug)]
-pub struct StateOp {
-    pub(in crate::state) operation: Operation,
-    /// The value that it writes.
-    pub(in crate::state) frame: Bytes,
-    pub(in crate::state) fetch: Fetch,
-}
-
-impl StateOp {
-    /// If `action` writes a frame, `value` is its content, and the range that the action names is ignored.
-    pub fn new(mut operation: Operation, value: &[u8], fetch: Fetch) -> Self {
-        let mut frame = BytesMut::new();
-        if operation.action.frame_mut().is_some() {
-            codec::push_frame(&mut frame, "", None, None, value);
-        }
-        Self {
-            operation,
-            frame: frame.freeze(),
-            fetch,
-        }
-    }
-
-    pub fn operation(&self) -> &Operation {
-        &self.operation
-    }
-
-    /// What it adds to the `storedBytes` quota if its key is new.
-    fn stored_bytes(&self) -> u64 {
-        let Operation { key, action, .. } = &self.operation;
-        let may_create = matches!(
-            action,
-            Action::Put { .. }
-                | Action::Incr { .. }
-                | Action::Schedule { .. }
-                | Action::Acquire { .. }
-                | Action::AcquireCounted { .. }
-        );
-        // The schedules of all projects keep their progress here, and one project's quota must not stop them.
-        if may_create && key.scope() != SCHEDULES_NAMESPACE {
-            key.weight() + self.frame.len() as u64
-        } else {
-            0
-        }
-    }
-}
-
-/// Which stored values the leader reads for a result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fetch {
-    Nothing,
-    Always,
-    /// Only if the operation's condition failed.
-    IfRefused,
-    /// Until the request's room is used up.
-    IfRoom,
-    /// A timer's message without its payload.
-    TimerHeader,
-}
-
-/// A record with what the leader read for it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Found {
-    pub record: Arc<Record>,
-    /// When it expires or is due.
-    pub deadline: Option<WallTime>,
-    /// The stamp and content of its frame. `None` if it has no frame, or that was not read.
-    pub stored: Option<(WallTime, Bytes)>,
-}
-
-#[derive(Clone, Debug)]
-pub struct StateResult {
-    pub verdict: Verdict,
-    pub found: Vec<Found>,
-}
-
-#[derive(Debug)]
-pub struct Transacted {
-    pub id: BundleId,
-    pub outcome: Result<Committed, Aborted>,
-}
-
-/// Each list is in request order.
-#[derive(Debug)]
-pub struct Committed {
-    pub acks: Vec<AckedItem>,
-    pub pushes: Vec<PushReply>,
-    pub results: Vec<StateResult>,
-    /// How many messages each cursor move settled.
-    pub settled: Vec<u64>,
-    /// By index in [`StateRequest::messages`]. A send is missing if its queue was deleted during the commit.
-    pub sent: BTreeMap<usize, Accepted>,
-}
-
-/// Why a transaction changed nothing.
-#[derive(Debug)]
-pub enum Aborted {
-    Lanes(Rollback),
-    /// The required operation with this index failed.
-    Precondition(usize, StateResult),
-    /// The cursor move with this index has no live lease, or does not fit its lane.
-    Move(usize),
-    /// The lane of some stream state does not exist.
-    LaneUnknown,
-    /// With the index in [`StateRequest::messages`].
-    Message(usize, MessageRollback),
 }
 
 /// See [`crate::Node::state`]. Its callers validate names and sizes.
@@ -271,18 +113,17 @@ impl<'a> StateStore<'a> {
             let has_acks = !request.acks.is_empty() || !state.messages.iter().all(MessageOp::is_send);
             let bytes = state.bytes_to_reserve(partitions, has_acks);
             let grant = budget::reserve_exactly(bytes).await?;
-            let mut transacted = self.0.transact_with_state(request, state).await?;
+            let mut transacted = self.0.transactions.transact_with_state(request, state).await?;
             if let Ok(Committed {
                 acks, results, sent, ..
             }) = &mut transacted.outcome
             {
+                let messages = &self.0.transactions.messages;
                 if sent.values().any(Accepted::is_duplicate_job) {
-                    Box::pin(self.0.messages.confirm_duplicates(sent.values_mut().collect())).await;
+                    Box::pin(messages.confirm_duplicates(sent.values_mut().collect())).await;
                 }
                 if !state.messages.is_empty() {
-                    self.0
-                        .messages
-                        .record_commit(&state.messages, sent, started.elapsed());
+                    messages.record_commit(&state.messages, sent, started.elapsed());
                 }
                 let found = results.iter().flat_map(|result| &result.found);
                 grant.keep(found.map(Found::bytes).sum());
@@ -412,13 +253,5 @@ impl<'a> StateStore<'a> {
     fn random_id(self) -> MessageId {
         let lane = LaneId(rand::random::<u64>() >> 30);
         MessageId::new(self.now(), lane, Offset(rand::random()))
-    }
-}
-
-impl Found {
-    /// About what it adds to a response.
-    pub fn bytes(&self) -> u64 {
-        let value = self.stored.as_ref().map_or(0, |(_, value)| value.len());
-        (self.record.key.as_str().len() + value) as u64
     }
 }

@@ -28,7 +28,7 @@ pub struct QueueInfo {
     pub retained_bytes: u64,
 }
 
-/// Counters as the wire contract §2.8 derives them.
+/// Message counts as Queen's API reports them. Core's `LaneCounts` defines them for one lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     /// Retained messages.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use laneway_core::ids::{MessageId, QueueId, Slot};
 use laneway_core::internal::controls::{
-    ControlItem, ControlOp, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
+    ControlItem, ControlOp, Due, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
 };
 use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId, Keep};
 use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane, Sent, uuid_v7};
@@ -22,75 +22,64 @@ use super::placement::{Keys, Placement, place};
 use super::{DedupScope, Error, Messages, NewMessage, Queue, SentMessage, WallTime, send_order, validate};
 use crate::routing::Route;
 
+/// A lane of a message queue.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Lane<'a> {
+    pub(super) slot: Slot,
+    /// See [`lane_group_of`].
+    group: Cow<'a, str>,
+}
+
 /// A valid message and where it goes.
 pub(super) struct Routed<'a> {
     /// Its index in the request.
     pub(super) index: usize,
     /// Later messages of the request with the same dedup id.
     pub(super) duplicates: Vec<usize>,
-    pub(super) lane: (Slot, Cow<'a, str>),
+    pub(super) lane: Lane<'a>,
     pub(super) item: SendItem,
     pub(super) controls: ControlItem,
+    /// Set for a job: how long its record lasts after its end.
     keep_seconds: Option<u32>,
+    /// The details for a job's record, such as its arguments.
     described: Option<Box<Described>>,
     chosen_id: Option<u128>,
+    /// What is stored with the body.
     pub(super) envelope: Envelope,
     body: Cow<'a, [u8]>,
 }
 
 impl<'a> Routed<'a> {
     pub(super) fn new(
-        owner: &Messages,
+        messages: &Messages,
         queue: &Queue,
         (index, outgoing): (usize, &'a Outgoing),
         idempotency: Option<Idempotency>,
         batch_hash: u64,
     ) -> Result<Self, Error> {
         let (message, controls) = (&outgoing.message, &outgoing.controls);
-        let group = message.group_id.as_deref();
-        let chosen_id = outgoing.keep_seconds.and(outgoing.job.chosen_id);
         let dedup_id = dedup_id(queue, outgoing);
-        let scope = group
-            .filter(|_| queue.settings.dedup_scope == DedupScope::Group)
-            .unwrap_or_default();
-        let key = group.or(message.tenant.as_deref());
-        let unique = controls.unique.as_ref();
-        let keys = Keys {
-            group,
-            tenant: message.tenant.as_deref(),
-            chosen: chosen_id.map(|chosen| JobId::of_chosen(&queue.project, chosen)),
-            // It does not depend on the queue, so that a redrive to another one keeps it.
-            unique: unique.map(|unique| hash128(&("unique", key, &unique.key))),
-            dedup: dedup_id
-                .as_ref()
-                .map(|id| hash128(&("dedup", queue.id, scope, id))),
-            source: controls.once.map(|once| once.source),
-            retry: idempotency.map(|given| hash128(&(given, index as u64))),
-            batch_hash,
-        };
+        let retry_key = idempotency.map(|given| hash128(&(given, index as u64)));
+        let keys = placement_keys(queue, outgoing, dedup_id.as_deref(), retry_key, batch_hash);
         let Placement {
             slot,
             id_seed,
             is_keyed,
         } = place(queue, &keys);
         let id_seed = id_seed.unwrap_or_else(rand::random);
-        let due = controls.due.map(|due| owner.in_cluster_time(due));
-        let due = due.filter(|due| {
-            let now = owner.now();
-            due.resolve(now) > now
-        });
-        // A message's own time replaces the queue's delay, except that it cannot shorten that of a FIFO queue
-        // to nothing.
-        let own_delay = controls.due.map(|_| 0).or(message.delay_seconds);
-        let delay_seconds = own_delay.filter(|_| !queue.is_fifo() || due.is_some());
+        let due = future_due(messages, controls);
+        let group = keys.group.or(keys.tenant).unwrap_or_default();
         let encrypts = controls.encrypts || queue.is_encrypted();
-        let sealed = owner.keyring.seal_body(&queue.name, &message.body, encrypts)?;
+        let sealed = messages.keyring.seal_body(&queue.name, &message.body, encrypts)?;
         Ok(Self {
             index,
             duplicates: Vec::new(),
-            lane: (slot, group_of(due.is_some(), controls, key.unwrap_or_default())),
+            lane: Lane {
+                slot,
+                group: lane_group_of(due.is_some(), controls, group),
+            },
             item: SendItem {
-                delay_seconds,
+                delay_seconds: delay_override(queue, outgoing, due.is_some()),
                 dedup_key: keys.dedup,
                 retry_key: keys.retry,
                 known: None,
@@ -98,13 +87,13 @@ impl<'a> Routed<'a> {
             controls: ControlItem {
                 seed: id_seed,
                 due,
-                unique: unique.map(on_duplicate),
+                unique: controls.unique.as_ref().map(on_duplicate),
                 ttl_ms: controls.ttl_ms,
                 once: controls.once,
             },
             keep_seconds: outgoing.keep_seconds,
-            described: described(owner, queue, outgoing)?,
-            chosen_id,
+            described: described(messages, queue, outgoing)?,
+            chosen_id: chosen_id(outgoing),
             envelope: Envelope {
                 id_seed,
                 dedup_id,
@@ -114,15 +103,15 @@ impl<'a> Routed<'a> {
         })
     }
 
-    pub(super) fn origin(&self, queue: &Queue) -> Origin {
-        Origin {
+    pub(super) fn id_source(&self, queue: &Queue) -> IdSource {
+        IdSource {
             id_seed: self.envelope.id_seed,
-            job: self.keep_seconds.map(|_| (self.lane.0, queue.queue_id())),
+            job: self.keep_seconds.map(|_| (self.lane.slot, queue.queue_id())),
             chosen_id: self.chosen_id,
         }
     }
 
-    /// Appends a job's arguments to `blob`.
+    /// Says which job record to create, if any, and appends the job's arguments to `blob`.
     pub(super) fn keep(&self, blob: &mut Vec<u8>) -> Keep {
         match (self.keep_seconds, &self.described) {
             (None, _) => Keep::No,
@@ -131,7 +120,7 @@ impl<'a> Routed<'a> {
         }
     }
 
-    /// Whether its partition decides if it is stored.
+    /// Whether its partition may skip it, because of a unique key, a source's sequence number or a job id.
     pub(super) fn is_conditional(&self) -> bool {
         self.controls.unique.is_some() || self.controls.once.is_some() || self.chosen_id.is_some()
     }
@@ -143,15 +132,15 @@ impl<'a> Routed<'a> {
 
 /// What the ids of a message and its job derive from, beside the time of the send.
 #[derive(Clone, Copy)]
-pub(super) struct Origin {
+pub(super) struct IdSource {
     id_seed: u128,
-    /// Where it goes, if it is a job.
+    /// A job's slot and queue, which its id derives from.
     job: Option<(Slot, QueueId)>,
-    /// With one, the seed is the job's id in any slot.
+    /// If the sender chose the job's id, `id_seed` is its hash, and the job is stored under that.
     chosen_id: Option<u128>,
 }
 
-impl Origin {
+impl IdSource {
     /// `is_repeat`: an earlier message of the request has its dedup id.
     pub(super) fn accepted(self, sent: Sent, is_repeat: bool) -> Accepted {
         let id = MessageId(uuid_v7(sent.wall, self.id_seed));
@@ -167,6 +156,56 @@ impl Origin {
     }
 }
 
+/// The hashes are stored, and a retry may span an upgrade, so their inputs never change.
+fn placement_keys<'a>(
+    queue: &Queue,
+    outgoing: &'a Outgoing,
+    dedup_id: Option<&str>,
+    retry: Option<u128>,
+    batch_hash: u64,
+) -> Keys<'a> {
+    let group = outgoing.message.group_id.as_deref();
+    let tenant = outgoing.message.tenant.as_deref();
+    let scope = group
+        .filter(|_| queue.settings.dedup_scope == DedupScope::Group)
+        .unwrap_or_default();
+    let unique = outgoing.controls.unique.as_ref();
+    Keys {
+        group,
+        tenant,
+        chosen: chosen_id(outgoing).map(|chosen| JobId::of_chosen(&queue.project, chosen)),
+        // It does not depend on the queue, so that a redrive to another one keeps it.
+        unique: unique.map(|unique| hash128(&("unique", group.or(tenant), &unique.key))),
+        dedup: dedup_id.map(|id| hash128(&("dedup", queue.id, scope, id))),
+        source: outgoing.controls.once.map(|once| once.source),
+        retry,
+        batch_hash,
+    }
+}
+
+/// The id that the sender chose, which counts only for a job.
+fn chosen_id(outgoing: &Outgoing) -> Option<u128> {
+    outgoing.keep_seconds.and(outgoing.job.chosen_id)
+}
+
+/// The message's due time, unless that has passed. A message with one is *scheduled*.
+fn future_due(messages: &Messages, controls: &Controls) -> Option<Due> {
+    let due = messages.in_cluster_time(controls.due?);
+    let now = messages.now();
+    (due.resolve(now) > now).then_some(due)
+}
+
+/// The delay in seconds that replaces the queue's own. In a FIFO queue, only a scheduled message has one.
+fn delay_override(queue: &Queue, outgoing: &Outgoing, is_scheduled: bool) -> Option<u32> {
+    if queue.is_fifo() && !is_scheduled {
+        None
+    } else if outgoing.controls.due.is_some() {
+        Some(0)
+    } else {
+        outgoing.message.delay_seconds
+    }
+}
+
 fn on_duplicate(unique: &Unique) -> OnDuplicate {
     if unique.replaces {
         OnDuplicate::Replace
@@ -175,13 +214,18 @@ fn on_duplicate(unique: &Unique) -> OnDuplicate {
     }
 }
 
-fn described(owner: &Messages, queue: &Queue, outgoing: &Outgoing) -> Result<Option<Box<Described>>, Error> {
-    if outgoing.keep_seconds.is_none() || !(owner.has_details() || outgoing.job.is_set()) {
+fn described(
+    messages: &Messages,
+    queue: &Queue,
+    outgoing: &Outgoing,
+) -> Result<Option<Box<Described>>, Error> {
+    if outgoing.keep_seconds.is_none() || !(messages.has_details() || outgoing.job.is_set()) {
         return Ok(None);
     }
-    Ok(Some(Box::new(owner.describe(queue, outgoing)?)))
+    Ok(Some(Box::new(messages.describe(queue, outgoing)?)))
 }
 
+/// The sender's dedup id, or the body's hash if the queue deduplicates by content.
 fn dedup_id(
     queue: &Queue,
     Outgoing {
@@ -199,7 +243,8 @@ fn dedup_id(
         .or_else(|| by_content.then(|| hex::encode(digest(&SHA256, &message.body))))
 }
 
-fn group_of<'a>(is_scheduled: bool, controls: &Controls, key: &'a str) -> Cow<'a, str> {
+/// The lane's group. It is `key`, the FIFO group or tenant, unless the message needs a separate lane.
+fn lane_group_of<'a>(is_scheduled: bool, controls: &Controls, key: &'a str) -> Cow<'a, str> {
     match (&controls.dead_letter, controls.priority) {
         _ if is_scheduled => SCHEDULED_GROUP.into(),
         (Some(info), _) => dead_letter_group(info.source.queue_id(), key).into(),
@@ -229,7 +274,7 @@ pub(super) fn envelope(message: &NewMessage, controls: &Controls, is_keyed: bool
     }
 }
 
-/// The lane and size of each message.
+/// The lane and size of each message, for the quotas.
 pub(super) fn sizes<'a>(
     parts: &'a BTreeMap<Route, Vec<Routed<'a>>>,
 ) -> impl Iterator<Item = ((Slot, &'a str), u64)> + Send {
@@ -242,12 +287,17 @@ pub(super) fn sizes<'a>(
             .map_or(0, |job| job.arguments.len() as u64);
         let record_bytes = routed.keep_seconds.map_or(0, |_| JOB_RECORD_BYTES + arguments);
         (
-            (routed.lane.0, if is_dead_letter { "" } else { &*routed.lane.1 }),
+            (
+                routed.lane.slot,
+                if is_dead_letter { "" } else { &*routed.lane.group },
+            ),
             validate::message_bytes(&routed.body, &routed.envelope.attributes) as u64 + record_bytes,
         )
     })
 }
 
+/// The command for one partition's messages. It is the oldest variant that can express them, so that it needs
+/// no higher feature level than they do.
 pub(super) fn command(
     queue: &Queue,
     part: &[Routed<'_>],
@@ -284,8 +334,8 @@ pub(super) fn batch(
     let shares_lane =
         |a: &Routed<'_>, b: &Routed<'_>| a.lane == b.lane && !a.is_conditional() && !b.is_conditional();
     let lanes = part.chunk_by(shares_lane).map(|messages| SendLane {
-        slot: messages[0].lane.0,
-        group: messages[0].lane.1.to_string(),
+        slot: messages[0].lane.slot,
+        group: messages[0].lane.group.to_string(),
         items: messages.iter().map(|routed| routed.item).collect(),
         block: write_block(blob, |blob| {
             for routed in messages {

@@ -1,4 +1,4 @@
-//! Sending messages: one command per partition.
+//! Sending messages: one command per partition. See `docs/internals/message-queues.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Messages {
         Ok(results.into_iter().map(|result| Ok(result?.sent)).collect())
     }
 
-    /// The one way to send. An invalid control fails the whole request, and nothing is stored.
+    /// [`Self::send`] with controls and jobs. An invalid control fails the whole request.
     #[doc(hidden)]
     pub fn send_outgoing<'a>(
         &'a self,
@@ -116,8 +116,12 @@ impl Messages {
         Ok(too_long)
     }
 
-    /// Checks the controls, and returns the queue's row to send by.
-    pub(super) async fn prepare(&self, queue: Arc<Queue>, batch: &[Outgoing]) -> Result<Arc<Queue>, Error> {
+    /// Checks the controls, and returns the queue's settings, read again if they may be stale.
+    pub(super) async fn queue_for_send(
+        &self,
+        queue: Arc<Queue>,
+        batch: &[Outgoing],
+    ) -> Result<Arc<Queue>, Error> {
         for (index, outgoing) in batch.iter().enumerate() {
             self.check_controls(&queue, outgoing)
                 .map_err(|error| Error::new(error.code, format!("messages[{index}]: {error}")))?;
@@ -141,6 +145,7 @@ impl Messages {
         })
     }
 
+    /// Sends each partition its messages. Those that meet a split or newer settings are routed again.
     async fn send_to(
         &self,
         queue: Arc<Queue>,
@@ -148,21 +153,22 @@ impl Messages {
         key: Option<&str>,
     ) -> Result<Vec<SendResult>, Error> {
         let idempotency = hash_request(key, &queue, batch)?;
-        let mut queue = self.prepare(queue, batch).await?;
+        let mut queue = self.queue_for_send(queue, batch).await?;
         let mut results = vec![None; batch.len()];
         let mut failures = Vec::new();
-        let named = key.and_then(index_in_key);
-        let batch_hash = self.batch_hash(&queue, batch, idempotency, named);
+        let named_slot = key.and_then(index_in_key);
+        let batch_hash = self.batch_hash(&queue, batch, idempotency, named_slot);
         let mut table = self.router.slots();
         let mut parts = self.route(&table, &queue, batch, idempotency, batch_hash, &mut results);
         let _reserved = self.quotas.admit_send(&queue, sizes(&parts)).await?;
-        // The usual send goes to one partition, and binds the key in the same command. Binding only detects a
-        // key that is reused for other content, so a sticky key, which is random, never pays a commit for it.
-        let bind_inline = idempotency.filter(|given| match named {
+        // Binding stores the request's hash under its idempotency key, to detect the key's reuse for other
+        // content. The usual send goes to one partition, and binds in the same command. Any other binds
+        // first, unless its key names a slot: such a key is random, so the check is not worth a commit.
+        let bind_inline = idempotency.filter(|given| match named_slot {
             Some(_) => parts.len() == 1,
             None => parts.keys().eq([&table.route(slot_of_key(&queue, *given))]),
         });
-        if bind_inline.is_none() && named.is_none() && !parts.is_empty() {
+        if bind_inline.is_none() && named_slot.is_none() && !parts.is_empty() {
             self.bind_key(&queue, idempotency).await?;
         }
         let label_time = self.label_time(&parts);
@@ -219,10 +225,10 @@ impl Messages {
         queue: &Arc<Queue>,
         batch: &[Outgoing],
         idempotency: Option<Idempotency>,
-        named: Option<u8>,
+        named_slot: Option<u8>,
     ) -> u64 {
         let sticky = || self.sticky_index(queue, Self::send_weight(batch));
-        match (named, idempotency) {
+        match (named_slot, idempotency) {
             (Some(index), _) => index.into(),
             (None, Some(given)) => hash64(&given.key),
             (None, None) => sticky().map_or_else(rand::random, u64::from),
@@ -260,7 +266,7 @@ impl Messages {
                     continue;
                 }
             };
-            let part = parts.entry(table.route(routed.lane.0)).or_default();
+            let part = parts.entry(table.route(routed.lane.slot)).or_default();
             match routed.item.dedup_key.and_then(|key| {
                 part.iter_mut()
                     .find(|earlier| earlier.item.dedup_key == Some(key))
@@ -315,6 +321,7 @@ fn hash_request(key: Option<&str>, queue: &Queue, batch: &[Outgoing]) -> Result<
     }
 }
 
+/// Copies one partition's reply into the results of its messages.
 fn record(
     queue: &Queue,
     part: &[Routed<'_>],
@@ -324,7 +331,7 @@ fn record(
     for (at, routed) in part.iter().enumerate() {
         let accepted = |is_repeat| {
             let sent = reply.as_ref().map_err(Error::clone)?[at];
-            Ok(routed.origin(queue).accepted(sent, is_repeat))
+            Ok(routed.id_source(queue).accepted(sent, is_repeat))
         };
         for &index in &routed.duplicates {
             results[index] = Some(accepted(true));

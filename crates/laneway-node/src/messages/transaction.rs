@@ -1,5 +1,5 @@
-//! The acks and sends of a transaction: validating them, and dividing them among partitions. `state` commits
-//! them.
+//! Validates a transaction's acks and sends on message queues, and divides them among partitions. The
+//! `transactions` module commits them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use laneway_replica::spans::Stage;
 
 use super::leader::Leader;
 use super::outgoing::{Accepted, Outgoing};
-use super::routed::{Origin, Routed, batch, sizes};
+use super::routed::{IdSource, Routed, batch, sizes};
 use super::{Error, ErrorCode, Messages, Queue, QueueRef, SettleError, spans};
 use crate::api::RequestError;
 use crate::quotas::Reservation;
@@ -69,21 +69,23 @@ impl From<Error> for MessageError {
 /// One attempt's operations, by partition.
 #[derive(Default)]
 pub(crate) struct MessagePlan {
-    pub(crate) shares: BTreeMap<Route, MessageShare>,
+    pub(crate) by_route: BTreeMap<Route, PartitionMessages>,
     /// Holds the sends' room in their quotas.
     reserved: Vec<Reservation>,
 }
 
 /// The operations for one partition.
 #[derive(Default)]
-pub(crate) struct MessageShare {
+pub(crate) struct PartitionMessages {
+    /// One for each queue.
     pub(crate) parts: Vec<MessagePart>,
+    /// The encoded messages, which `parts` refer to by range.
     pub(crate) frames: Vec<u8>,
-    /// One for each part.
+    /// One for each of `parts`.
     origins: Vec<Origins>,
 }
 
-/// Which operations the acks and items of a part stand for.
+/// Maps the acks and sends of a [`MessagePart`] back to the indexes of their operations in the request.
 #[derive(Default)]
 struct Origins {
     acks: Vec<usize>,
@@ -94,12 +96,12 @@ struct SendOrigin {
     index: usize,
     /// Later operations with the same dedup id.
     duplicates: Vec<usize>,
-    ids: Origin,
+    ids: IdSource,
 }
 
 impl Messages {
-    /// Validates and encrypts by the queues' rows as this node knows them. A partition rejects a plan by an
-    /// older row.
+    /// Validates and encrypts with the queues' settings as this node knows them. A partition that has newer
+    /// settings rejects the plan.
     pub(crate) async fn plan(
         &self,
         table: &RouteTable,
@@ -138,19 +140,19 @@ impl Messages {
                 continue;
             }
             self.router.check_gateway_disk().map_err(MessageError::Failed)?;
-            let queue = self.prepare(queue, &messages).await?;
+            let queue = self.queue_for_send(queue, &messages).await?;
             let mut errors = vec![None; sends.len()];
             let routed = self.route(table, &queue, &messages, None, rand::random(), &mut errors);
             if let Some(error) = errors.into_iter().flatten().find_map(Result::err) {
-                return Err(naming(&queue, &error).into());
+                return Err(with_queue_name(&queue, &error).into());
             }
             let reserved = self.quotas.admit_send(&queue, sizes(&routed)).await;
             plan.reserved.extend(reserved.map_err(MessageError::Failed)?);
             let label_time = self.label_time(&routed);
             for (route, items) in &routed {
-                let share = plan.shares.entry(*route).or_default();
-                let send = batch(&queue, items, None, label_time, &mut share.frames);
-                share.add_send(&queue, send, items, &sends);
+                let planned = plan.by_route.entry(*route).or_default();
+                let send = batch(&queue, items, None, label_time, &mut planned.frames);
+                planned.add_send(&queue, send, items, &sends);
             }
         }
         Ok(plan)
@@ -168,7 +170,7 @@ impl Messages {
         // No partition sees a rejected message, so nothing else would notice that the settings are stale.
         let queue = self.queue(&op.queue).await?;
         self.check_outgoing(&queue, send)
-            .map_err(|error| naming(&queue, &error))?;
+            .map_err(|error| with_queue_name(&queue, &error))?;
         Ok(queue)
     }
 
@@ -225,18 +227,18 @@ impl MessagePlan {
         let receipt: super::Receipt = receipt
             .parse()
             .map_err(|_| MessageError::RolledBack(index, malformed))?;
-        let share = self
-            .shares
+        let planned = self
+            .by_route
             .entry(table.route(receipt.position.lane.slot()))
             .or_default();
-        let (part, origins) = share.part_of(queue);
+        let (part, origins) = planned.part_of(queue);
         part.acks.push(receipt);
         origins.acks.push(index);
         Ok(())
     }
 }
 
-impl MessageShare {
+impl PartitionMessages {
     /// Queues are planned one after another, so only the last part can be this queue's.
     fn part_of(&mut self, queue: &Queue) -> (&mut MessagePart, &mut Origins) {
         if self
@@ -271,7 +273,7 @@ impl MessageShare {
             origins.sends.push(SendOrigin {
                 index: indexes[item.index],
                 duplicates: item.duplicates.iter().map(|at| indexes[*at]).collect(),
-                ids: item.origin(queue),
+                ids: item.id_source(queue),
             });
         }
     }
@@ -312,7 +314,7 @@ impl MessageShare {
     }
 }
 
-fn naming(queue: &Queue, error: &Error) -> Error {
+fn with_queue_name(queue: &Queue, error: &Error) -> Error {
     let text = format!(
         "a message for the message queue {:?}: {error}; nothing was done",
         queue.name

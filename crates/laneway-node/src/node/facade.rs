@@ -116,9 +116,9 @@ impl Node {
             let (quotas, has_acks) = (&self.inner.access.quotas, !request.acks.is_empty());
             let _reserved = quotas.admit_transaction(&request.pushes, 0, has_acks).await?;
             if self.span_sink().is_some() {
-                return Box::pin(self.inner.state.traced_transact(request)).await;
+                return Box::pin(self.inner.transactions.traced_transact(request)).await;
             }
-            self.inner.state.transact(request).await
+            self.inner.transactions.transact(request).await
         })
     }
 

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::{Schedules, Stored};
 use crate::api::{ErrorClass, ErrorCode, PushItem, RequestError, TransactRequest};
 use crate::routing::{unexpected, unreadable};
-use crate::state::{Aborted, Fetch, SCHEDULES_NAMESPACE, StateOp, StateRequest, StateResult};
+use crate::state::SCHEDULES_NAMESPACE;
+use crate::transactions::request::{Aborted, Fetch, StateOp, StateRequest, StateResult};
 
 /// This is a stored form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,11 +14,11 @@ use laneway_core::ids::Slot;
 use laneway_core::internal::state::{Action, Clock, Operation, Record, Value};
 use laneway_replica::partition::{PartitionHandle, Running};
 
-use super::values::Read;
 use super::{Fetch, StateOp, StateRequest, StateStore};
 use crate::api::{ErrorClass, ErrorCode, PushItem, RequestError, TransactRequest};
 use crate::background::Next;
 use crate::state::State;
+use crate::transactions::values::Read;
 
 const ROUND_TIMERS_MAX: usize = 1_024;
 const ROUND_BYTES_MAX: u64 = 16 << 20;

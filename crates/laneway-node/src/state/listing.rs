@@ -4,21 +4,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
-use laneway_core::ids::{LaneId, PartitionId};
+use laneway_core::ids::{BundleId, LaneId, PartitionId};
 use laneway_core::internal::state::{Clock, Key, Kind, Record, StateCounts, StreamScope};
-use laneway_core::time::WallTime;
+use laneway_core::reply::Refusal;
+use laneway_core::time::{Stamps, WallTime};
 use laneway_replica::Replicas;
-use laneway_replica::partition::Running;
+use laneway_replica::partition::{PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::sizes::page_bytes;
-use super::values::Read;
 use super::{Fetch, Found, Response, SCHEDULES_NAMESPACE, StateStore};
 use crate::api::RequestError;
 use crate::budget;
-use crate::routing::AtLeader;
+use crate::routing::{AtLeader, RetryDeadline, refused};
+use crate::transactions::values::Read;
 
 /// A page ends with the row that reaches this many bytes.
 const PAGE_BYTES: u64 = 4 << 20;
@@ -240,9 +243,7 @@ impl AtLeader for ListRecords {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let (partition, fetch, room) = (replicas.own_partition(group)?, self.fetch, self.room);
-        let (Listing { rows, next }, now) = partition
-            .look_linear(move |running| (self.find(running), running.now()))
-            .await?;
+        let (Listing { rows, next }, now) = self.find_after_commits(replicas, partition).await?;
         let (names, records): (Vec<_>, _) = rows
             .into_iter()
             .map(|(name, record)| (name, (record, fetch)))
@@ -269,6 +270,54 @@ impl AtLeader for ListRecords {
 }
 
 impl ListRecords {
+    /// Reads the page once the transactions that were in doubt at the start have ended. It ignores later
+    /// ones, which were not decided when the listing began, so a stream of them cannot starve it.
+    async fn find_after_commits(
+        self,
+        replicas: &Replicas,
+        partition: &PartitionHandle,
+    ) -> Result<(Listing<Arc<Record>>, Stamps), RequestError> {
+        // A gateway waits `leader_wait_ms` for a forwarded read, and the error should reach it before then.
+        let timeout = Duration::from_millis(replicas.limits.leader_wait_ms / 4 * 3);
+        let mut retry = RetryDeadline::new(&replicas.limits).no_longer_than(Instant::now() + timeout);
+        let here = partition.id;
+        let mut awaited: Option<Vec<BundleId>> = None;
+        loop {
+            let request = self.clone();
+            let read = move |running: &Running| {
+                let mut pending = awaited.unwrap_or_else(|| request.in_doubt(running, here));
+                pending.retain(|id| running.machine.prepared(*id).is_some());
+                if !pending.is_empty() {
+                    return Err(pending);
+                }
+                Ok((request.find(running), running.now()))
+            };
+            match partition.look_linear(read).await? {
+                Ok(page) => return Ok(page),
+                Err(pending) => awaited = Some(pending),
+            }
+            if !retry.wait().await {
+                return Err(refused(Refusal::BundlePending));
+            }
+        }
+    }
+
+    /// The transactions that are prepared to write a listed KV key, and may have committed in another
+    /// partition. One that this partition coordinates is still undecided.
+    fn in_doubt(&self, running: &Running, here: PartitionId) -> Vec<BundleId> {
+        let machine = &running.machine;
+        let is_listed = |key: &Key| {
+            key.kind() == Kind::Kv
+                && key.as_str().starts_with(self.prefix.as_str())
+                && self.after.as_deref().is_none_or(|after| key.name() > after)
+        };
+        let is_participant = |id: &BundleId| machine.prepared(*id).is_some_and(|part| part.decider != here);
+        machine
+            .prepared_writers(is_listed)
+            .filter(is_participant)
+            .collect()
+    }
+
     fn find(&self, running: &Running) -> Listing<Arc<Record>> {
         let (prefix, now, mut page) = (&self.prefix, running.now(), Listing::empty());
         // No name lies between `after` and `after` with a NUL appended.

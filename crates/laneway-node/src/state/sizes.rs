@@ -1,9 +1,9 @@
-//! The most that a read of the state store can return. A record does not know the size of its value, so this
-//! is what a read reserves before it loads anything.
+//! The sizes that quotas and the memory account charge for state operations. A record does not know the size
+//! of its value, so a read reserves the most that it could return before it loads anything.
 
-use laneway_core::internal::state::{Action, Kind};
+use laneway_core::internal::state::{Action, Kind, Operation};
 
-use super::{Fetch, StateOp, StateRequest};
+use super::{Fetch, SCHEDULES_NAMESPACE, StateOp, StateRequest};
 
 /// The largest values that the gateway accepts.
 const KV_VALUE_BYTES: u64 = 64 << 10;
@@ -37,6 +37,25 @@ pub(super) fn page_bytes(kind: Kind, fetch: Fetch, rows: usize, room: u64) -> u6
 }
 
 impl StateOp {
+    /// What it adds to the `storedBytes` quota if its key is new.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        let Operation { key, action, .. } = &self.operation;
+        let may_create = matches!(
+            action,
+            Action::Put { .. }
+                | Action::Incr { .. }
+                | Action::Schedule { .. }
+                | Action::Acquire { .. }
+                | Action::AcquireCounted { .. }
+        );
+        // The schedules of all projects keep their progress here, and one project's quota must not stop them.
+        if may_create && key.scope() != SCHEDULES_NAMESPACE {
+            key.weight() + self.frame.len() as u64
+        } else {
+            0
+        }
+    }
+
     fn result_bytes(&self) -> u64 {
         match (&self.operation.action, self.fetch) {
             (Action::Holders, _) => PERMITS_MAX * ROW_BYTES,
@@ -81,7 +100,7 @@ impl StateRequest {
 
 #[cfg(test)]
 mod tests {
-    use laneway_core::internal::state::{Key, Operation};
+    use laneway_core::internal::state::Key;
 
     use super::*;
 

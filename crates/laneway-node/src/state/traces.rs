@@ -70,7 +70,7 @@ impl State {
             pushes,
             ..TransactRequest::default()
         };
-        match self.transact(request).await?.outcome {
+        match self.transactions.transact(request).await?.outcome {
             TransactOutcome::Committed { .. } => Ok(Some(id)),
             // Without acks, leases or deduplication, nothing can roll the transaction back.
             TransactOutcome::RolledBack(why) => Err(unexpected(&why)),

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::state::{Action, Key, Kind, Operation, StatePart, StateReply};
+use laneway_core::internal::state::{Action, Key, Kind, Operation, StateReply};
 use laneway_core::reply::Reply;
 use laneway_raft::FeatureLevel;
 use laneway_replica::partition::ends::key_id;
@@ -18,10 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::leader::StateTransact;
-use super::part::TransactPart;
 use super::sizes::row_bytes;
-use super::values::Read;
 use super::{Fetch, Found, Response, State, StateStore};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::budget;
@@ -29,6 +26,8 @@ use crate::memory::{MemoryAccount, MemoryKind};
 use crate::routing::fanout::batched;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteTable, refused, unexpected};
+use crate::transactions::state_part::StateTransact;
+use crate::transactions::values::Read;
 
 /// The pause between reads of all keys. An expiry, a split and a snapshot signal nothing.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -226,7 +225,7 @@ impl AtLeader<State> for ReadChanged {
                 lanes.waiters.add_end_subscriber(node, key_id(&known.key));
             }
         }
-        let (reply, _) = Box::pin(self.transaction().run(state, group)).await?;
+        let (reply, _) = Box::pin(self.transaction().run(&state.transactions, group)).await?;
         let (now, results) = match reply.answer {
             Reply::State(StateReply::Evaluated { now, results, .. }) => (now, results),
             Reply::Refused(refusal) => return Err(refused(refusal)),
@@ -263,18 +262,6 @@ impl ReadChanged {
             action: Action::Get,
             required: false,
         };
-        StateTransact {
-            lanes: TransactPart::default(),
-            state: StatePart {
-                operations: self.keys.iter().map(get).collect(),
-                ..StatePart::default()
-            },
-            frames: Bytes::new(),
-            fetches: vec![Fetch::Nothing; self.keys.len()],
-            transaction_ids: Vec::new(),
-            room: 0,
-            in_order: false,
-            messages: Vec::new(),
-        }
+        StateTransact::of_operations(self.keys.iter().map(get).collect())
     }
 }

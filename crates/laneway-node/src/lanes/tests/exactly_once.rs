@@ -98,7 +98,7 @@ async fn abandoned_participant_follows_the_coordinators_commit() {
     loop {
         id.0 += 1;
         coordinator.ask(prepare(id, Vec::new()), 0).await.unwrap();
-        let end = crate::state::transact::end_bundle(&node.inner.router, id, coordinator.id, true, &[]).await;
+        let end = crate::transactions::commit::commit_part(&node.inner.router, id, coordinator.id, &[]).await;
         if !matches!(end.unwrap().answer, BundleEnd::Aborted) {
             break;
         }

@@ -1,4 +1,4 @@
-//! A transaction's acks and pushes at the leader of one partition.
+//! Runs a part's acks and pushes on lanes, at its partition's leader.
 
 use std::sync::Arc;
 
@@ -15,11 +15,12 @@ use crate::lanes::ack::{AckTarget, NO_SUCH_LEASE};
 use crate::lanes::push;
 use crate::routing::AtLeader;
 
-/// What a transaction asks of one partition.
+/// What a transaction does on the lanes of one partition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct TransactPart {
     /// The transaction's id and coordinator, if it spans partitions. The part is then only prepared.
     pub(super) prepare: Option<(BundleId, PartitionId)>,
+    /// The leases that must be live for the transaction to commit.
     pub(super) leases: Vec<LeaseId>,
     /// The leases of the whole transaction. An ack without a lease may use any of them.
     ///

@@ -9,23 +9,23 @@ use laneway_raft::run_blocking;
 use laneway_replica::partition::{PartitionHandle, Stores};
 use laneway_storage::codec;
 
-use super::{Fetch, Found};
+use super::request::{Fetch, Found};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::routing::unreadable;
 
 /// What to read, in order.
-pub(super) struct Read {
-    pub(super) records: Vec<(Arc<Record>, Fetch)>,
-    pub(super) now: Stamps,
+pub(crate) struct Read {
+    pub(crate) records: Vec<(Arc<Record>, Fetch)>,
+    pub(crate) now: Stamps,
     /// Once this many bytes are read, [`Fetch::IfRoom`] reads nothing.
-    pub(super) room: u64,
+    pub(crate) room: u64,
     /// The frames of the transaction that wrote the pending values.
-    pub(super) frames: Bytes,
+    pub(crate) frames: Bytes,
 }
 
 impl Read {
     /// One result for each record. The outer error means that nothing could be read.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         self,
         partition: &PartitionHandle,
     ) -> Result<Vec<Result<Found, RequestError>>, RequestError> {

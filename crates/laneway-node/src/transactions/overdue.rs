@@ -10,11 +10,11 @@ use laneway_core::reply::BundleEnd;
 use laneway_core::rows::BundleState;
 use laneway_replica::partition::{PartitionHandle, Running};
 
+use super::Transactions;
+use super::commit::{abort_part, commit_part};
 use crate::api::RequestError;
 use crate::background::Next;
 use crate::lanes::plain::PlainCommand;
-use crate::state::State;
-use crate::state::transact::end_bundle;
 
 /// The age, in lease time, from which a prepared or committed part may have been abandoned.
 const OVERDUE_US: u64 = 1_000_000;
@@ -34,8 +34,8 @@ enum Overdue {
     },
 }
 
-pub(in crate::state) async fn finish_overdue_transactions(
-    gateway: &State,
+pub(super) async fn finish_overdue_transactions(
+    transactions: &Transactions,
     partition: &PartitionHandle,
 ) -> Result<Next, RequestError> {
     let open = partition.open_bundles.subscribe();
@@ -48,7 +48,7 @@ pub(in crate::state) async fn finish_overdue_transactions(
     let overdue = partition.look(find_overdue).await?;
     let ends = overdue
         .into_iter()
-        .map(|(id, state)| gateway.finish_overdue(id, partition.id, state));
+        .map(|(id, state)| transactions.finish_overdue(id, partition.id, state));
     let error = join_all(ends).await.into_iter().find_map(Result::err);
     Ok(Next::after(POLL_INTERVAL).despite(error))
 }
@@ -75,13 +75,14 @@ fn find_overdue(running: &Running) -> Vec<(BundleId, Overdue)> {
         .collect()
 }
 
-impl State {
+impl Transactions {
     async fn finish_overdue(
         &self,
         id: BundleId,
         partition: PartitionId,
         state: Overdue,
     ) -> Result<(), RequestError> {
+        let router = &self.lanes.router;
         match state {
             Overdue::Prepared { coordinator, age } => {
                 let age_max = Duration::from_millis(self.lanes.replicas.limits.outcome_wait_ms);
@@ -92,25 +93,27 @@ impl State {
                 // A participant asks by telling the coordinator to abort, which has no effect if that has
                 // committed. The coordinator itself aborts what it has not committed.
                 let commit = is_participant && {
-                    let end = end_bundle(&self.lanes.router, id, coordinator, false, &[])
-                        .await?
-                        .answer;
+                    let end = abort_part(router, id, coordinator).await?.answer;
                     matches!(end, BundleEnd::Committed(_))
                 };
-                end_bundle(&self.lanes.router, id, partition, commit, &[]).await?;
+                if commit {
+                    commit_part(router, id, partition, &[]).await?;
+                } else {
+                    abort_part(router, id, partition).await?;
+                }
             }
             Overdue::Committed { participants } => {
                 let ends = participants
                     .iter()
-                    .map(|participant| end_bundle(&self.lanes.router, id, *participant, true, &[]));
+                    .map(|participant| commit_part(router, id, *participant, &[]));
                 for end in join_all(ends).await {
                     end?;
                 }
                 let forget = PlainCommand::ForgetBundle(ForgetBundle { id });
-                self.lanes.router.at_group(partition, forget).await?;
+                router.at_group(partition, forget).await?;
             }
         }
-        tracing::info!(transaction = %id, %partition, "a transaction was ended for a gateway that did not");
+        tracing::info!(transaction = %id, %partition, "an abandoned transaction was finished");
         Ok(())
     }
 }

@@ -1,11 +1,13 @@
-//! A transaction that uses the state store, at the leader of one partition.
+//! Runs a part that may use the state store or message queues, at its partition's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::state::{CursorMove, Extent, Key, MessagePart, Rejection, StatePart, StateReply};
+use laneway_core::internal::state::{
+    CursorMove, Extent, Key, MessagePart, Operation, Rejection, StatePart, StateReply,
+};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_replica::partition::{BundleAsk, PartitionHandle, Running};
 use laneway_replica::position::At;
@@ -13,15 +15,15 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::part::TransactPart;
-use super::turns::Turn;
+use super::Transactions;
+use super::key_waiters::Turn;
+use super::lane_part::TransactPart;
+use super::request::{Fetch, Found};
 use super::values::Read;
-use super::{Fetch, Found};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::lanes::push;
 use crate::lanes::resolve::resolve;
 use crate::routing::AtLeader;
-use crate::state::State;
 
 /// How long a participant waits for a held key. It holds keys elsewhere meanwhile, so this is what ends a
 /// deadlock.
@@ -30,60 +32,61 @@ const PARTICIPANT_WAIT: Duration = Duration::from_millis(100);
 /// The same if the transaction takes its partitions in order, and so cannot deadlock.
 const IN_ORDER_WAIT: Duration = Duration::from_secs(1);
 
-/// How often the first in line checks whether its key is free.
-const POLL: Duration = Duration::from_millis(1);
+/// How often the first waiter checks whether its key is free.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// A [`TransactPart`] together with state operations and cursor moves.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StateTransact {
-    pub(in crate::state) lanes: TransactPart,
-    pub(in crate::state) state: StatePart,
-    pub(in crate::state) frames: Bytes,
+    pub(super) lanes: TransactPart,
+    pub(super) state: StatePart,
+    /// The encoded values and messages, which the operations refer to by range.
+    pub(super) frames: Bytes,
     /// One for each operation.
-    pub(in crate::state) fetches: Vec<Fetch>,
+    pub(super) fetches: Vec<Fetch>,
     /// One for each cursor move.
-    pub(in crate::state) transaction_ids: Vec<Option<Arc<str>>>,
-    pub(in crate::state) room: u64,
+    pub(super) transaction_ids: Vec<Option<Arc<str>>>,
+    /// How many bytes of [`Fetch::IfRoom`] values to read.
+    pub(super) room: u64,
     /// The transaction holds no key in a later partition.
-    pub(in crate::state) in_order: bool,
+    pub(super) in_order: bool,
     /// Their frames follow those of the operations. They reach a peer in a [`MessageTransact`].
     #[serde(skip)]
-    pub(in crate::state) messages: Vec<MessagePart>,
+    pub(super) messages: Vec<MessagePart>,
 }
 
 /// A [`StateTransact`] and its `messages`. Needs feature level 4.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct MessageTransact(
-    pub(in crate::state) StateTransact,
-    pub(in crate::state) Vec<MessagePart>,
-);
+pub(crate) struct MessageTransact(pub(super) StateTransact, pub(super) Vec<MessagePart>);
 
-impl AtLeader<State> for MessageTransact {
+impl AtLeader<Transactions> for MessageTransact {
     const WRITES: bool = true;
     type Answer = Answer;
 
-    async fn run(self, state: &State, group: PartitionId) -> Result<Answer, RequestError> {
+    async fn run(self, transactions: &Transactions, group: PartitionId) -> Result<Answer, RequestError> {
         let Self(request, messages) = self;
-        state.messages.await_queues(group, &messages).await?;
-        Box::pin(StateTransact { messages, ..request }.run(state, group)).await
+        transactions.messages.await_queues(group, &messages).await?;
+        Box::pin(StateTransact { messages, ..request }.run(transactions, group)).await
     }
 }
 
 /// The machine's reply, and the records of all its results in order.
-pub(in crate::state) type Answer = (At<Reply>, Result<Vec<Found>, RequestError>);
+pub(super) type Answer = (At<Reply>, Result<Vec<Found>, RequestError>);
 
-impl AtLeader<State> for StateTransact {
+impl AtLeader<Transactions> for StateTransact {
     const WRITES: bool = true;
     type Answer = Answer;
 
-    async fn run(mut self, state: &State, group: PartitionId) -> Result<Answer, RequestError> {
-        let lanes = &state.lanes;
+    async fn run(mut self, transactions: &Transactions, group: PartitionId) -> Result<Answer, RequestError> {
+        let lanes = &transactions.lanes;
         self.check_frames()?;
         if !self.frames.is_empty() {
             lanes.replicas.check_disk()?;
         }
         let partition = lanes.replicas.own_partition(group)?;
-        let bundle = self.lanes.clone().resolve(&lanes.replicas, group).await?;
-        push::check_bytes(bundle.bytes() + self.frames.len())?;
+        let ask = self.lanes.clone().resolve(&lanes.replicas, group).await?;
+        push::check_bytes(ask.bytes() + self.frames.len())?;
+        // A move names its last message by transaction id, and the state machine needs offsets.
         for (cursor_move, id) in self.state.moves.iter_mut().zip(&self.transaction_ids) {
             if let (
                 CursorMove::Settle {
@@ -100,15 +103,32 @@ impl AtLeader<State> for StateTransact {
                 *last = resolved.candidates.concat();
             }
         }
-        let reply = self.in_turn(state, partition, &bundle).await?;
+        let reply = self.run_when_keys_are_free(transactions, partition, &ask).await?;
         let found = self.read_values(partition, &reply.answer).await;
         Ok((reply, found))
     }
 }
 
 impl StateTransact {
+    /// A part with only these operations, which neither store nor load a value's frame.
+    pub(crate) fn of_operations(operations: Vec<Operation>) -> Self {
+        Self {
+            lanes: TransactPart::default(),
+            fetches: vec![Fetch::Nothing; operations.len()],
+            state: StatePart {
+                operations,
+                ..StatePart::default()
+            },
+            frames: Bytes::new(),
+            transaction_ids: Vec::new(),
+            room: 0,
+            in_order: false,
+            messages: Vec::new(),
+        }
+    }
+
     /// Whether it needs no log entry.
-    pub(in crate::state) fn is_read(&self) -> bool {
+    pub(super) fn is_read(&self) -> bool {
         let StatePart {
             operations, moves, ..
         } = &self.state;
@@ -144,33 +164,34 @@ impl StateTransact {
         fit.then_some(()).ok_or_else(malformed)
     }
 
-    /// Runs the transaction, and waits in line for a key that is held. Only a prepare lets others go first,
-    /// because only it holds keys.
-    async fn in_turn(
+    /// Runs the part, and queues for any key that a prepared transaction holds. A prepare also queues behind
+    /// earlier waiters for a key that is free, because it would hold that key and could starve them.
+    async fn run_when_keys_are_free(
         &self,
-        state: &State,
+        transactions: &Transactions,
         partition: &Arc<PartitionHandle>,
-        bundle: &BundleAsk,
+        ask: &BundleAsk,
     ) -> Result<At<Reply>, RequestError> {
-        let is_participant = bundle
+        let is_participant = ask
             .prepare
             .is_some_and(|(_, coordinator)| coordinator != partition.id);
         let wait = match (is_participant, self.in_order) {
             (true, false) => PARTICIPANT_WAIT,
             (true, true) => IN_ORDER_WAIT,
-            (false, _) => Duration::from_millis(state.lanes.replicas.limits.leader_wait_ms),
+            (false, _) => Duration::from_millis(transactions.lanes.replicas.limits.leader_wait_ms),
         };
-        let (deadline, turns) = (Instant::now() + wait, &state.turns);
+        let deadline = Instant::now() + wait;
+        let waiters = &transactions.key_waiters;
         let keys = self.state.operations.iter().map(|operation| &operation.key);
-        let mut awaited: Option<Key> = bundle.prepare.and_then(|_| turns.awaited(keys));
+        let mut awaited: Option<Key> = ask.prepare.and_then(|_| waiters.first_contended(keys));
         let mut turn: Option<Turn> = None;
         loop {
             match awaited {
                 Some(key) if turn.as_ref().is_none_or(|turn| turn.key != key) => {
                     drop(turn);
-                    turn = timeout_at(deadline, turns.take(key)).await.ok();
+                    turn = timeout_at(deadline, waiters.wait_for_turn(key)).await.ok();
                 }
-                Some(_) => sleep(POLL).await,
+                Some(_) => sleep(POLL_INTERVAL).await,
                 None => {}
             }
             if Instant::now() >= deadline {
@@ -178,7 +199,7 @@ impl StateTransact {
                     .look_at(|_| Reply::Refused(Refusal::BundlePending))
                     .await;
             }
-            match self.attempt(partition, bundle).await? {
+            match self.attempt(partition, ask).await? {
                 At {
                     answer: Reply::State(StateReply::Rejected(Rejection::Held(key))),
                     ..
@@ -191,7 +212,7 @@ impl StateTransact {
     async fn attempt(
         &self,
         partition: &Arc<PartitionHandle>,
-        bundle: &BundleAsk,
+        ask: &BundleAsk,
     ) -> Result<At<Reply>, RequestError> {
         if self.is_read() {
             let part = self.state.clone();
@@ -207,15 +228,15 @@ impl StateTransact {
                 });
             }
         }
-        let bundle = BundleAsk {
-            prepare: bundle.prepare,
-            leases: bundle.leases.clone(),
-            acks: bundle.acks.clone(),
-            pushes: bundle.pushes.clone(),
+        let ask = BundleAsk {
+            prepare: ask.prepare,
+            leases: ask.leases.clone(),
+            acks: ask.acks.clone(),
+            pushes: ask.pushes.clone(),
         };
         partition
             .ask_with_state(
-                bundle,
+                ask,
                 self.state.clone(),
                 self.messages.clone(),
                 self.frames.clone(),

@@ -11,8 +11,8 @@ use laneway_storage::codec;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
+use super::Transactions;
 use crate::routing::Verb;
-use crate::state::State;
 
 /// An id's highest 16 bits are its gateway's node number. Before release 0.5 they were random too.
 const RANDOM_BITS: u32 = 112;
@@ -49,7 +49,7 @@ impl Drop for RunningGuard<'_> {
     }
 }
 
-impl State {
+impl Transactions {
     pub(super) fn new_transaction_id(&self) -> BundleId {
         let node = u128::from(self.lanes.router.local.identity().node);
         BundleId((node << RANDOM_BITS) | (rand::random::<u128>() >> u16::BITS))
