@@ -17,7 +17,7 @@ from celery_app import LEASE, make_app
 from celery_rig import Site
 from conftest import WAIT, forward, wait_until
 
-from laneway import InvalidRequestError
+from laneway import InvalidRequestError, UnavailableError
 from laneway.testing import dev_broker
 
 
@@ -168,14 +168,17 @@ def test_any_process_can_wait_for_a_result_without_polling(site, proxy):
         assert pickle.loads(pickle.dumps(sent)).get(0) == "done"
 
 
-def test_a_chord_waits_for_a_member_that_a_listing_lacks(proxy, tmp_path):
+@pytest.mark.parametrize("level", [5, 6])
+def test_a_chord_polls_for_a_missing_member_only_on_an_older_broker(proxy, tmp_path, level):
     listings = []
 
     def respond(request):
         status, body = request.forward()
+        if request.path.endswith("/cluster/features"):
+            body = json.dumps({**json.loads(body), "level": level}).encode()
         if request.path.endswith("/kv/list"):
             listings.append(page := json.loads(body))
-            if len(listings) == 1:
+            if len(listings) <= 2:
                 page["rows"] = [row for row in page["rows"] if "/member/b/" not in row["key"]]
                 body = json.dumps(page).encode()
         return status, body
@@ -186,8 +189,11 @@ def test_a_chord_waits_for_a_member_that_a_listing_lacks(proxy, tmp_path):
         parts.add("b")
         assert parts.report("a", 0, b"first") is None
         proxy.respond = respond
+        if level == 6:
+            with pytest.raises(UnavailableError, match="a member is missing"):
+                parts.report("b", 1, b"second")
         assert parts.report("b", 1, b"second").members == [b"first", b"second"]
-        assert len(listings) == 2
+        assert len(listings) == 3
 
 
 def test_results_expire_and_a_success_stays(url, tmp_path):

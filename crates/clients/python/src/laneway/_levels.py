@@ -89,12 +89,12 @@ async def at_level(
         return await new()
     except LanewayError as error:
         is_refusal = error.status in (400, 409) or error.code == "invalid_request"
-        if not is_refusal or await _has_level(transport, level):
+        if not is_refusal or await has_level(transport, level):
             raise
     return await old()
 
 
-async def _has_level(transport: Transport, level: int) -> bool:
+async def has_level(transport: Transport, level: int) -> bool:
     try:
         features: wire.FeaturesResponse = await transport.call("GET", "/api/v1/cluster/features")
     except LanewayError as error:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .._errors import UnavailableError
+from .._levels import has_level
 from .._transport import escape
 from ._results import Results
 from ._session import DAY, Operation, Session, commit_request, lasting, operation
@@ -19,7 +20,7 @@ _SECONDS_MIN = 30 * DAY
 # which may be known only later, adds the rest up to `_COMPLETE`.
 _COMPLETE = 10**12
 _FINISHED = 2 * _COMPLETE
-# How long a member that was counted may be missing from the listing, and the pause between two listings.
+# How long a counted member may be missing from an older broker's listing, and the pause between listings.
 _LAG_SECONDS_MAX, _LAG_PAUSE = 120, 0.1
 
 
@@ -89,19 +90,33 @@ class Chord:
         counter, *values = (result.get("value") for result in results)
         return [counter == _COMPLETE, *values]
 
-    def _read(self) -> Parts | None:
+    def _members(self) -> list[Any]:
+        return [record for name, record in self._records().items() if name.startswith("member/")]
+
+    def _list_again(self, count: int) -> list[Any] | None:
+        """The members after a listing lacked some, or None if the chord is no longer complete.
+
+        Only a cluster below feature level 6 is polled, because its listings may not wait for a commit.
+        """
+        waits = self._session.run(has_level(self._session.transport, 6))
         deadline = time.monotonic() + _LAG_SECONDS_MAX
-        while True:
-            is_complete, size, added, header = self._get("size", "added", "header")
-            if not is_complete:
+        while len(members := self._members()) < count:
+            if not self._get()[0]:
                 return None
-            members = [record for name, record in self._records().items() if name.startswith("member/")]
-            # Unlike a read by key, a listing does not wait for a commit that its partition has yet to apply.
-            if len(members) >= size + (added or 0):
-                break
-            if time.monotonic() > deadline:
+            if waits or time.monotonic() > deadline:
                 raise UnavailableError(f"a member is missing under {self._prefix}", "retry", None, True)
             time.sleep(_LAG_PAUSE)
+        return members
+
+    def _read(self) -> Parts | None:
+        is_complete, size, added, header = self._get("size", "added", "header")
+        if not is_complete:
+            return None
+        count = size + (added or 0)
+        listed = self._members()
+        members = listed if len(listed) >= count else self._list_again(count)
+        if members is None:
+            return None
         members.sort(key=lambda record: math.inf if record["index"] is None else record["index"])
         payloads = [self._results.payload(record) or b"" for record in members]
         parts = Parts(self._results.payload(header or {}), payloads)
