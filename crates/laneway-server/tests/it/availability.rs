@@ -304,10 +304,7 @@ async fn listings_and_history_outlive_the_catalog_and_the_sampling_node() {
 }
 
 async fn check_whole_or_nothing(http: &Http, lost: &[&str]) {
-    http.expect(503, "GET /api/v1/resources/queues/orders/depth")
-        .await;
     let with_header = |value| request(&http.url, "/v1/overview").header("laneway-require-complete", value);
-    assert_eq!(with_header("1").send().await.unwrap().status(), 503);
     assert_eq!(with_header("maybe").send().await.unwrap().status(), 400);
 
     let client = Client::new(&http.url).unwrap();
@@ -320,8 +317,16 @@ async fn check_whole_or_nothing(http: &Http, lost: &[&str]) {
             json!({"QueueUrl": format!("{}/000000000000/jobs", http.url), "AttributeNames": ["All"]})
                 .to_string(),
         );
-    assert_eq!(attributes.send().await.unwrap().status(), 503);
-    assert!(matches!(client.queues().await, Err(ClientError::Refused(refusal)) if refusal.status == 503));
+    // Each of these waits for the leaders before it fails.
+    let (_, overview, attributes, queues) = tokio::join!(
+        http.expect(503, "GET /api/v1/resources/queues/orders/depth"),
+        with_header("1").send(),
+        attributes.send(),
+        client.queues(),
+    );
+    assert_eq!(overview.unwrap().status(), 503);
+    assert_eq!(attributes.unwrap().status(), 503);
+    assert!(matches!(queues, Err(ClientError::Refused(refusal)) if refusal.status == 503));
     let missing = MissingPartitions::default();
     let queues = client.with_partial_listings(&missing).queues().await.unwrap();
     assert_eq!(queues.queues.len(), 1);

@@ -5,7 +5,7 @@ use std::ops::Range;
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, temp_dir};
-use crate::http::Http;
+use crate::http::{Http, pick};
 
 const Q: &str = "/api/v1/resources/queues/q";
 const POP: &str = "GET /api/v1/pop/queue/q";
@@ -42,13 +42,6 @@ async fn settle(http: &Http, lane: &str, status: &str) {
 async fn task(http: &Http, line: &str) -> String {
     let task = http.expect(201, &format!("POST {Q}/dlq/{line}")).await;
     format!("{Q}/dlq/tasks/{}", task["id"].as_str().unwrap())
-}
-
-fn pick(value: &Value, pointers: &str) -> Value {
-    pointers
-        .split(' ')
-        .map(|pointer| value.pointer(pointer).unwrap().clone())
-        .collect()
 }
 
 #[tokio::test]

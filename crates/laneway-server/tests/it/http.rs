@@ -23,6 +23,12 @@ pub(crate) fn items(list: &Value) -> &[Value] {
     list.as_array().unwrap()
 }
 
+/// The values at these JSON pointers, which spaces separate. A missing one is null.
+pub(crate) fn pick(value: &Value, pointers: &str) -> Value {
+    let field = |pointer| value.pointer(pointer).cloned().unwrap_or_default();
+    pointers.split(' ').map(field).collect()
+}
+
 /// [`Http::metric`], added up over these nodes.
 pub(crate) async fn total(nodes: &[Http], page: &str, name: &str) -> u64 {
     let mut sum = 0;

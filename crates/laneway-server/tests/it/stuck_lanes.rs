@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::broker::Broker;
-use crate::http::{Http, ctl};
+use crate::http::{Http, ctl, pick};
 
 const CONTROLS: &str = "/api/v1/resources/queues/q/controls";
 
@@ -19,11 +19,6 @@ async fn start(dir: &TempDir, environment: &[(&str, &str)]) -> (Broker, Http) {
     let broker = Broker::start_with(&dir.path().join("data"), environment);
     let http = Http::ready(&broker.url, "").await;
     (broker, http)
-}
-
-fn pick(value: &Value, pointers: &str) -> Value {
-    let field = |pointer| value.pointer(pointer).cloned().unwrap_or_default();
-    pointers.split(' ').map(field).collect()
 }
 
 fn column(rows: &Value, field: &str) -> Value {

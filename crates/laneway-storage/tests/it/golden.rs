@@ -5,7 +5,9 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use laneway_core::catalog::{CatalogCommand, CatalogEntry, Patch, SettingsPatch};
+use laneway_core::catalog::{
+    CatalogCommand, CatalogEntry, CatalogLimits, CatalogMachine, Patch, SettingsPatch,
+};
 use laneway_core::command::*;
 use laneway_core::ids::{
     BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId,
@@ -13,7 +15,8 @@ use laneway_core::ids::{
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 use laneway_storage::codec::{
-    Origin, decode_catalog_entry, decode_entry, encode_catalog_entry, encode_entry, push_frame,
+    Origin, decode, decode_catalog_entry, decode_entry, encode, encode_catalog_entry, encode_entry,
+    push_frame,
 };
 use laneway_storage::vfs::{SimVfs, Vfs};
 
@@ -34,6 +37,31 @@ pub(crate) fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     let kept = std::fs::read(&path).unwrap_or_else(|error| panic!("{name}: {error}; see LANEWAY_BLESS"));
     assert!(kept == bytes, "{name} is no longer what is written");
     kept
+}
+
+/// Stores and applies the creation of queue `q` and `command`. Returns the catalog that its stored rows give.
+pub(crate) fn stored_catalog(name: &str, command: CatalogCommand) -> CatalogMachine {
+    let create = CatalogCommand::CreateQueue {
+        name: "q".to_owned(),
+        listed: true,
+    };
+    let entry = CatalogEntry {
+        stamps: Stamps::default(),
+        commands: vec![create, command],
+    };
+    let entry = encode_catalog_entry(origin(), &entry);
+    let stored = golden(&format!("catalog-{name}-entry-1.bin"), &entry);
+    let [mut machine, mut loaded] = [CatalogLimits::default(); 2].map(CatalogMachine::new);
+    for command in decode_catalog_entry(&stored.into()).unwrap().1.commands {
+        machine.apply(command);
+    }
+    machine.begin_checkpoint(true);
+    let rows = encode(&machine.checkpoint_step(100).rows);
+    for (key, row) in decode::<Vec<_>>(&golden(&format!("catalog-{name}-rows-1.bin"), &rows)).unwrap() {
+        loaded.load_row(key, row);
+    }
+    loaded.finish_load().unwrap();
+    loaded
 }
 
 pub(crate) fn origin() -> Origin {

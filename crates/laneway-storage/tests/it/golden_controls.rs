@@ -1,16 +1,14 @@
 //! The stored form of lane queue controls.
 
-use laneway_core::catalog::{CatalogChange, CatalogCommand, CatalogEntry, CatalogLimits, CatalogMachine};
+use laneway_core::catalog::{CatalogChange, CatalogCommand};
 use laneway_core::command::{Command, Entry};
 use laneway_core::controls::*;
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, QueueId};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{Stamps, WallTime};
-use laneway_storage::codec::{
-    decode, decode_catalog_entry, decode_entry, encode, encode_catalog_entry, encode_entry,
-};
+use laneway_storage::codec::{decode, decode_entry, encode, encode_entry};
 
-use crate::golden::{golden, origin};
+use crate::golden::{golden, origin, stored_catalog};
 
 const QUEUE: QueueId = QueueId(1);
 const EXPIRIES: Expiries = Expiries {
@@ -28,31 +26,7 @@ fn controls_pass_from_a_stored_catalog_to_a_stored_partition_log() {
         backoff_ms_max: Some(60),
         lease_expiry_limit: Some(3),
     };
-    let create = CatalogCommand::CreateQueue {
-        name: "q".to_owned(),
-        listed: true,
-    };
-    let entry = CatalogEntry {
-        stamps: Stamps::default(),
-        commands: vec![create, CatalogCommand::Controls(QUEUE, patch)],
-    };
-    let stored = golden(
-        "catalog-controls-entry-1.bin",
-        &encode_catalog_entry(origin(), &entry),
-    );
-    let [mut machine, mut loaded] = [CatalogLimits::default(); 2].map(CatalogMachine::new);
-    for command in decode_catalog_entry(&stored.into()).unwrap().1.commands {
-        machine.apply(command);
-    }
-    machine.begin_checkpoint(true);
-    let stored = golden(
-        "catalog-controls-rows-1.bin",
-        &encode(&machine.checkpoint_step(100).rows),
-    );
-    for (key, row) in decode::<Vec<_>>(&stored).unwrap() {
-        loaded.load_row(key, row);
-    }
-    loaded.finish_load().unwrap();
+    let mut loaded = stored_catalog("controls", CatalogCommand::Controls(QUEUE, patch));
     let Some(CatalogChange::PutControls(queue, row)) = loaded.changes_since(CatalogVersion(0)).pop() else {
         panic!("the change is not listed");
     };

@@ -1,6 +1,6 @@
 //! The stored form of parking and of an operator's actions.
 
-use laneway_core::catalog::{CatalogChange, CatalogCommand, CatalogEntry, CatalogLimits, CatalogMachine};
+use laneway_core::catalog::{CatalogChange, CatalogCommand};
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::controls::{ControlCommand, ControlKey, ControlRow};
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, QueueId};
@@ -8,11 +8,9 @@ use laneway_core::internal::{Correction, Intervention, LaneAction, MessageAction
 use laneway_core::messages::{MessageCommand, MessageKey, MessageRow, Operation, Position, QueuePatch};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{Stamps, WallTime};
-use laneway_storage::codec::{
-    decode, decode_catalog_entry, decode_entry, encode, encode_catalog_entry, encode_entry,
-};
+use laneway_storage::codec::{decode, decode_entry, encode, encode_entry};
 
-use crate::golden::{golden, origin};
+use crate::golden::{golden, origin, stored_catalog};
 
 const QUEUE: QueueId = QueueId(1);
 const LANE: LaneId = LaneId(9);
@@ -57,31 +55,7 @@ fn actions() -> Vec<Command> {
 
 #[test]
 fn option_passes_from_a_stored_catalog_to_a_stored_partition_log() {
-    let create = CatalogCommand::CreateQueue {
-        name: "q".to_owned(),
-        listed: true,
-    };
-    let entry = CatalogEntry {
-        stamps: Stamps::default(),
-        commands: vec![create, CatalogCommand::SetParking(QUEUE, true)],
-    };
-    let stored = golden(
-        "catalog-parking-entry-1.bin",
-        &encode_catalog_entry(origin(), &entry),
-    );
-    let [mut machine, mut loaded] = [CatalogLimits::default(); 2].map(CatalogMachine::new);
-    for command in decode_catalog_entry(&stored.into()).unwrap().1.commands {
-        machine.apply(command);
-    }
-    machine.begin_checkpoint(true);
-    let stored = golden(
-        "catalog-parking-rows-1.bin",
-        &encode(&machine.checkpoint_step(100).rows),
-    );
-    for (key, row) in decode::<Vec<_>>(&stored).unwrap() {
-        loaded.load_row(key, row);
-    }
-    loaded.finish_load().unwrap();
+    let mut loaded = stored_catalog("parking", CatalogCommand::SetParking(QUEUE, true));
     let Some(CatalogChange::PutParking(queue, row)) = loaded.changes_since(CatalogVersion(0)).pop() else {
         panic!("the change is not listed");
     };

@@ -265,7 +265,7 @@ async fn small_messages_to_the_most_subscribers_are_accepted() {
             .await
             .expect(200);
     };
-    stream::iter(0..2_000)
+    stream::iter(0..laneway_rig::cases(500, 2_000))
         .map(subscribe)
         .buffer_unordered(16)
         .count()

@@ -154,14 +154,15 @@ fn factor(replicas: u16) -> PlacementChange {
 
 #[test]
 fn planner_converges_for_100_nodes_and_1024_partitions() {
-    let mut world = World::new(100, 1024, 5);
+    let (nodes, partitions) = laneway_rig::cases((50, 512), (100, 1024));
+    let mut world = World::new(nodes, partitions, 5);
     world.assert_loads(30..=31, 10..=11);
     for (id, assignment) in &world.layout.assignments {
         let zones: BTreeSet<_> = assignment.voters.iter().map(|node| node % 5).collect();
         let count = if *id == PartitionId::CATALOG { 5 } else { 3 };
         assert_eq!((assignment.voters.len(), zones.len()), (count, count));
     }
-    world.start(101);
+    world.start(nodes + 1);
     assert_eq!(world.settle(), 30, "only the new node's share is copied");
     world.assert_loads(30..=31, 10..=11);
 }

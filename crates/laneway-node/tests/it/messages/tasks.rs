@@ -87,12 +87,30 @@ async fn a_task_replays_more_than_a_search_can_read() {
     })
     .await;
     let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
-    fail(&q, (0..700).map(|number| padded(number, 250_000)), 20).await;
+    // A search reads 128 MiB, which is 537 of these.
+    let letters: u32 = cases(560, 700);
+    fail(&q, (0..letters).map(|number| padded(number, 250_000)), 20).await;
     let task = start_task(&node, "dlq", Action::Replay, 100_000).await;
-    assert_eq!(outcome(&node, &task).await, (TaskStatus::Done, 700, 0));
+    assert_eq!(outcome(&node, &task).await, (TaskStatus::Done, letters.into(), 0));
     assert_eq!(dlq.counts().await.visible, 0);
-    assert_eq!(sorted(&q.drain(ack).await), Vec::from_iter(0..700));
+    assert_eq!(sorted(&q.drain(ack).await), Vec::from_iter(0..letters));
     node.shutdown().await;
+}
+
+/// Pushes messages to a lane of `q`, and dead-letters them all.
+async fn fail_lane(node: &Node, lane: &str, batch: u32) {
+    let item = |n: u32| support::item("q", lane, &n.to_string(), "1");
+    support::push(node, (1..=batch).map(item).collect()).await;
+    let request = PopRequest {
+        batch,
+        ..support::pop_request("q")
+    };
+    let mut popped = node.pop(request).await.expect("the pop works");
+    popped.delivered();
+    // The unacknowledged messages before it become dead letters too.
+    let (lane, id) = (popped.lanes[0].lane, batch.to_string());
+    let last = support::ack_item(lane, &id, AckStatus::DeadLetter, popped.lease_id);
+    support::ack(node, last).await;
 }
 
 /// Rows examined per hundred discarded dead letters.
@@ -108,22 +126,7 @@ async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_lane_que
     let node = lone_node(|_| ()).await;
     for letters in cases([1_000, 10_000], [10_000, 100_000]) {
         for lane in 0..letters / 1_000 {
-            let item = |n| support::item("q", &format!("{letters}-{lane}"), &format!("t{n}"), "1");
-            support::push(&node, (0..1_000).map(item).collect()).await;
-            let request = PopRequest {
-                batch: 1_000,
-                ..support::pop_request("q")
-            };
-            let mut popped = node.pop(request).await.unwrap();
-            popped.delivered();
-            // The unacknowledged messages before it become dead letters too.
-            let last = support::ack_item(
-                popped.lanes[0].lane,
-                "t999",
-                AckStatus::DeadLetter,
-                popped.lease_id,
-            );
-            support::ack(&node, last).await;
+            fail_lane(&node, &format!("{letters}-{lane}"), 1_000).await;
         }
         // Each row is examined once by the count and once by its step.
         assert_eq!(discard_cost(&node, "q", letters).await, 200);
@@ -173,21 +176,7 @@ async fn a_page_of_a_discard_costs_the_same_at_ten_times_the_size_in_a_lane_queu
     let mut costs = Vec::new();
     for lanes in [0..1, 1..10] {
         for lane in lanes {
-            let item = |n| support::item("q", &lane.to_string(), &format!("t{n}"), "1");
-            support::push(&node, (0..400).map(item).collect()).await;
-            let request = PopRequest {
-                batch: 400,
-                ..support::pop_request("q")
-            };
-            let mut popped = node.pop(request).await.unwrap();
-            popped.delivered();
-            let last = support::ack_item(
-                popped.lanes[0].lane,
-                "t399",
-                AckStatus::DeadLetter,
-                popped.lease_id,
-            );
-            support::ack(&node, last).await;
+            fail_lane(&node, &lane.to_string(), 400).await;
         }
         costs.push(page_cost(&node, "q").await);
     }
@@ -216,9 +205,10 @@ async fn a_page_of_a_discard_costs_the_same_at_ten_times_the_size_in_a_message_q
 async fn a_task_replays_each_letter_once_and_in_order_through_splits_and_failovers() {
     let mut cluster = TestCluster::start().await;
     let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Fifo, 1).await;
-    fail(&q, (0..300).map(|number| grouped(number, 20)), 100).await;
+    let letters: u32 = cases(200, 300);
+    fail(&q, (0..letters).map(|number| grouped(number, 20)), 100).await;
     let task = start_task(cluster.node(0), "dlq", Action::Replay, 20).await;
-    await_task(cluster.node(0), &task, |task| task.remaining < 300).await;
+    await_task(cluster.node(0), &task, |task| task.remaining < u64::from(letters)).await;
     grow(cluster.node(0), 6).await;
     // One of them is the coordinator.
     for at in 0..3 {
@@ -226,10 +216,13 @@ async fn a_task_replays_each_letter_once_and_in_order_through_splits_and_failove
         cluster.start_node(at).await;
         eventually(async || cluster.node(at).readiness().ready.then_some(())).await;
     }
-    assert_eq!(outcome(cluster.node(0), &task).await, (TaskStatus::Done, 300, 0));
+    assert_eq!(
+        outcome(cluster.node(0), &task).await,
+        (TaskStatus::Done, letters.into(), 0)
+    );
     let mut replayed = q.via(cluster.node(0)).drain(ack).await;
     replayed.sort_by_key(|message| number(message) % 20);
-    let expected: Vec<_> = (0..20).flat_map(|group| (group..300).step_by(20)).collect();
+    let expected: Vec<_> = (0..20).flat_map(|group| (group..letters).step_by(20)).collect();
     assert_eq!(numbers(&replayed), expected);
     assert_eq!(dlq.via(cluster.node(0)).counts().await.visible, 0);
     cluster.stop().await;

@@ -33,6 +33,16 @@ fn objects_in(bucket: &Bucket, folder: &str) -> Vec<PathBuf> {
     files
 }
 
+async fn promote_with_twenty_messages(new: &Site) {
+    let standby = new.start("standby", 1);
+    let promote = "POST /admin/v1/standby/promote {}";
+    standby.http.until(200, "\"handedOver\":true", promote).await;
+    assert_eq!(
+        lane_payloads(&standby.http, "q", "Default").await,
+        Vec::<u32>::from_iter(0..20)
+    );
+}
+
 async fn next_base(node: &Node) {
     node.reaches(ARCHIVE, "ok", "newestBaseAt", SystemTime::now())
         .await;
@@ -65,13 +75,7 @@ async fn standby_with_a_damaged_backlog_file_reloads_before_it_is_promoted() {
 
     drop(standby);
     corrupt_backlog();
-    let standby = new.start("standby", 1);
-    let promote = "POST /admin/v1/standby/promote {}";
-    standby.http.until(200, "\"handedOver\":true", promote).await;
-    assert_eq!(
-        lane_payloads(&standby.http, "q", "Default").await,
-        Vec::<u32>::from_iter(0..20)
-    );
+    promote_with_twenty_messages(&new).await;
 }
 
 #[tokio::test]
@@ -97,13 +101,7 @@ async fn damaged_standby_reloads_through_an_older_base_if_the_newest_is_damaged_
     files.extend(objects_in(&bucket, "bases"));
     files.retain(|file| !first_bases.contains(file));
     files.iter().for_each(|file| corrupt(file));
-    let standby = new.start("standby", 1);
-    let promote = "POST /admin/v1/standby/promote {}";
-    standby.http.until(200, "\"handedOver\":true", promote).await;
-    assert_eq!(
-        lane_payloads(&standby.http, "q", "Default").await,
-        Vec::<u32>::from_iter(0..20)
-    );
+    promote_with_twenty_messages(&new).await;
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::unpack;
 use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
 use crate::deployed::run;
-use crate::http::Http;
+use crate::http::{Http, items};
 
 /// The stored subscriptions name this port on the release's own host, so a release's cases run one after
 /// another.
@@ -206,10 +206,9 @@ impl<'a> Fixture<'a> {
         while messages.len() < count {
             let line = format!(r#"POST /v1/queues/{queue}/receive {{"maxMessages":100}}"#);
             let batch = self.admin.until(200, "receipt", &line).await;
-            for message in batch["messages"].as_array().unwrap() {
-                self.ack(queue, message).await;
-                messages.push(message.clone());
-            }
+            let batch = items(&batch["messages"]);
+            self.ack_all(queue, batch).await;
+            messages.extend_from_slice(batch);
         }
         let left = self
             .admin
@@ -220,11 +219,14 @@ impl<'a> Fixture<'a> {
     }
 
     pub(super) async fn ack(&self, queue: &str, message: &Value) {
-        let line = format!(
-            "POST /v1/queues/{queue}/ack {}",
-            json!({"receipts": [message["receipt"]]})
-        );
-        assert_eq!(self.admin.expect(200, &line).await["results"][0]["ok"], true);
+        self.ack_all(queue, std::slice::from_ref(message)).await;
+    }
+
+    async fn ack_all(&self, queue: &str, messages: &[Value]) {
+        let body = json!({"receipts": column(&messages.into(), "receipt")});
+        let acked = self.post(200, &format!("/v1/queues/{queue}/ack"), body).await;
+        let expected = vec![json!({"ok": true}); messages.len()];
+        assert_kept(&expected.into(), &acked["results"], queue);
     }
 
     /// Resumes the queue's webhook and takes its delivery to `target`. Returns the headers, named in lower

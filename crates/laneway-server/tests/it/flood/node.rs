@@ -162,7 +162,10 @@ impl Node {
     pub(super) fn exchange_when_free(&self, request: &str) -> Response {
         let mut response = self.exchange(request);
         wait_for(WAIT_MAX, || {
-            if response.status != 503 && !response.body.contains("memory_bytes_max") {
+            // No refusal is that large, and a debug build searches slowly.
+            if response.status != 503
+                && (response.body.len() > MIB || !response.body.contains("memory_bytes_max"))
+            {
                 return Some(());
             }
             response = self.exchange(request);
@@ -303,7 +306,8 @@ impl Response {
         let (status, mut bytes) = (status(&socket), Vec::new());
         // A reset may follow the response.
         drop(socket.read_to_end(&mut bytes));
-        let text = String::from_utf8_lossy(&bytes);
+        // The strict check is far faster on megabytes.
+        let text = str::from_utf8(&bytes).map_or_else(|_| String::from_utf8_lossy(&bytes), Into::into);
         let body = text.split_once("\r\n\r\n").unwrap().1.to_owned();
         Self { status, body }
     }

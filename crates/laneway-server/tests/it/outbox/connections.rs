@@ -4,7 +4,7 @@ use std::fs;
 
 use laneway_rig::WAIT_MAX;
 
-use super::postgres::{self, PASSWORD};
+use super::postgres::{self, PASSWORD, VERIFIER};
 use super::shop::{IS_EMPTY, Shop, insert, numbers};
 use crate::broker::{Broker, laneway, start_with_api_keys, temp_dir};
 use crate::deployed::{assert_fails, block_on, run};
@@ -46,7 +46,7 @@ fn wrong_settings_end_the_start_and_the_least_privileges_suffice() {
     );
 
     session.run(&format!(
-        "CREATE SCHEMA shop; {} CREATE USER relay PASSWORD '{PASSWORD}';
+        "CREATE SCHEMA shop; {} CREATE USER relay PASSWORD '{VERIFIER}';
          GRANT USAGE ON SCHEMA shop TO relay; GRANT SELECT, UPDATE ON shop.\"Events\" TO relay;
          INSERT INTO shop.\"Events\" (kind, queue, body) VALUES ('lane', 'forbidden', '1'), ('lane', 'allowed', '2')",
         run(&mut shop.command("schema --table shop.Events")).unwrap()
@@ -95,7 +95,7 @@ fn sslmode_decides_what_is_verified() {
         "hostssl all all all scram-sha-256\nhost all postgres all scram-sha-256\n",
     );
     shop.session()
-        .run(&format!("CREATE USER tls SUPERUSER PASSWORD '{PASSWORD}'"));
+        .run(&format!("CREATE USER tls SUPERUSER PASSWORD '{VERIFIER}'"));
     shop.postgres.crash();
     shop.postgres.resume(&[
         "ssl=on",

@@ -36,10 +36,11 @@ fn write_until(is_done: &AtomicBool, url: &str) {
     }
 }
 
-/// Waits for 30 more commits, and returns the highest id after them.
+/// Waits for more commits, and returns the highest id after them.
 fn let_writers_commit(session: &Session) -> String {
     let count = session.run("SELECT count(*) FROM ledger").remove(0);
-    session.until(&format!("count(*) >= {count} + 30 FROM ledger"));
+    let more = laneway_rig::cases(12, 30);
+    session.until(&format!("count(*) >= {count} + {more} FROM ledger"));
     session
         .run("SELECT last_value FROM laneway_outbox_id_seq")
         .remove(0)

@@ -6,8 +6,10 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Arc, Weak};
 
 use laneway_rig::{Process, Signal, WAIT_MAX, free_port};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, Error, NoTls, SimpleQueryMessage};
@@ -16,10 +18,16 @@ use crate::broker::eventually;
 use crate::deployed::run;
 
 pub(super) const PASSWORD: &str = "test-password";
+/// [`PASSWORD`], hashed in two rounds. With the usual 4,096, each login of a debug build costs 0.1 s.
+pub(super) const VERIFIER: &str = "SCRAM-SHA-256$2:c2FsdA==$/nkOnbfD+N3plJ0T5NUzKrjSZ0I5Y0n70NvNN5lvz9Q=:\
+    aAwlplth/W6dZmPGrmHn5aOSFsF7psI6euhDSg3N7XA=";
 const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
 
 /// Both servers refuse to run as root.
 const NOBODY: u32 = 65_534;
+
+/// A new data directory to copy, which is cheaper than `initdb`. The last server that uses it deletes it.
+static TEMPLATE: Mutex<Weak<TempDir>> = Mutex::new(Weak::new());
 
 pub(super) fn url(port: u16) -> String {
     format!("postgres://postgres:{PASSWORD}@127.0.0.1:{port}/postgres")
@@ -31,6 +39,7 @@ pub(super) struct Postgres {
     user: Option<u32>,
     pub(super) port: u16,
     pub(super) dir: TempDir,
+    template: Option<Arc<TempDir>>,
 }
 
 impl Postgres {
@@ -54,16 +63,28 @@ impl Postgres {
             port: free_port().unwrap(),
             // Another user may not be able to enter TMPDIR.
             dir: tempfile::tempdir_in("/tmp").unwrap(),
+            template: None,
         };
         chown(postgres.dir.path(), postgres.user, postgres.user).unwrap();
-        postgres.write("password", PASSWORD);
-        let options = "-D data -U postgres -A scram-sha-256 --pwfile password -E UTF8 --no-locale --no-sync";
-        run(postgres
-            .command(&postgres.programs.join("initdb"))
-            .args(options.split(' ')))
-        .unwrap();
+        let (template, mut copy) = (postgres.template(), postgres.command(Path::new("/bin/cp")));
+        run(copy.arg("-a").arg(template.path()).arg("data")).unwrap();
+        postgres.template = Some(template);
         postgres.resume(&[]);
         Some(postgres)
+    }
+
+    fn template(&self) -> Arc<TempDir> {
+        let mut shared = TEMPLATE.lock();
+        shared.upgrade().unwrap_or_else(|| {
+            let dir = Arc::new(tempfile::tempdir_in("/tmp").unwrap());
+            chown(dir.path(), self.user, self.user).unwrap();
+            self.write("password", VERIFIER);
+            let options = "-U postgres -A scram-sha-256 --pwfile password -E UTF8 --no-locale --no-sync -D";
+            let mut initdb = self.command(&self.programs.join("initdb"));
+            run(initdb.args(options.split(' ')).arg(dir.path())).unwrap();
+            *shared = Arc::downgrade(&dir);
+            dir
+        })
     }
 
     /// Starts the server with further settings, and waits until it takes connections.

@@ -3,7 +3,7 @@
 use laneway_rig::Process;
 
 use super::connections::assert_exits;
-use super::postgres::{PASSWORD, Session};
+use super::postgres::{Session, VERIFIER};
 use super::shop::{IS_EMPTY, Shop, insert, numbers};
 use super::{get, wait_for_log};
 use crate::broker::eventually;
@@ -16,7 +16,7 @@ fn open() -> Option<(Shop, Session)> {
     let mut shop = Shop::open()?;
     let session = shop.session();
     session.run(&format!(
-        "CREATE ROLE relays; CREATE USER relay PASSWORD '{PASSWORD}' IN ROLE relays;
+        "CREATE ROLE relays; CREATE USER relay PASSWORD '{VERIFIER}' IN ROLE relays;
          GRANT SELECT, UPDATE, DELETE ON laneway_outbox TO relays"
     ));
     shop.database = shop.database.replace("//postgres:", "//relay:");
