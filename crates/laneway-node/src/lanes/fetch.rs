@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
-use laneway_raft::run_blocking;
+use laneway_raft::read_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{PartitionHandle, Running};
 use laneway_replica::position::At;
@@ -320,7 +320,7 @@ impl AtLeader for Fetch {
             });
             found.collect::<Result<Vec<_>, _>>()
         };
-        let answer = run_blocking(&*vfs, read)
+        let answer = read_blocking(&*vfs, read)
             .await
             .map_err(|error| unreadable(&error))?
             .map_err(|error| unreadable(&error))?;

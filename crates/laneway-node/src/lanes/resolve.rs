@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use laneway_core::ids::{LaneId, LeaseId, MessageId, Offset, QueueId};
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::read_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{PartitionHandle, Stores};
 use laneway_storage::dedup::DedupStore;
@@ -97,7 +97,7 @@ pub(crate) async fn resolve(
         scan_max,
         without_lease: lease.is_none(),
     };
-    let resolved = run_blocking(&*vfs, move || search.run(&missing))
+    let resolved = read_blocking(&*vfs, move || search.run(&missing))
         .await
         .map_err(|error| unreadable(&error))?
         .map_err(|error| unreadable(&error))?;

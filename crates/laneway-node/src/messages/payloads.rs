@@ -8,7 +8,7 @@ use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::internal::controls::MovedKey;
 use laneway_core::messages::{Age, Position, uuid_v7};
-use laneway_raft::{FeatureLevel, run_blocking};
+use laneway_raft::{FeatureLevel, read_blocking};
 use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredMessage};
@@ -198,7 +198,7 @@ impl Leader<'_> {
         read: impl FnOnce(&PayloadStore) -> Result<T, PayloadError> + Send + 'static,
     ) -> Result<T, RequestError> {
         let stores = Arc::clone(&self.stores);
-        let result = run_blocking(&*self.stores.vfs, move || read(&stores.payloads)).await;
+        let result = read_blocking(&*self.stores.vfs, move || read(&stores.payloads)).await;
         result
             .map_err(|error| unreadable(&error))?
             .map_err(|error| unreadable(&error))

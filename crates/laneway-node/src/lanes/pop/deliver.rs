@@ -8,11 +8,11 @@ use laneway_core::command::{Command, ReleaseClaim};
 use laneway_core::ids::{CatalogVersion, LaneId, LeaseId, MessageId, Offset, PartitionId};
 use laneway_core::journal::Position;
 use laneway_core::reply::{Claimed, ClaimedLane, Refusal, Reply};
-use laneway_raft::run_blocking;
+use laneway_raft::read_blocking;
 use laneway_replica::partition::{Ask, ClaimAsk, PartitionHandle, Stores};
 use laneway_replica::position::At;
 use laneway_replica::span_cache::SpanCache;
-use laneway_storage::payload::StoredMessage;
+use laneway_storage::payload::{PayloadError, StoredMessage};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -259,13 +259,15 @@ impl Claim {
         let corrections = Corrections::of(partition, &self.ask.group, &claimed.lanes).await?;
         let mut lanes = Vec::with_capacity(claimed.lanes.len());
         let mut read_error = None;
-        for lane in claimed.lanes {
+        let batch = |lane: &ClaimedLane| (lane.lane, self.first_delivered(lane), lane.batch_end);
+        let reads = read_batches(&stores, claimed.lanes.iter().map(batch).collect()).await?;
+        for (lane, read) in claimed.lanes.into_iter().zip(reads) {
             let from = self.first_delivered(&lane);
-            let stored = match read_lane(&stores, &lane, from).await {
+            let stored = match read {
                 Ok(stored) => corrections.apply(lane.lane, stored),
                 // One damaged lane must not keep the others of its claim from being read.
                 Err(error) => {
-                    read_error = Some(error);
+                    read_error = Some(unreadable(&error));
                     Vec::new()
                 }
             };
@@ -315,11 +317,17 @@ impl Claim {
         let mut kept = Vec::with_capacity(claimed.lanes.len());
         for mut lane in std::mem::take(&mut claimed.lanes) {
             let from = self.first_delivered(&lane);
-            let too_large = stores.payloads.bytes(lane.lane, from, from.plus(1)) > bytes_left;
-            if too_large && (self.strict || !kept.is_empty()) {
+            let first_bytes = stores.payloads.bytes(lane.lane, from, from.plus(1));
+            if first_bytes > bytes_left && (self.strict || !kept.is_empty()) {
                 // Later lanes are released too, or small messages could starve a large one.
                 bytes_left = 0;
                 cuts.push((lane.lane, None));
+                continue;
+            }
+            if from.plus(1) == lane.batch_end {
+                // Each further lookup may read an index file.
+                bytes_left = bytes_left.saturating_sub(first_bytes);
+                kept.push(lane);
                 continue;
             }
             let end = stores.payloads.fits(lane.lane, from, lane.batch_end, bytes_left);
@@ -351,23 +359,29 @@ impl Claim {
     }
 }
 
-/// Reads a lane's batch from the cache, or else from disk on a blocking thread.
-async fn read_lane(
+/// Reads each lane's range of offsets. From the first that is not cached, one blocking task reads the rest.
+async fn read_batches(
     stores: &Arc<Stores>,
-    lane: &ClaimedLane,
-    from: Offset,
-) -> Result<Vec<StoredMessage>, RequestError> {
-    let (id, to) = (lane.lane, lane.batch_end);
-    if let Some(messages) = stores.payloads.read_cached(id, from, to, u64::MAX) {
-        return Ok(messages);
+    batches: Vec<(LaneId, Offset, Offset)>,
+) -> Result<Vec<Result<Vec<StoredMessage>, PayloadError>>, RequestError> {
+    let mut reads: Vec<_> = batches
+        .iter()
+        .map_while(|&(lane, from, to)| stores.payloads.read_cached(lane, from, to, u64::MAX))
+        .map(Ok)
+        .collect();
+    if reads.len() == batches.len() {
+        return Ok(reads);
     }
     let reading = Arc::clone(stores);
-    run_blocking(&*stores.vfs, move || {
-        reading.payloads.read(id, from, to, u64::MAX)
-    })
-    .await
-    .map_err(|error| unreadable(&error))?
-    .map_err(|error| unreadable(&error))
+    let read_rest = move || {
+        for &(lane, from, to) in &batches[reads.len()..] {
+            reads.push(reading.payloads.read(lane, from, to, u64::MAX));
+        }
+        reads
+    };
+    read_blocking(&*stores.vfs, read_rest)
+        .await
+        .map_err(|error| unreadable(&error))
 }
 
 /// Caches the hashes of a batch's transaction ids, so that an ack finds its offsets without a disk read. The
