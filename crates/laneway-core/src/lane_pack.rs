@@ -167,10 +167,12 @@ impl LanePack {
         if cursors().next().is_none() || cursors().any(|cursor| cursor == Some(AT_ZERO)) {
             return self.messages();
         }
-        if cursors().all(|cursor| cursor == Some(AT_TAIL)) {
+        let is_behind = |group: &usize| self.groups[*group].cursor.uniform() != Some(AT_TAIL);
+        let behind: Vec<_> = groups.filter(is_behind).collect();
+        if behind.is_empty() {
             return 0;
         }
-        let most = |at| groups.clone().map(|group| self.unsettled(at, group)).max();
+        let most = |at| behind.iter().map(|group| self.unsettled(at, *group)).max();
         self.positions().filter_map(most).sum()
     }
 

@@ -24,9 +24,14 @@ impl Column {
     pub(super) fn of(values: &[u64]) -> Self {
         let base = values.iter().copied().min().unwrap_or(0);
         let width = width_of(values.iter().max().map_or(0, |max| max - base));
-        let mut bytes = Vec::with_capacity(values.len() * usize::from(width));
+        if width == 0 {
+            return Self::filled(base);
+        }
+        let mut bytes = Vec::with_capacity(values.len() * usize::from(width) + 8);
         for value in values {
-            bytes.extend((value - base).to_le_bytes().into_iter().take(width.into()));
+            // A copy of fixed size is a single instruction.
+            bytes.extend_from_slice(&(value - base).to_le_bytes());
+            bytes.truncate(bytes.len() - usize::from(8 - width));
         }
         Self {
             base,
@@ -36,10 +41,15 @@ impl Column {
     }
 
     pub(super) fn get(&self, at: usize) -> u64 {
-        let width = usize::from(self.width);
-        let bytes = self.bytes[at * width..][..width].iter();
-        self.base
-            .saturating_add(bytes.rfold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+        let difference = match usize::from(self.width) {
+            0 => 0,
+            1 => self.bytes[at].into(),
+            width => {
+                let bytes = self.bytes[at * width..][..width].iter();
+                bytes.rfold(0, |sum, byte| sum << 8 | u64::from(*byte))
+            }
+        };
+        self.base.saturating_add(difference)
     }
 
     /// The only value, if all are known to be equal.

@@ -7,10 +7,8 @@
 //! await their sweep. (The version of the *row* counts, not the queue's id: of an old queue that changed
 //! lately a partition may learn late.)
 
-use std::collections::BTreeMap;
-
 use super::PartitionMachine;
-use super::dormant::cursors_at;
+use super::dormant::ListedOffsets;
 use super::holds::Holds;
 use super::index::{GroupNumber, QueueIndex};
 use crate::command::{DeleteGroup, DeleteQueue, PutQueue, RegisterGroup};
@@ -125,7 +123,7 @@ impl PartitionMachine {
         let lanes: Vec<LaneId> = index.lanes.iter().copied().collect();
         self.touch(RowKey::Group(id, number.0));
         self.tables.groups.insert((id, number.0), row);
-        let starts: BTreeMap<LaneId, Offset> = register.starts.iter().copied().collect();
+        let starts = ListedOffsets::new(&register.starts);
         for lane_id in lanes {
             let lane = self.lane_mut(lane_id);
             let cursor = match register.group.start {
@@ -133,7 +131,7 @@ impl PartitionMachine {
                 GroupStart::Registration => lane.tail,
                 // Pushed since the leader looked, and still too early.
                 GroupStart::At(at) if lane.newest < at => lane.tail,
-                GroupStart::At(_) => starts.get(&lane_id).copied().unwrap_or_default().min(lane.tail),
+                GroupStart::At(_) => starts.get(lane_id).min(lane.tail),
             };
             let mut groups = std::mem::take(&mut lane.groups).into_vec();
             groups.push(GroupState::at(cursor));
@@ -144,7 +142,7 @@ impl PartitionMachine {
             pack.add_group(match register.group.start {
                 GroupStart::Beginning => Cursors::Zero,
                 GroupStart::Registration => Cursors::Tail,
-                GroupStart::At(at) => cursors_at(pack, &starts, at),
+                GroupStart::At(at) => starts.cursors(pack, at),
             });
         });
         outcome

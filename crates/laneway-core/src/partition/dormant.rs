@@ -17,14 +17,14 @@ use super::index::{GroupNumber, name_hash};
 use crate::command::{Bundle, Command, Nack, WithNacks};
 use crate::controls::{ControlCommand, ControlKey};
 use crate::history::HistoryKey;
-use crate::ids::{LANE_SEQUENCE_MAX, LaneId, Offset, QueueId};
+use crate::ids::{LaneId, Offset, QueueId};
 use crate::lane_pack::{LanePack, PACK_LANES_MAX};
 use crate::reply::{Outcome, Reply};
 use crate::rows::{GroupState, RowKey, Standing};
 use crate::state::{CursorMove, StateCommand};
 pub(super) use index::{DormantIndex, DormantReady, INDEX_BYTES_PER_LANE};
 pub use sizes::LaneSizes;
-pub(super) use whole_queue::cursors_at;
+pub(super) use whole_queue::ListedOffsets;
 
 /// A pack holds its queue's dormant lanes from this id up to the next pack's, within one slot.
 pub(super) type PackKey = (QueueId, LaneId);
@@ -116,14 +116,12 @@ impl PartitionMachine {
         if len < PACK_LANES_MAX {
             return key;
         }
-        // Lanes mostly come in the order of their ids, and then leave full packs behind.
-        let slot_end = LaneId::new(id.slot(), LANE_SEQUENCE_MAX);
-        let appends = at == len
-            && self
-                .pack_for(queue, slot_end)
-                .is_some_and(|(last, _)| last == key);
-        let upper = self.pack_mut(key).split_off(if appends { len } else { len / 2 });
-        let first = if appends { id } else { upper.id(0) };
+        // Lanes mostly come in the order of their ids, also after a group has read them, and then leave full
+        // packs behind. The new pack takes all later ids, so that no order gives each lane its own.
+        let pack = self.pack_mut(key);
+        let kept = if at == len { len } else { len / 2 };
+        let first = LaneId(pack.id(kept - 1).0 + 1);
+        let upper = pack.split_off(kept);
         self.add_pack((queue, first), upper);
         changed.insert((queue, first));
         if id < first { key } else { (queue, first) }

@@ -1,9 +1,7 @@
 //! Seeks: cursors moved on purpose, either way.
 
-use std::collections::BTreeMap;
-
 use super::PartitionMachine;
-use super::dormant::cursors_at;
+use super::dormant::ListedOffsets;
 use super::index::GroupNumber;
 use crate::command::{Seek, SeekTo};
 use crate::ids::{LaneId, Offset, QueueId};
@@ -29,9 +27,9 @@ impl PartitionMachine {
             None => queue.lanes.iter().copied().collect(),
             Some(lane) => queue.lanes.get(&lane).copied().into_iter().collect(),
         };
-        let offsets: Option<BTreeMap<LaneId, Offset>> = match &seek.to {
+        let offsets = match &seek.to {
             SeekTo::Tail => None,
-            SeekTo::Offsets(offsets) => Some(offsets.iter().copied().collect()),
+            SeekTo::Offsets(offsets) => Some(ListedOffsets::new(offsets)),
         };
         let is_held = |lane: &LaneId| {
             let lease = self.tables.lanes[lane].groups[group.at()].lease.as_deref();
@@ -50,15 +48,13 @@ impl PartitionMachine {
         for id in &lanes {
             let cursor = match &offsets {
                 None => Offset(u64::MAX),
-                Some(offsets) => offsets.get(id).copied().unwrap_or_default(),
+                Some(offsets) => offsets.get(*id),
             };
             self.seek_lane(*id, group, cursor, &mut effects);
         }
         if let Some(change) = change {
             self.finish_queue_change(change, &mut effects, |pack| {
-                let listed = offsets
-                    .as_ref()
-                    .map(|offsets| cursors_at(pack, offsets, WallTime(0)));
+                let listed = offsets.as_ref().map(|offsets| offsets.cursors(pack, WallTime(0)));
                 pack.seek(group.at(), listed.unwrap_or(Cursors::Tail));
             });
         }

@@ -80,6 +80,31 @@ fn a_new_group_wakes_lanes_in_order_as_it_claims_them() {
 }
 
 #[test]
+fn packs_stay_full_when_a_new_group_reads_them() {
+    let mut driver = Driver::new();
+    for name in names_in_one_slot(520) {
+        driver.push(&name, 1);
+    }
+    pack_all(&mut driver);
+    for (group, is_reversed) in [("up", false), ("down", true)] {
+        driver.register(group, GroupStart::Beginning);
+        for _ in 0..3 {
+            let mut lanes: Vec<_> = consume(&mut driver, group, 256)
+                .iter()
+                .map(|it| it.lane)
+                .collect();
+            if is_reversed {
+                lanes.reverse();
+            }
+            driver.apply(Command::PackLanes(lanes));
+        }
+        let packs = driver.machine.tables.packs.values();
+        let lengths: Vec<_> = packs.map(|pack| pack.positions().len()).collect();
+        assert_eq!(lengths, [256, 256, 8], "{group}");
+    }
+}
+
+#[test]
 fn sizes_count_each_lane_once_and_measure_a_dormant_one_once() {
     let mut driver = Driver::new();
     let lanes: Vec<_> = (0..1500)
