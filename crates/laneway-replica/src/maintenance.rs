@@ -307,9 +307,9 @@ impl Maintainer {
             self.work
                 .disk
                 .look(&*self.work.vfs, &self.work.data_dir, &self.work.wal);
-            let may_pack = is_at_level_6(&self.work.catalog_handle.machine());
+            let is_upgraded = is_at_level_6(&self.work.catalog_handle.machine());
             for partition in &partitions {
-                partition.may_pack_lanes.store(may_pack, Ordering::Relaxed);
+                partition.is_at_level_6.fetch_or(is_upgraded, Ordering::Relaxed);
                 partition.cast(Msg::Custom(PartitionMsg::Retain));
             }
             self.purge_deferred().await;

@@ -114,7 +114,7 @@ impl Lease {
             return Ok((0, Ok(None)));
         }
         allow_histories(replicas, leader.partition);
-        let may_choose = &leader.partition.may_receive_oldest;
+        let may_choose = &leader.partition.is_at_level_6;
         if !may_choose.load(Ordering::Relaxed) && feature_level(replicas) >= FeatureLevel::RELEASE_0_6 {
             may_choose.store(true, Ordering::Relaxed);
         }

@@ -46,6 +46,7 @@ impl Running {
             .open_bundles
             .send_if_modified(|known| std::mem::replace(known, open) != open);
         self.driver.finish_batch(done);
+        self.repack_woken_lanes();
         self.publish_next_timer();
         self.arm_timer();
     }

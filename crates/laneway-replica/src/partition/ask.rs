@@ -164,11 +164,9 @@ pub struct PartitionHandle {
     pub ends: Ends,
     #[doc(hidden)]
     pub occupancy: Occupancy,
-    /// The feature level allows receives that name the lanes with the oldest messages.
+    /// The feature level allows dormant lanes, and receives that name their lanes. It is never cleared.
     #[doc(hidden)]
-    pub may_receive_oldest: AtomicBool,
-    /// The feature level allows dormant lanes.
-    pub(crate) may_pack_lanes: AtomicBool,
+    pub is_at_level_6: AtomicBool,
     pub(crate) dormant_lanes: AtomicU64,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
@@ -206,8 +204,7 @@ impl PartitionHandle {
             next_message_due: watch::Sender::new(None),
             ends: Ends::default(),
             occupancy: Occupancy::default(),
-            may_receive_oldest: AtomicBool::new(false),
-            may_pack_lanes: AtomicBool::new(false),
+            is_at_level_6: AtomicBool::new(false),
             dormant_lanes: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),

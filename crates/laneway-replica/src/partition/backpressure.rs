@@ -159,7 +159,7 @@ impl Running {
         };
         let lanes: Vec<_> = self.retry_lanes(queue, None).collect();
         let count = lanes.len();
-        if self.handle.may_receive_oldest.load(Ordering::Relaxed) {
+        if self.handle.is_at_level_6.load(Ordering::Relaxed) {
             *operation = Operation::Control(ControlOp::ReceiveRetries(*receive, grant, worker, lanes));
         } else {
             // Below feature level 6 the lanes take turns, so new messages pass until a retry has its turn.

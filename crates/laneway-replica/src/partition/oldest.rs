@@ -78,7 +78,7 @@ impl Running {
     fn lanes_for(&mut self, queue: QueueId, wanted: usize) -> Option<Vec<(LaneId, u32)>> {
         let lanes = self.machine.messages().interchangeable_lanes(queue)?;
         let ahead = self.overlay.add_receive(queue, wanted);
-        if lanes.len() < 2 || ahead >= DEPTH_MAX || !self.handle.may_receive_oldest.load(Ordering::Relaxed) {
+        if lanes.len() < 2 || ahead >= DEPTH_MAX || !self.handle.is_at_level_6.load(Ordering::Relaxed) {
             return None;
         }
         let mut counts: Vec<(LaneId, u32)> = Vec::new();

@@ -24,7 +24,7 @@ const EMPTY_STEPS_MAX: u32 = 12;
 const IDLE_SECONDS: u64 = 60;
 
 /// Above this many awake lanes it does so sooner, because a new group or a seek changes each of them.
-const CROWDED_LANES: usize = 12_000;
+const CROWDED_LANES: usize = 4_000;
 const CROWDED_IDLE_SECONDS: u64 = 2;
 
 /// An empty lane keeps its id and counters this long after its last push, unless room is short.
@@ -42,12 +42,25 @@ pub(super) struct Upkeep {
     retention: Option<LaneScan>,
     idle: Option<LaneScan>,
     next_search: WallTime,
+    /// The most dormant lanes since the last round started.
+    dormant_peak: usize,
     /// While it is above 0, a timer for the next step is set.
     empty_steps_left: u32,
 }
 
 impl Running {
+    /// Starts a round early if many lanes have woken. Nothing limits the lanes that claims wake, and the
+    /// regular rounds pause while maintenance writes a large file.
+    pub(super) fn repack_woken_lanes(&mut self) {
+        let dormant = self.machine.dormant_lanes();
+        self.upkeep.dormant_peak = self.upkeep.dormant_peak.max(dormant);
+        if self.upkeep.dormant_peak - dormant > CROWDED_LANES {
+            self.start_upkeep();
+        }
+    }
+
     pub(super) fn start_upkeep(&mut self) {
+        self.upkeep.dormant_peak = self.machine.dormant_lanes();
         if !self.driver.is_serving() {
             return;
         }
@@ -93,7 +106,7 @@ impl Running {
     fn propose_for_idle(&mut self, scan: &mut LaneScan) {
         let (machine, now) = (&self.machine, self.now().wall);
         let (idle_seconds, empty_seconds) = (self.idle_seconds(), self.empty_seconds());
-        let may_pack = self.handle.may_pack_lanes.load(Ordering::Relaxed);
+        let may_pack = self.handle.is_at_level_6.load(Ordering::Relaxed);
         let (mut idle, mut empty) = (Vec::new(), Vec::new());
         scan.step(machine, STEP_BUDGET, |lane, view| {
             let is_older = |seconds| seconds == 0 || view.newest.plus_seconds(seconds) <= now;
