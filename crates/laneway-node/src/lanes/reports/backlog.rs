@@ -141,7 +141,10 @@ impl LaneVisitor for Backlog {
         }
         let counts = machine.lane_counts(lane);
         let first = Offset(view.tail.0.saturating_sub(counts.pending + counts.processing));
-        if first < view.tail {
+        if first.plus(1) == view.tail {
+            let oldest = self.oldest.entry(view.queue).or_insert(view.newest);
+            *oldest = view.newest.min(*oldest);
+        } else if first < view.tail {
             self.unsettled.push((view.queue, lane, first));
         }
         Visit::Next
