@@ -18,6 +18,8 @@ use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
 use laneway_core::time::WallTime;
 use laneway_raft::run_blocking;
+use laneway_storage::payload::{PayloadError, PayloadStore};
+use tokio::time::Instant;
 
 use crate::catalog::CatalogHandle;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
@@ -31,6 +33,9 @@ const CHANGES_PER_ENTRY_MAX: usize = 500;
 const STARTS_PER_ENTRY_MAX: usize = 1_000_000;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a new group waits for a damaged index to be rebuilt. Other catalog changes wait behind it.
+const REBUILD_WAIT: Duration = Duration::from_secs(20);
 
 /// The catalog's tombstones of deleted queues and groups are dropped once there are more than this.
 const TOMBSTONES_KEPT: usize = 64;
@@ -187,7 +192,8 @@ async fn register(
 pub enum Unreadable {
     /// Fail the whole lookup.
     Refuse,
-    /// Start at the lane's oldest message, which may deliver too much but skips nothing.
+    /// Start at the lane's oldest message, which may deliver too much but skips nothing. If only an index
+    /// is damaged, first wait for maintenance to rebuild it.
     FromBeginning,
 }
 
@@ -206,30 +212,21 @@ pub async fn offsets_at(
         at,
         ..Tails::default()
     };
-    let Tails {
-        lanes, mut starts, ..
-    } = partition.scan_lanes(scan, tails).await?.answer;
-
-    let stores = partition.stores()?;
-    let vfs = Arc::clone(&stores.vfs);
-    let resolve = move || {
-        for (lane, tail) in lanes {
-            let start = match stores.payloads.offset_at(lane, at, tail) {
-                Err(error) if unreadable == Unreadable::FromBeginning => {
-                    tracing::error!(%lane, %error, "a consumer group begins with the oldest message of a lane");
-                    continue;
-                }
-                start => start?,
-            };
-            if start > Offset(0) {
-                starts.push((lane, start));
-            }
+    let mut tails = partition.scan_lanes(scan, tails).await?.answer;
+    let deadline = Instant::now() + REBUILD_WAIT;
+    loop {
+        let stores = partition.stores()?;
+        let (vfs, may_wait) = (Arc::clone(&stores.vfs), Instant::now() < deadline);
+        let resolve = move || tails.resolve(&stores.payloads, unreadable, may_wait);
+        tails = run_blocking(&*vfs, resolve)
+            .await
+            .map_err(internal)?
+            .map_err(internal)?;
+        if tails.lanes.is_empty() {
+            return Ok(tails.starts);
         }
-        starts.sort_unstable();
-        Ok::<_, laneway_storage::payload::PayloadError>(starts)
-    };
-    let starts = run_blocking(&*vfs, resolve).await.map_err(internal)?;
-    starts.map_err(internal)
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Collects the tails of a queue's lanes, or of `only` one.
@@ -239,8 +236,33 @@ struct Tails {
     at: WallTime,
     /// The lanes whose start must be looked up in the payload store, with their tails.
     lanes: Vec<(LaneId, Offset)>,
-    /// The starts that follow from the lane alone.
+    /// The starts that are known.
     starts: Vec<(LaneId, Offset)>,
+}
+
+impl Tails {
+    /// Looks up the starts of `lanes`. With `may_wait`, it stops at one whose index must be rebuilt first.
+    fn resolve(
+        mut self,
+        payloads: &PayloadStore,
+        unreadable: Unreadable,
+        may_wait: bool,
+    ) -> Result<Self, PayloadError> {
+        while let Some(&(lane, tail)) = self.lanes.last() {
+            match payloads.offset_at(lane, self.at, tail) {
+                Ok(Offset(0)) => {}
+                Ok(start) => self.starts.push((lane, start)),
+                Err(error) if unreadable == Unreadable::Refuse => return Err(error),
+                Err(PayloadError::Rows(_) | PayloadError::RowsMissing { .. }) if may_wait => return Ok(self),
+                Err(error) => {
+                    tracing::error!(%lane, %error, "a consumer group begins with the oldest message of a lane");
+                }
+            }
+            self.lanes.pop();
+        }
+        self.starts.sort_unstable();
+        Ok(self)
+    }
 }
 
 impl LaneVisitor for Tails {

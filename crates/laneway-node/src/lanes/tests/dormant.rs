@@ -8,7 +8,7 @@ use laneway_replica::options::NodeSettings;
 
 use super::*;
 use crate::api::{SeekRequest, SeekTarget};
-use crate::internal::test_util::{TestCluster, advance, grow, until};
+use crate::internal::test_util::{TestCluster, advance, eventually, grow, until};
 
 const LANES: u64 = 8;
 
@@ -179,4 +179,42 @@ async fn short_memory_reclaims_empty_lanes_and_packs_others_if_the_level_allows(
         until(async || lane_count(node).await == LANES - 1).await;
         assert_eq!(node.dormant_lanes(), dormant);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_starts_at_a_time_waits_for_a_damaged_index_file() {
+    let cluster = TestCluster::start_of(1, |options| {
+        options.partitions = 1;
+        options.storage.wal_segment_bytes = 16 << 10;
+        options.storage.runs_in_memory_max = 1;
+    })
+    .await;
+    let (node, disk) = (cluster.node(0), &cluster.disks[0]);
+    let read = async |group: &str, start| {
+        let pop = node.pop(PopRequest {
+            source: PopSource::Lane("q".into(), "a".into()),
+            start,
+            auto_ack: true,
+            ..pop_of(group)
+        });
+        let popped = pop.await.unwrap();
+        let messages = popped.lanes[0].messages.iter();
+        messages.map(|it| (it.offset, it.created)).collect::<Vec<_>>()
+    };
+    for _ in 0..3 {
+        push(node, &["a"]).await;
+        advance(5).await;
+    }
+    let all = read("all", GroupStart::Beginning).await;
+    let indexes = eventually(async || {
+        push(node, &["filler"; 300]).await;
+        let mut files = disk.files();
+        files.retain(|(path, _)| path.extension().is_some_and(|it| it == "index"));
+        (!files.is_empty()).then_some(files)
+    })
+    .await;
+    for (path, bytes) in indexes {
+        disk.corrupt(&path, 0, &vec![0xff; bytes]);
+    }
+    assert_eq!(read("timed", GroupStart::At(all[1].1)).await, all[1..]);
 }
