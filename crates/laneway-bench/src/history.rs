@@ -48,7 +48,7 @@ struct Message {
 struct Node {
     process: Process,
     http: Laneway,
-    /// Pushes that the node rejected, wholly or in part, and that were sent again.
+    /// Requests that the node rejected, wholly or in part, and that were sent again.
     rejections: Cell<u64>,
 }
 
@@ -132,7 +132,13 @@ impl Node {
         {
             Ok(body) if body.is_empty() => Ok(Vec::new()),
             Ok(body) => Ok(serde_json::from_slice::<Popped>(&body)?.messages),
-            Err(error) if is_overload(&error) => Ok(Vec::new()),
+            Err(error)
+                if is_overload(&error) || error.downcast_ref() == Some(&StatusCode::SERVICE_UNAVAILABLE) =>
+            {
+                self.rejections.update(|count| count + 1);
+                sleep(RETRY_PAUSE).await;
+                Ok(Vec::new())
+            }
             Err(error) => Err(error),
         }
     }

@@ -85,6 +85,9 @@ enum Benchmark {
     Lanes {
         #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u32).range(1_000..=15_000_000))]
         lanes: u32,
+        /// Repeats only the new group's read, on the directory that a run kept when that read failed.
+        #[arg(long, value_name = "DIR")]
+        reread: Option<PathBuf>,
     },
     /// The time of a start after some settled messages and after ten times as many, with a small WAL.
     Start {
@@ -160,7 +163,9 @@ async fn main() -> Result<()> {
             Benchmark::Partitions(options) => partitions::run(&args, options).await,
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
             Benchmark::Sizing => sizing::run(&args).await,
-            Benchmark::Lanes { lanes } => history::lanes::run(&args, *lanes as usize).await,
+            Benchmark::Lanes { lanes, reread } => {
+                history::lanes::run(&args, *lanes as usize, reread.as_deref()).await
+            }
             Benchmark::Start { messages } => history::start::run(&args, *messages as usize).await,
             Benchmark::State { timers } => state::run(&args, *timers).await,
             Benchmark::Jobs { messages } => jobs::run(&args, *messages).await,

@@ -18,6 +18,8 @@ pub struct Usage {
     pub rss_bytes: u64,
     /// The sum of each process's highest resident bytes.
     pub rss_bytes_peak: u64,
+    /// Private writable memory, resident or not. `ulimit -d` limits it.
+    pub data_bytes: u64,
 }
 
 impl Usage {
@@ -39,6 +41,7 @@ impl Usage {
         self.written_bytes += field(&read("io")?, "write_bytes:")?;
         self.rss_bytes += field(&status, "VmRSS:")? * 1024;
         self.rss_bytes_peak += field(&status, "VmHWM:")? * 1024;
+        self.data_bytes += field(&status, "VmData:")? * 1024;
         for thread in std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten() {
             let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
             for key in ["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"] {

@@ -1,6 +1,7 @@
 //! Millions of settled lanes on one node.
 
 use std::cell::Cell;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -15,24 +16,49 @@ use crate::workload::median;
 
 const GROUPS: [&str; 2] = ["billing", "shipping"];
 /// Lanes that are written before the groups settle them.
-const WAVE: usize = 10_000;
+const WAVE: usize = 2_000;
 const PROBES: usize = 500;
 /// Each of the four partitions may keep this few lanes awake.
 const AWAKE_MAX: usize = 4 * 64;
 /// Longer than a lane must be idle to become dormant.
 const DORMANT_WAIT_MAX: Duration = Duration::from_secs(90);
-const PROGRESS_LANES: usize = 250_000;
+const PROGRESS_LANES: usize = 100_000;
 
-pub(crate) async fn run(args: &Args, lanes: usize) -> Result<String> {
-    let dir = tempfile::tempdir()?;
-    let node = Node::start(&args.binary, dir.path(), &[]).await?;
-    let outcome = Box::pin(measure(&node, lanes)).await;
-    outcome.with_context(|| format!("the node's log ends with:\n{}", node.process.log.tail()))?;
+pub(crate) async fn run(args: &Args, lanes: usize, reread: Option<&Path>) -> Result<String> {
+    let dir = match reread {
+        Some(dir) => {
+            ensure!(
+                dir.join("data").is_dir(),
+                "{} is not from an earlier run",
+                dir.display()
+            );
+            dir.to_owned()
+        }
+        None => tempfile::tempdir()?.keep(),
+    };
+    eprintln!(
+        "the data is in {}, and stays there if the run fails",
+        dir.display()
+    );
+    let mut node = Node::start(&args.binary, &dir, &[]).await?;
+    let log = || format!("the node's log ends with:\n{}", node.process.log.tail());
+    print(HEADER)?;
+    if reread.is_none() {
+        Box::pin(measure_writes(&node, lanes)).await.with_context(log)?;
+    }
+    eprintln!(
+        "to repeat what follows: lanes --lanes {lanes} --reread {}",
+        dir.display()
+    );
+    Box::pin(measure_reads(&node, lanes)).await.with_context(log)?;
+    node.process.kill()?;
+    if reread.is_none() {
+        std::fs::remove_dir_all(dir)?;
+    }
     Ok(String::new())
 }
 
-async fn measure(node: &Node, lanes: usize) -> Result<()> {
-    print(HEADER)?;
+async fn measure_writes(node: &Node, lanes: usize) -> Result<()> {
     let empty_bytes = node.usage()?.rss_bytes;
     write_and_settle(node, lanes).await?;
     let dormant = wait_until_dormant(node, lanes).await?;
@@ -42,8 +68,15 @@ async fn measure(node: &Node, lanes: usize) -> Result<()> {
         "| resident, with {dormant} lanes dormant | {} MiB; {each:.1} bytes for each lane, above the empty node |",
         bytes >> 20
     ))?;
-    let lengths = time_pushes(node, lanes).await?;
-    read_all(node, &lengths).await?;
+    time_pushes(node, lanes).await
+}
+
+async fn measure_reads(node: &Node, lanes: usize) -> Result<()> {
+    read_all(node, lanes).await?;
+    print(&format!(
+        "| peak resident | {} MiB |",
+        node.usage()?.rss_bytes_peak >> 20
+    ))?;
     let started = Instant::now();
     node.http
         .get(0, &format!("/api/v1/resources/queues/{QUEUE}?laneLimit=100"))
@@ -51,10 +84,6 @@ async fn measure(node: &Node, lanes: usize) -> Result<()> {
     print(&format!(
         "| the queue's summary with a page of 100 lanes | {:.1?} |",
         started.elapsed()
-    ))?;
-    print(&format!(
-        "| peak resident | {} MiB |",
-        node.usage()?.rss_bytes_peak >> 20
     ))
 }
 
@@ -72,9 +101,9 @@ async fn write_and_settle(node: &Node, lanes: usize) -> Result<()> {
     }
     let name_bytes = format!("{LANE_PREFIX}{}", lanes - 1).len();
     print(&format!(
-        "| write {lanes} lanes with names of up to {name_bytes} bytes, and settle them in two groups | {:.1?}, {} pushes rejected |",
+        "| write {lanes} lanes with names of up to {name_bytes} bytes, and settle them in two groups | {:.1?}, {} requests rejected |",
         started.elapsed(),
-        node.rejections.get()
+        node.rejections.take()
     ))
 }
 
@@ -97,28 +126,31 @@ async fn wait_until_dormant(node: &Node, lanes: usize) -> Result<usize> {
     }
 }
 
-/// Pushes twice to some lanes: the first push wakes the lane. Returns the number of messages in each lane.
-async fn time_pushes(node: &Node, lanes: usize) -> Result<Vec<u8>> {
-    let mut lengths = vec![1; lanes];
+fn probed_lanes(lanes: usize) -> impl Iterator<Item = usize> {
+    (0..lanes).step_by(lanes / PROBES)
+}
+
+/// Pushes twice to some lanes: the first push wakes the lane.
+async fn time_pushes(node: &Node, lanes: usize) -> Result<()> {
     let mut micros = [Vec::new(), Vec::new()];
-    for lane in (0..lanes).step_by(lanes / PROBES) {
-        for times in &mut micros {
+    for lane in probed_lanes(lanes) {
+        for (position, times) in (1..).zip(&mut micros) {
             let started = Instant::now();
-            node.push(vec![[lane, usize::from(lengths[lane])]]).await?;
+            node.push(vec![[lane, position]]).await?;
             times.push(started.elapsed().as_secs_f64() * 1e6);
-            lengths[lane] += 1;
         }
     }
     let [dormant, active] = micros.map(median);
     print(&format!(
         "| a push to a dormant lane and to an active one, median | {dormant:.0} µs, {active:.0} µs: ratio {:.2} |",
         dormant / active
-    ))?;
-    Ok(lengths)
+    ))
 }
 
 /// A new group must get each message once, in the order of its lane.
-async fn read_all(node: &Node, lengths: &[u8]) -> Result<()> {
+async fn read_all(node: &Node, lanes: usize) -> Result<()> {
+    let mut lengths = vec![1u8; lanes];
+    probed_lanes(lanes).for_each(|lane| lengths[lane] += 2);
     let started = Instant::now();
     let next = vec![Cell::new(0u8); lengths.len()];
     let received = Cell::new(0);
@@ -134,17 +166,28 @@ async fn read_all(node: &Node, lengths: &[u8]) -> Result<()> {
         progress(node, "read", received.get(), started)
     };
     let messages = lengths.iter().copied().map(usize::from).sum();
-    node.settle("latecomer", messages, check).await?;
+    // A repeated read needs another name.
+    let group = format!("latecomer-{}", std::process::id());
+    node.settle(&group, messages, check).await?;
     print(&format!(
-        "| a new group reads all {messages} messages, each once and in order | {:.1?} |",
-        started.elapsed()
+        "| a new group reads all {messages} messages, each once and in order | {:.1?}, {} requests rejected |",
+        started.elapsed(),
+        node.rejections.take()
     ))
 }
 
 fn progress(node: &Node, verb: &str, count: usize, started: Instant) -> Result<()> {
     if count.is_multiple_of(PROGRESS_LANES) {
-        let mib = node.usage()?.rss_bytes >> 20;
-        eprintln!("{verb} {count} in {:.0?}, {mib} MiB resident", started.elapsed());
+        let usage = node.usage()?;
+        eprintln!(
+            "{verb} {count} in {:.0?}, {} rejections; the node: {:.0} CPU s, {} MiB resident, peak {}, {} of the cap",
+            started.elapsed(),
+            node.rejections.get(),
+            usage.cpu_seconds,
+            usage.rss_bytes >> 20,
+            usage.rss_bytes_peak >> 20,
+            usage.data_bytes >> 20
+        );
     }
     Ok(())
 }
