@@ -121,6 +121,7 @@ fn chosen(names: &[String]) -> Result<Vec<Mutant>> {
     // Dependants first: patching a crate makes everything above it stale.
     mutants.sort_by_key(|mutant| {
         let lower_crates = [
+            "crates/laneway-node",
             "crates/laneway-replica",
             "crates/laneway-raft",
             "crates/laneway-storage",
@@ -177,18 +178,17 @@ fn test_command(tree: &Path, test: &Test) -> Command {
         .args(["test", "--quiet"])
         .args(test.target.split(' '))
         .args(["--", &test.name])
-        .env("CARGO_TARGET_DIR", repo::target_dir())
-        // Cargo caches workspace crates per wrapper. So dependencies are shared with ordinary builds, and
-        // mutated crates are not.
-        .env("RUSTC_WORKSPACE_WRAPPER", "env")
+        .env("CARGO_TARGET_DIR", repo::target_dir().join("mutants/target"))
+        // Every test gets the simulation's flag and the whole workspace's features, so that all share one
+        // build. Cargo's setting is unstable, but the toolchain is pinned.
+        .env("RUSTFLAGS", crate::sim::rustflags())
+        .env("RUSTC_BOOTSTRAP", "1")
+        .env("CARGO_UNSTABLE_FEATURE_UNIFICATION", "true")
+        .env("CARGO_RESOLVER_FEATURE_UNIFICATION", "workspace")
         .env("CARGO_INCREMENTAL", "1")
         .env(laneway_rig::FULL_TESTS, "1")
         .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
         .env("PROPTEST_MAX_SHRINK_ITERS", "0");
-    // This test program is empty without the simulation's flag.
-    if test.target.ends_with("--test determinism") {
-        command.env("RUSTFLAGS", crate::sim::rustflags());
-    }
     command
 }
 
