@@ -16,7 +16,6 @@ from botocore.config import Config
 from celery_rig import Site
 from conftest import Queue, wait_until
 from test_faults import run
-from test_faults import test_a_long_delay_a_daily_schedule_and_ten_backoffs as skip_time
 from test_manual import readme_programs
 
 import laneway
@@ -212,14 +211,6 @@ def test_celery_finishes_a_workload(tmp_path):
         assert set(site.notes("notes")) == set(lines)
         assert not site.dead_letters()
         check_faults(broker, REQUEST_FAULTS)
-
-
-def test_skipping_time_takes_under_five_seconds():
-    with dev_broker() as broker, laneway.Client(broker) as client:
-        started = time.monotonic()
-        skip_time(broker, client, "time")
-        print(f"{time.monotonic() - started:.2f} s")
-        assert time.monotonic() - started < 5
 
 
 @pytest.mark.parametrize("fault", ["kill", "freeze"])

@@ -18,6 +18,7 @@ from conftest import WAIT, Proxy, ProxyHandler, Queue, each_kind, wait_until
 
 import laneway
 from laneway._receives import Receives
+from laneway._transport import Transport
 
 PATIENT = {"timeout": 600, "delivery_timeout": 300}
 FULL = {"error": {"code": "storage_full", "message": "the disk is full", "retryable": False}}
@@ -133,8 +134,23 @@ def test_a_waiting_request_leaves_a_node_whose_probe_asks_for_that(nodes, patien
     patient.lane_queue(name).submit(1).result(WAIT)
 
 
-def test_a_slow_node_gets_probes_and_nothing_is_repeated(nodes, patient, name):
+def test_a_slow_node_gets_probes_and_nothing_is_repeated(nodes, name, monkeypatch, request):
     slow, other = nodes
+    probe, answered = Transport._probe, asyncio.Event()
+
+    async def probe_in_order(transport, node):
+        """On a busy machine the other node could respond first, and so make the slow one seem silent."""
+        if node.url == slow.url:
+            answered.clear()
+        health = await probe(transport, node)
+        if node.url == slow.url:
+            answered.set()
+        await answered.wait()
+        return health
+
+    monkeypatch.setattr(Transport, "_probe", probe_in_order)
+    monkeypatch.setattr("laneway._transport._PROBE_SECONDS_MAX", 600)
+    patient = request.getfixturevalue("patient")
     slow.respond = lambda request: (
         (404, b"") if request.path == "/livez" else slow.thawed.wait() and request.forward()
     )

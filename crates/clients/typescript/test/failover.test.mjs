@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { describe, test } from 'node:test';
+import timers from 'node:timers/promises';
 import { promisify } from 'node:util';
 
 import {
@@ -20,6 +21,7 @@ import {
 
 const AVOID = { status: 200, body: {}, headers: { 'x-laneway-avoid': 'no_quorum' } };
 const FULL = { code: 'storage_full', message: 'full' };
+const PROBE_TIMEOUT_MS = 2_000;
 const isProbe = ({ path }) => path === '/livez';
 const isReceive = ({ path }) => /\/receive$|\/pop\//.test(path);
 const isPoll = ({ path, body }) => path.includes('wait=true') || body.includes('"waitTime":10');
@@ -163,13 +165,23 @@ describe('failover', { concurrency: true }, () => {
   });
 });
 
-// These run alone, because other tests in this process could delay a probe until its node seems silent.
+/** No probe is late or times out, however busy the machine is. `until` keeps the timer that it imported. */
+function stopProbeDeadlines(t) {
+  const { setTimeout } = globalThis;
+  t.mock.method(timers, 'setTimeout', () => new Promise(() => {}));
+  t.mock.method(globalThis, 'setTimeout', (callback, ms, ...rest) =>
+    setTimeout(ms === PROBE_TIMEOUT_MS ? () => {} : callback, ms, ...rest),
+  );
+}
+
+// These run alone, because they replace the timers of the whole process.
 for (const [name, probed] of [
   ['slow', undefined],
   ['unhealthy', AVOID],
 ]) {
   test(`nothing is repeated if the whole cluster is ${name}`, async (t) => {
     const { client, first, second } = await cluster(t);
+    stopProbeDeadlines(t);
     first.fault = second.fault = (request) => (isProbe(request) ? probed : until(() => probes(first) >= 4));
     const startedAt = performance.now();
     await Promise.all(range(20).map(() => client.topics()));
