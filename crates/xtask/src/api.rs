@@ -4,15 +4,15 @@
 
 mod listing;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
 use self::listing::Listing;
-use crate::release;
 use crate::repo::{self, run, say};
+use crate::{release, rustdoc};
 
 /// The crates meant for users. They may gain public items.
 const USER_CRATES: [&str; 2] = ["laneway-client", "laneway-wire"];
@@ -31,23 +31,20 @@ const INTERNAL_CRATES: [&str; 11] = [
     "laneway-webhook",
 ];
 
-const RUSTDOC: &str = "crates/xtask/scripts/unstable-rustdoc";
+/// The previous release's listings, which take minutes to compute. Delete it after a change to [`Listing`].
+const RECORD: &str = "crates/xtask/released-api.json.gz";
 const MANUAL: &str = "docs/upgrading.md";
 const GROWING_ENUMS_START: &str = "These enums of `laneway-core` gain variants:";
 
+/// By the crate's name.
+type Listings = BTreeMap<String, Listing>;
+
 pub(crate) fn check() -> Result<()> {
-    let source = release::source()?;
-    let released = source.join("rustdoc");
-    if !released.exists() {
-        fs::rename(document(&source)?, &released)?;
-    }
-    let current = document(&repo::root())?;
     let growing = growing_enums(&repo::read(Path::new(MANUAL))?)?;
+    let released = list_released(&growing)?;
     let mut count = 0;
-    for name in USER_CRATES.into_iter().chain(INTERNAL_CRATES) {
-        let file = format!("{}.json", name.replace('-', "_"));
-        let [old, new] = [&released, &current].map(|dir| Listing::read(&dir.join(&file), &growing));
-        for problem in compare(&old?, &new?, USER_CRATES.contains(&name)) {
+    for (name, new) in list(&repo::root(), &growing)? {
+        for problem in compare(&released[&name], &new, USER_CRATES.contains(&name.as_str())) {
             say(format_args!("{name}: {problem}"));
             count += 1;
         }
@@ -63,41 +60,40 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
-/// Writes rustdoc's JSON for the workspace at `root`, and returns its directory.
-fn document(root: &Path) -> Result<PathBuf> {
-    let flags = "-Z unstable-options --output-format json --cap-lints allow";
-    run_rustdoc(root, RUSTDOC, flags)
+/// Reads [`RECORD`], or writes it if it is missing or was computed from other inputs.
+fn list_released(growing: &BTreeSet<String>) -> Result<Listings> {
+    let rustc = repo::output(repo::command("rustc").arg("--version"))?;
+    let inputs = format!(
+        "{} {USER_CRATES:?} {INTERNAL_CRATES:?} {growing:?} {rustc}",
+        release::PREVIOUS
+    );
+    let record = repo::root().join(RECORD);
+    if record.exists() {
+        let json = repo::output(repo::command("gzip").arg("-dc").arg(&record))?;
+        let (recorded_inputs, listings): (String, Listings) = serde_json::from_str(&json)?;
+        if recorded_inputs == inputs {
+            return Ok(listings);
+        }
+    }
+    let listings = list(&release::source()?, growing)?;
+    let plain = record.with_extension("");
+    fs::write(&plain, serde_json::to_vec_pretty(&(inputs, &listings))?)?;
+    run(repo::command("gzip").args(["--force", "--no-name"]).arg(plain))?;
+    say(format_args!("wrote {RECORD}; commit it"));
+    Ok(listings)
 }
 
-/// Documents the workspace at `root` with the script `rustdoc`, and returns the output's directory.
-pub(crate) fn run_rustdoc(root: &Path, rustdoc: &str, flags: &str) -> Result<PathBuf> {
-    let output = repo::target_dir().join("doc");
-    if output.exists() {
-        fs::remove_dir_all(&output)?;
-    }
-    let mut cargo = repo::cargo();
-    // With the packages, features, profile and flags of CI's clippy, both versions reuse its dependencies.
-    cargo.args("doc --quiet --locked --lib --no-deps --workspace --all-features --profile ci".split(' '));
-    if root == repo::root() {
-        // With these settings of `cargo clippy`, our own crates need no second check either.
-        let sysroot = repo::output(repo::command("rustc").args(["--print", "sysroot"]))?;
-        cargo.env(
-            "RUSTC_WORKSPACE_WRAPPER",
-            Path::new(sysroot.trim()).join("bin/clippy-driver"),
-        );
-        cargo.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
-    } else {
-        // The release lacks this feature, so all that depends on libc would be checked again.
-        cargo.args(["--features", "libc/extra_traits"]);
-    }
-    cargo.env("RUSTFLAGS", crate::sim::rustflags());
-    cargo.env("RUSTDOC", repo::root().join(rustdoc));
-    cargo.env("RUSTDOCFLAGS", flags);
-    run(cargo
-        .env("CARGO_INCREMENTAL", "0")
-        .env("CARGO_TARGET_DIR", repo::target_dir())
-        .current_dir(root))?;
-    Ok(output)
+/// Lists the public API of the workspace at `root`.
+fn list(root: &Path, growing: &BTreeSet<String>) -> Result<Listings> {
+    let crates = [&USER_CRATES[..], &INTERNAL_CRATES].concat();
+    let output = repo::target_dir().join("xtask/api");
+    let flags = "-Z unstable-options --output-format json --cap-lints allow";
+    rustdoc::write(root, &crates, flags, &output)?;
+    let read = |name: &str| {
+        let json = output.join(format!("{}.json", name.replace('-', "_")));
+        Ok((name.to_owned(), Listing::read(&json, growing)?))
+    };
+    crates.into_iter().map(read).collect()
 }
 
 /// The names in the manual's paragraph.
@@ -166,7 +162,8 @@ mod tests {
         }
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("laneway_x.rs"), source).unwrap();
-        let mut rustdoc = Command::new(repo::root().join(RUSTDOC));
+        let mut rustdoc = Command::new("rustdoc");
+        rustdoc.env("RUSTC_BOOTSTRAP", "1");
         rustdoc.args("laneway_x.rs --edition 2024 -Z unstable-options --output-format json -o".split(' '));
         rustdoc.arg(dir.path());
         run(rustdoc.current_dir(&dir)).unwrap();

@@ -4,9 +4,12 @@
 //! clusters spend much of their time waiting, so two series of them run at once, and the steps that only
 //! compute run beside them at the lowest priority.
 
+pub(crate) mod build;
 mod output;
 pub(crate) mod steps;
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
@@ -14,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::Phase::{Background, Build, Heavy, Light, Lint, Source};
-use self::Program::{Cargo, Measure, Xtask};
+use self::Program::{Cargo, FullTest, Inspect, Measure, Test, Xtask};
 use self::output::{StepFailure, run_step};
 use crate::broker::Broker;
 use crate::repo::{self, say};
@@ -56,8 +59,15 @@ enum Phase {
 #[derive(Clone, Copy)]
 enum Program {
     Cargo(&'static str),
+    /// `cargo test` on the shared build.
+    Test(&'static str),
+    /// The same, with the random searches, crash loops and floods at their full size.
+    FullTest(&'static str),
+    /// A task that runs the shared build's binaries.
     Xtask(&'static str),
-    /// A task that measures, and so needs a release build instead of the shared one.
+    /// A task that reads the shared build through cargo.
+    Inspect(&'static str),
+    /// A task that measures or packages, and so needs a release build instead of the shared one.
     Measure(&'static str),
 }
 
@@ -71,6 +81,7 @@ pub(crate) struct Step {
 struct Report {
     name: &'static str,
     seconds: u64,
+    cpu_seconds: u64,
     failure: Option<StepFailure>,
 }
 
@@ -145,8 +156,8 @@ fn summarize(task: &str, reports: &[Report], started: Instant) -> Result<()> {
     for report in reports {
         let word = if report.failure.is_none() { "ok" } else { "FAILED" };
         say(format_args!(
-            "{:>6} s  {word:<6}  {}",
-            report.seconds, report.name
+            "{:>6} s {:>6} CPU s  {word:<6}  {}",
+            report.seconds, report.cpu_seconds, report.name
         ));
     }
     ensure!(
@@ -169,45 +180,56 @@ impl Step {
     fn run(&self) -> Result<Report> {
         say(format_args!("=== {}", self.name));
         let started = Instant::now();
-        let mut command = self.command()?;
+        let times = tempfile::NamedTempFile::new()?;
+        let mut command = self.command(times.path())?;
         // Without a broker, the examples in the Rust client's doc comments are only compiled.
-        let start = || Broker::start("doc-examples", &repo::target_dir().join("ci/laneway"));
+        let start = || Broker::start("doc-examples", &build::folder().join("laneway"));
         let broker = (self.name == "test").then(start).transpose()?;
         if let Some(broker) = &broker {
             command.env("DOC_EXAMPLES_URL", &broker.url);
         }
         let failure = run_step(self.name, &mut command).err();
+        let times = fs::read_to_string(times.path())?;
+        let user_and_system = times.split_whitespace().rev().take(2);
         Ok(Report {
             name: self.name,
             seconds: started.elapsed().as_secs(),
+            cpu_seconds: user_and_system.flat_map(str::parse::<u64>).sum(),
             failure,
         })
     }
 
-    fn command(&self) -> Result<Command> {
-        let mut command = repo::command("nice");
+    /// The command writes its CPU seconds to the file `times`.
+    fn command(&self, times: &Path) -> Result<Command> {
+        let mut command = repo::command("bash");
+        let timed = r#"TIMEFORMAT='%0U %0S'; { time nice "$@" 2>&1; } 2>"$0""#;
+        command.args(["-c", timed]).arg(times);
         let yields = matches!(self.phase, Background | Lint);
         command.args(["-n", if yields { "19" } else { "0" }]);
-        command.env(repo::PREBUILT, repo::target_dir().join("ci"));
-        command.env(laneway_rig::FULL_TESTS, "1");
+        command.env(repo::PREBUILT, build::folder());
         // Fewer than in a plain run, because other steps run beside the tests.
         command.env("RUST_TEST_THREADS", "4");
         match self.program {
             Cargo(arguments) => {
-                let mut arguments = arguments.split(' ');
-                command.arg(repo::cargo().get_program()).args(arguments.next());
-                command.args(["--profile", "ci"]).args(arguments);
+                command
+                    .arg(repo::cargo().get_program())
+                    .args(arguments.split(' '));
                 command.env("RUSTFLAGS", crate::sim::rustflags());
-                let wrapper = repo::root().join("crates/xtask/scripts/ci-rustc");
-                command.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
             }
-            Xtask(arguments) | Measure(arguments) => {
+            Test(option) | FullTest(option) => {
+                command.arg(repo::cargo().get_program());
+                build::set_environment(command.args(build::TEST.split(' ')).arg(option));
+                if matches!(self.program, FullTest(_)) {
+                    command.env(laneway_rig::FULL_TESTS, "1");
+                }
+            }
+            Xtask(arguments) | Inspect(arguments) | Measure(arguments) => {
                 if matches!(self.program, Measure(_)) {
                     command.env_remove(repo::PREBUILT);
                 }
                 command.arg(std::env::current_exe().context("cannot find the xtask binary")?);
                 command.args(arguments.split(' '));
-                if self.needs_build() {
+                if self.needs_build() && matches!(self.program, Xtask(_)) {
                     command.env("CARGO", repo::root().join("crates/xtask/scripts/prebuilt-cargo"));
                 }
             }
@@ -227,9 +249,9 @@ mod tests {
             steps.iter().map(|step| step.name).collect()
         };
         assert_eq!(names(steps::CI, "tidy"), ["tidy"]);
-        assert_eq!(names(steps::CI, "clippy"), ["clippy"]);
+        assert_eq!(names(steps::RELEASE, "clippy"), ["clippy"]);
         assert_eq!(names(steps::CI, "sim"), ["build", "sim"]);
-        assert_eq!(names(steps::CI, "api"), ["api"]);
+        assert_eq!(names(steps::CI, "api"), ["build", "api"]);
         assert_eq!(names(steps::CI, "chaos"), ["build", "chaos"]);
         assert_eq!(chosen(steps::CI, &[]).unwrap().len(), steps::CI.len());
     }

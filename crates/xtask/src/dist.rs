@@ -85,7 +85,7 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
         None => build(&Compiler::portable(platform, &tools)?, args.no_pgo)?,
     };
 
-    // CI checks a large, unoptimized binary that nobody downloads.
+    // A prebuilt binary may be large and unoptimized, and nobody downloads it.
     let is_throwaway = args.check && prebuilt.is_some();
     let work = scratch("dist")?;
     let mut dist = Dist {

@@ -7,11 +7,10 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::api;
 use crate::libraries::packages::{PYTHON, TYPESCRIPT, npm};
 use crate::repo::{self, command, run, say};
+use crate::rustdoc;
 
-const RUSTDOC: &str = "crates/xtask/scripts/library-rustdoc";
 const RUSTDOC_FLAGS: &str = "-D rustdoc::broken_intra_doc_links -D rustdoc::private_intra_doc_links";
 /// pdoc imports the library, so it needs the library's dependencies too.
 const PYTHON_PACKAGES: [&str; 5] = [
@@ -32,8 +31,8 @@ pub(crate) fn build() -> Result<()> {
     let tools = repo::target_dir().join("xtask/docs");
     build_python(&tools.join("python"), &output.join("python"))?;
     build_typescript(&tools.join("typescript"), &output.join("typescript"))?;
-    let rust = api::run_rustdoc(&repo::root(), RUSTDOC, RUSTDOC_FLAGS)?;
-    fs::rename(rust, output.join("rust"))?;
+    let crates = ["laneway-client", "laneway-wire"];
+    rustdoc::write(&repo::root(), &crates, RUSTDOC_FLAGS, &output.join("rust"))?;
     for folder in ["python", "typescript", "rust/laneway_client"] {
         say(output.join(folder).join("index.html").display());
     }

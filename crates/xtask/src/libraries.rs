@@ -64,6 +64,9 @@ pub(crate) struct LibrariesArgs {
     /// Only this part of the task.
     #[arg(long, conflicts_with = "scenario")]
     only: Option<Part>,
+    /// Runs each scenario on one kind of queue for each language, and none that disturbs the nodes.
+    #[arg(long, conflicts_with_all = ["scenario", "generate"])]
+    sample: bool,
     /// Only writes the Python and TypeScript wire types, from the broker's OpenAPI document.
     #[arg(long, conflicts_with_all = ["language", "kind", "scenario", "only"])]
     generate: bool,
@@ -89,6 +92,8 @@ enum Part {
     Packages,
     /// Workloads under `laneway dev --faults all`. They take minutes, so they run only when asked for.
     Faults,
+    /// Some of the Python tests on Celery 5.3 and 5.6. They too run only when asked for.
+    OlderCelery,
 }
 
 #[derive(Clone, Copy)]
@@ -109,6 +114,9 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     if args.generate {
         return packages::generate(&binary);
     }
+    if args.only == Some(Part::OlderCelery) {
+        return packages::check_older_celery(&binary);
+    }
     let languages = or_all(&args.language);
     let agents = packages::install(&languages)?;
     if args.only == Some(Part::Faults) {
@@ -122,12 +130,15 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
         .filter(|(name, _)| args.only != Some(Part::Packages) && is_chosen(name))
         .partition(|(_, scenario)| matches!(scenario, EachQueue(_)));
     let has_packages = args.only != Some(Part::Scenarios) && args.scenario.is_empty();
-    let run = |title, scenarios| run_scenarios(title, scenarios, &args.kind, &binary, &agents);
+    let run = |title, scenarios| run_scenarios(title, scenarios, args, &binary, &agents);
     // These spend much of their time waiting for leases and delays, and each has its own brokers.
     let outcome = side_by_side(
         Some(|| run("healthy", &healthy)),
         has_packages.then_some(|| packages::check(&languages, &binary)),
     );
+    if args.sample {
+        return outcome;
+    }
     // Faults run alone, because their workers need enough CPU to keep up with the producers.
     both(outcome, run("faulty", &faulty))
 }
@@ -157,7 +168,7 @@ fn both(first: Result<()>, second: Result<()>) -> Result<()> {
 fn run_scenarios(
     title: &str,
     scenarios: &[(&str, Scenario)],
-    kinds: &[Kind],
+    args: &LibrariesArgs,
     binary: &Path,
     agents: &[Agent],
 ) -> Result<()> {
@@ -168,11 +179,16 @@ fn run_scenarios(
     let folder = crate::broker::scratch(&format!("libraries-{title}"))?;
     let mut cluster = Cluster::start(binary, &folder)?;
     let mut failed = Vec::new();
-    for &(name, scenario) in scenarios {
+    for (round, &(name, scenario)) in scenarios.iter().enumerate() {
         let started = Instant::now();
         let mut subjects = Vec::new();
-        for agent in agents {
-            for kind in or_all(kinds) {
+        for (turn, agent) in (round..).zip(agents) {
+            let mut kinds = or_all(&args.kind);
+            if args.sample {
+                // The kinds take turns, so each scenario and each language still meets all of them.
+                kinds = vec![kinds[turn % kinds.len()]];
+            }
+            for kind in kinds {
                 subjects.push(Subject::new(name, agent, kind, &cluster.api, &folder));
             }
         }

@@ -31,6 +31,7 @@ mod publish;
 mod queen_suites;
 mod release;
 mod repo;
+mod rustdoc;
 mod sim;
 mod tidy;
 mod walkthrough;
@@ -52,7 +53,10 @@ enum Task {
     /// Runs ruff and mypy on Python files, tsc and eslint on JavaScript files. Installs the tools under
     /// `target/`.
     LintScripts,
-    /// Compares the public Rust API of the published crates with the previous release. Needs the git history.
+    /// Compares the public Rust API of the published crates with the previous release.
+    ///
+    /// That release's API is recorded in `crates/xtask/released-api.json.gz`. If the file is missing or out
+    /// of date, the task writes it from the git history.
     Api,
     /// Builds the three client libraries' references in `target/reference/`, and fails on a broken link.
     ///
@@ -62,6 +66,9 @@ enum Task {
     /// nodes from it under load.
     ///
     /// Builds both versions, so it is not part of CI. Needs what `walkthrough` and `libraries` need.
+    ///
+    /// To avoid both builds, set `XTASK_PREBUILT` to a folder with today's `laneway` and `chaos`, and pass
+    /// `--from-binary`. With a binary of an earlier release, the checks `ctl` and `mixed` are left out.
     Upgrade(release::UpgradeArgs),
     /// Checks the licence of every crate that the broker is built from.
     Licenses,
@@ -118,7 +125,7 @@ enum Task {
     /// Needs curl, git, npm, and `python3` with `venv`. Tools are installed under `target/`.
     Libraries(libraries::LibrariesArgs),
     /// Tests the web console in Chromium against three nodes. Needs `npm`, and `chromium` on the path or in
-    /// `CHROMIUM`.
+    /// `CHROMIUM`. `SCREENSHOTS=DIR` saves each view.
     Console,
     /// Faults against a release build under load: kills, losses of power, cut networks, bad disks, wrong
     /// clocks.
@@ -139,6 +146,10 @@ enum Task {
     ///
     /// Begins with the seeds of `crates/laneway-sim/seeds.txt`. A seed that fails is printed with the command
     /// that runs it again.
+    ///
+    /// Seeds 1, 6, 11, … also cover payloads on disk, a short log and slow snapshots. Seeds 1, 5, 9, … add
+    /// results and workflows. Seeds 2, 6, 10, … add KV, locks, timers and transactions. Seeds 3, 7, 11, … add
+    /// delays, priorities, limits, unique keys and schedules.
     Sim(sim::SimArgs),
     /// Runs the `sh` blocks of README.md, verbatim, in a fresh directory and compares what they print.
     ///
@@ -154,6 +165,9 @@ enum Task {
     ConfigReference,
     /// Runs the steps of `.ci/run`, or only those named.
     Ci(ci::CiArgs),
+    /// Fails if rustc or clippy warned during the build of `ci`.
+    #[command(hide = true)]
+    Warnings,
     /// Runs the slow checks that a release must pass besides `.ci/run`, or only those named. Takes hours on
     /// two cores.
     ///
@@ -188,6 +202,7 @@ fn main() -> ExitCode {
         Task::ConfigReference => config_reference::write(),
         Task::Ci(args) => ci::run_all("ci", ci::steps::CI, &args),
         Task::ReleaseCheck(args) => ci::run_all("release-check", ci::steps::RELEASE, &args),
+        Task::Warnings => ci::build::deny_warnings(),
         Task::LintScripts => lint_scripts::run_all(),
     };
     match result {

@@ -61,7 +61,8 @@ pub(crate) struct SimArgs {
     #[arg(long, conflicts_with_all = ["splits", "overlap"])]
     topics: bool,
     /// Breaks the archive's store while leaders change and partitions split, then checks restores and the
-    /// fence.
+    /// fence. Seeds 3, 4, 11, 12, … also fill the memory with jobs. Workers must drain the cluster, and when
+    /// it is full again it must keep its fence through a restart.
     #[arg(long, conflicts_with_all = ["splits", "overlap", "topics"])]
     archive: bool,
     /// Runs each seed twice and compares the traces.

@@ -8,11 +8,12 @@ use anyhow::{Context, Result};
 use public_api::PublicItem;
 use public_api::tokens::Token;
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind, Visibility};
+use serde::{Deserialize, Serialize};
 
 /// Auto traits that follow from private fields, and that no program of ours or a user's has reason to need.
 const IGNORED_TRAITS: [&str; 3] = ["UnwindSafe for ", "Freeze for ", "UnsafeUnpin for "];
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Listing {
     /// Every signature, field, variant and impl.
     pub(super) items: BTreeSet<String>,

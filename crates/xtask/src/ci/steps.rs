@@ -1,15 +1,10 @@
 //! What `.ci/run` and `cargo xtask release-check` run.
 
 use super::Phase::{Background, Build, Heavy, Light, Lint, Source};
-use super::Program::{Cargo, Measure, Xtask};
+use super::Program::{Cargo, FullTest, Inspect, Measure, Test, Xtask};
 use super::Step;
 
-/// Packages and features must match those of `test`, or cargo compiles again.
-const BUILD: Step = Step::new(
-    "build",
-    Build,
-    Cargo("test --workspace --features failpoints,queen-client --no-run"),
-);
+const BUILD: Step = Step::new("build", Build, Test("--no-run"));
 
 /// What every change must pass.
 pub(crate) const CI: &[Step] = &[
@@ -17,53 +12,44 @@ pub(crate) const CI: &[Step] = &[
     Step::new("scripts", Source, Xtask("lint-scripts")),
     Step::new("licenses", Source, Xtask("licenses")),
     BUILD,
-    Step::new(
-        "test",
-        Heavy,
-        Cargo("test --workspace --features failpoints,queen-client --no-fail-fast"),
-    ),
-    Step::new("libraries", Heavy, Xtask("libraries")),
-    Step::new("chaos", Heavy, Xtask("chaos --smoke")),
+    Step::new("test", Heavy, Test("--no-fail-fast")),
+    Step::new("libraries", Heavy, Xtask("libraries --sample")),
+    // First, so that little of it runs beside `libraries`, which starts the most processes.
+    Step::new("chaos", Light, Xtask("chaos --smoke")),
     Step::new("walkthrough", Light, Xtask("walkthrough")),
-    Step::new("clients", Light, Xtask("clients --nodes 1")),
     Step::new("deploy", Light, Xtask("deploy-check")),
-    Step::new("dist", Light, Xtask("dist --check")),
-    Step::new("console", Light, Xtask("console")),
-    // Fixed seeds, so that a failure comes from the change and not from the draw.
+    // Fixed seeds, so that a failure comes from the change and not from the draw. The step `test` simulates
+    // topics and the archive.
     simulation(
         "overlap",
-        "sim 4 --seed 1 --seconds 20 --overlap --skip-regressions",
+        "sim 1 --seed 1 --seconds 20 --overlap --skip-regressions",
     ),
-    simulation(
-        "topics",
-        "sim 2 --seed 1 --seconds 20 --topics --skip-regressions",
-    ),
-    simulation(
-        "archive",
-        "sim 4 --seed 1 --seconds 20 --archive --skip-regressions",
-    ),
-    // Not first, because they hold the lock of the build directory, which `test` needs at its start.
-    Step::new(
-        "clippy",
-        Lint,
-        Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
-    ),
-    Step::new("api", Lint, Xtask("api")),
-    Step::new("docs", Lint, Xtask("docs")),
-    // Last, because it can use every core once the other series have ended, and a chain of crates cannot.
-    simulation("sim", "sim 20 --seed 1 --seconds 20"),
+    // Not first, because they take the lock of the build directory, which `test` needs at its start.
+    Step::new("clippy", Background, Inspect("warnings")),
+    Step::new("api", Background, Inspect("api")),
+    Step::new("docs", Background, Inspect("docs")),
+    // Last, because it can use every core once the other series have ended. Four seeds cover every workload.
+    simulation("sim", "sim 4 --seed 1 --seconds 20 --skip-regressions"),
 ];
 
 /// What a release must pass besides: checks that take long, and seldom find a fault.
 pub(crate) const RELEASE: &[Step] = &[
     BUILD,
+    Step::new("test", Heavy, FullTest("--no-fail-fast")),
+    Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")),
+    Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")),
     Step::new("clients", Heavy, Xtask("clients")),
     Step::new("celery", Heavy, Xtask("celery")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
+    Step::new("console", Light, Xtask("console")),
     Step::new("ageing", Light, Xtask("chaos ageing")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
-    Step::new("default-features", Lint, Cargo("check --package laneway-server")),
+    Step::new(
+        "default-features",
+        Lint,
+        Cargo("check --profile ci --package laneway-server"),
+    ),
     Step::new("platforms", Lint, Xtask("platforms")),
     // With 100 seeds, it also fails if some kind of fault never occurred.
     simulation("sim", "sim 100 --seed 1 --seconds 30"),
@@ -87,8 +73,16 @@ pub(crate) const RELEASE: &[Step] = &[
         "determinism",
         "sim 4 --seed 1 --seconds 10 --twice --skip-regressions",
     ),
+    // Also lints the features that the shared build leaves out.
+    Step::new(
+        "clippy",
+        Lint,
+        Cargo("clippy --profile ci --workspace --all-targets --all-features -- -D warnings"),
+    ),
     Step::new("instructions", Lint, Measure("bench instructions --check")),
     Step::new("mutants", Lint, Xtask("mutants")),
+    // Last, because the brokers that record its profile need a quiet machine.
+    Step::new("dist", Lint, Measure("dist --check")),
 ];
 
 const fn simulation(name: &'static str, task: &'static str) -> Step {

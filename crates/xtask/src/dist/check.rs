@@ -30,8 +30,7 @@ pub(super) fn run(dist: &Dist, npm_packages: &[PathBuf]) -> Result<()> {
     check_node(npm_packages)?;
     let tests = Path::new(npm::SOURCES).join("test/launcher.test.mjs");
     repo::run(command("node").args(["--test", "--test-reporter=dot"]).arg(tests))?;
-    // The cargo on PATH: in CI, $CARGO only starts prebuilt binaries.
-    repo::run(command("cargo").args(["package", "--quiet", "--locked", "--allow-dirty", "--no-verify"]))
+    repo::run(repo::cargo().args(["package", "--quiet", "--locked", "--allow-dirty", "--no-verify"]))
 }
 
 fn check_system_packages(dist: &Dist) -> Result<()> {

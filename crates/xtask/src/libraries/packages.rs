@@ -184,8 +184,6 @@ fn check_python(binary: &Path) -> Result<()> {
         .args([folder().join("mypy"), agent])
         .args(["src", "examples", "scripts", "tests/typed_program.py"]))?;
     run(&mut pytest(binary)?)?;
-    let [oldest, pinned] = OLDER_CELERY.map(|(celery, kombu)| move || check_celery(binary, celery, kombu));
-    side_by_side(Some(oldest), Some(pinned))?;
 
     // This builds the wheel from the source archive, and so checks both.
     let archives = tempfile::tempdir()?;
@@ -215,6 +213,12 @@ fn check_python(binary: &Path) -> Result<()> {
         say(format_args!("Python: the example runs after installing {source}"));
     }
     Ok(())
+}
+
+pub(super) fn check_older_celery(binary: &Path) -> Result<()> {
+    install_python()?;
+    let [oldest, pinned] = OLDER_CELERY.map(|(celery, kombu)| move || check_celery(binary, celery, kombu));
+    side_by_side(Some(oldest), Some(pinned))
 }
 
 /// Runs the tests marked `each_celery`, with these releases ahead of the installed ones on Python's path.
