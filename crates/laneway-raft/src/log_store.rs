@@ -254,48 +254,11 @@ impl LogReader {
             .map(|entry| format::entry(entry).map_err(io::Error::from))
             .collect()
     }
-}
 
-fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
-    let start = match range.start_bound() {
-        Bound::Included(start) => *start,
-        Bound::Excluded(before) => before.saturating_add(1),
-        Bound::Unbounded => 0,
-    };
-    let end = match range.end_bound() {
-        Bound::Included(last) => last.saturating_add(1),
-        Bound::Excluded(end) => *end,
-        Bound::Unbounded => u64::MAX,
-    };
-    start..end
-}
-
-impl RaftLogReader<Types> for LogReader {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let mut left = self.available(&range);
-        let mut entries = self.read(left.clone())?;
-        loop {
-            left.start = entries.last().map_or(left.end, |entry| entry.log_id.index + 1);
-            if left.is_empty() {
-                return Ok(entries);
-            }
-            entries.append(&mut self.read(left.clone())?);
-        }
-    }
-
-    // These are the entries to apply. openraft collects them all first, without a limit on their bytes. So
-    // only the first have their bodies, and `Machine` reads the others batch by batch.
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let (mut left, mut entries, mut bytes) = (bounds(&range), Vec::new(), 0);
+    /// Only the first entries keep their bodies. `Machine` reads the others again, batch by batch.
+    async fn read_to_apply(&self, mut left: Range<u64>) -> Vec<Result<Entry, io::Error>> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while !left.is_empty() {
             if !entries.is_empty() {
                 tokio::task::yield_now().await;
@@ -315,7 +278,44 @@ impl RaftLogReader<Types> for LogReader {
                 entries.push(Ok(entry));
             }
         }
-        stream::iter(entries)
+        entries
+    }
+}
+
+fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
+// openraft collects the entries to apply or replay without a limit on their bytes, so it gets them without
+// most bodies. Only `limited_get_log_entries` serves replication.
+impl RaftLogReader<Types> for LogReader {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let range = self.available(&range);
+        self.read_to_apply(range).await.into_iter().collect()
+    }
+
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let range = bounds(&range);
+        stream::iter(self.read_to_apply(range).await)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {

@@ -87,7 +87,7 @@ impl Machine {
                 };
                 let (index, next) = (entry.log_id.index, last.map_or(0, |last| last.index + 1));
                 assert_eq!(index, next, "entries are not applied in sequence");
-                // `LogReader::entries_stream` leaves out the bodies of a long backlog.
+                // `LogReader::read_to_apply` leaves out the bodies of a long backlog.
                 if matches!(&entry.payload, Payload::Normal(EntryBody(body)) if body.is_empty()) {
                     entry = self.log.read(index..index + 1)?.swap_remove(0);
                 }

@@ -97,6 +97,26 @@ async fn run(vfs: &SimVfs) -> Saved {
 }
 
 #[tokio::test]
+async fn replay_holds_few_bodies_and_replication_gets_all() {
+    const BODY_BYTES: usize = KEPT_BODY_BYTES_MAX / 8;
+    let (wal, _) = open(&SimVfs::new(), || ()).unwrap();
+    let (mut log, _purged) = LogStore::new(wal.clone(), PARTITION, None, None);
+    let entries = (0..10).map(|index| Entry {
+        log_id: format::log_id((index, 1, 7)),
+        payload: Payload::Normal(EntryBody(Bytes::from(vec![7; BODY_BYTES]))),
+    });
+    log.append(entries, IOFlushed::noop()).await.unwrap();
+    while wal.step() == WalStep::Wrote {}
+    let has_body = |entry: &&Entry| matches!(&entry.payload, Payload::Normal(body) if !body.0.is_empty());
+
+    let replayed = log.reader().try_get_log_entries(0..64).await.unwrap();
+    assert_eq!(replayed.len(), 10);
+    assert_eq!(replayed.iter().filter(has_body).count(), 8);
+    let replicated = log.reader().limited_get_log_entries(0, 10).await.unwrap();
+    assert_eq!(replicated.iter().filter(has_body).count(), 10);
+}
+
+#[tokio::test]
 async fn saved_votes_and_entries_survive_power_loss() {
     let dry = SimVfs::new();
     let whole = run(&dry).await;
