@@ -1,8 +1,8 @@
 //! The node's memory account. Everything whose size a caller chooses is charged to it.
 //!
-//! Stored state has its own limit within the total, and work in flight may use the rest. Stored state above
-//! its limit, such as an older release's data, does not shrink that rest, so acks and deletions can always
-//! run. A small reserve above the limit is for edits and for work that was already accepted.
+//! Stored state has its own limit within the total, and work in flight may use the rest. Reserves above the
+//! limit are for edits and for work that was already accepted. Stored state above its limit takes up to half
+//! of the room for request bodies and nothing else, so receives, acks and deletions can always run.
 
 pub(crate) mod usage;
 
@@ -206,11 +206,18 @@ impl MemoryAccount {
 
     /// The limit and the use of the share that `kind` belongs to.
     fn share_of(&self, kind: MemoryKind) -> (u64, u64) {
+        let stored = self.stored_bytes();
         if kind.is_stored() {
-            (self.0.stored_max, self.sum(true))
-        } else {
-            (self.in_flight_bytes_max(), self.sum(false))
+            return (self.0.stored_max, stored);
         }
+        let within_limit = stored.min(self.0.stored_max);
+        let mut used = self.sum(false);
+        if kind == MemoryKind::Requests {
+            // Producers keep sending to a full node, and a body is read before it can be rejected.
+            let excess = (stored - within_limit).min(self.draining_reserve());
+            used = used.max(self.used_bytes(kind) + excess);
+        }
+        (self.0.total - within_limit, used)
     }
 
     fn sum(&self, is_stored: bool) -> u64 {
@@ -253,7 +260,7 @@ impl Drop for MemoryCharge {
 
 #[cfg(test)]
 mod tests {
-    use super::MemoryKind::{Catalog, Partitions, Requests};
+    use super::MemoryKind::{Catalog, Partitions, Requests, Responses};
     use super::*;
 
     #[test]
@@ -274,7 +281,7 @@ mod tests {
             let account = MemoryAccount::new(total_mib << 20);
             assert_eq!(account.free_bytes(Partitions), stored_mib << 20);
             let _old_data = account.charge(Partitions, u64::MAX / 2);
-            assert_eq!(account.free_bytes(Requests), (total_mib - stored_mib) << 20);
+            assert_eq!(account.free_bytes(Responses), (total_mib - stored_mib) << 20);
         }
     }
 
@@ -299,10 +306,13 @@ mod tests {
     }
 
     #[test]
-    fn stored_state_beyond_the_total_leaves_half_for_requests() {
-        let account = MemoryAccount::new(100);
-        let _old_data = account.charge(Partitions, 500);
-        let _request = account.try_charge(Requests, 50).unwrap();
-        assert!(account.try_charge(Requests, 1).is_err());
+    fn stored_state_above_its_limit_takes_up_to_half_of_the_room_for_bodies() {
+        for (stored, room) in [(50, 50), (60, 40), (75, 25), (500, 25)] {
+            let account = MemoryAccount::new(100);
+            let _stored = account.charge(Partitions, stored);
+            let _request = account.try_charge(Requests, room).unwrap();
+            assert!(account.try_charge(Requests, 1).is_err());
+            assert_eq!(account.free_bytes(Responses), 50 - room);
+        }
     }
 }
