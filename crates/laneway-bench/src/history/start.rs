@@ -1,6 +1,10 @@
 //! The time of a start after some settled messages, and after ten times as many.
+//!
+//! A start also loads the replies that are kept for retries, which follow the last minute's traffic. So the
+//! larger run pauses before its last tenth, and both starts have the same recent work behind them.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use laneway_rig::WAIT_MAX;
@@ -15,6 +19,9 @@ use crate::workload::median;
 /// Each push adds one message to each lane, so that every message is a run of its own in the WAL.
 const LANES: usize = 1_000;
 const PUSHES_PER_WAVE: usize = 10;
+
+/// Longer than a partition keeps a reply.
+const PAUSE: Duration = Duration::from_secs(61);
 
 /// With these, a short run leaves nearly all history in backlog files, as years do with the defaults.
 const SMALL_STORAGE: [&str; 4] = [
@@ -36,6 +43,10 @@ pub(crate) async fn run(args: &Args, messages: usize) -> Result<String> {
         let total = range.end * LANES * PUSHES_PER_WAVE;
         eprintln!("writing and settling {total} messages");
         for wave in range {
+            if wave == 9 * waves {
+                eprintln!("waiting {PAUSE:?}, so that only the last tenth is recent work");
+                sleep(PAUSE).await;
+            }
             for position in wave * PUSHES_PER_WAVE..(wave + 1) * PUSHES_PER_WAVE {
                 node.push_all((0..LANES).map(|lane| [lane, position])).await?;
             }
