@@ -131,6 +131,10 @@ pub const LANES_LISTED_DEFAULT: usize = 610;
 /// Most lanes of a listing over queues.
 pub const LANES_LISTED_MAX: usize = 10_000;
 
+/// Most lanes in one page of a lane queue.
+#[doc(hidden)]
+pub const PAGE_LANES_MAX: u32 = 1_000;
+
 /// Most entries of one `fetch`, and of one listing of changed lanes.
 pub const ENTRIES_MAX: usize = 1024;
 

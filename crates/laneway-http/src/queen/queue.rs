@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::ids::LaneId;
 use laneway_node::{Counts, LaneInfo, QueueInfo, budget};
-use laneway_wire::limits::QUEUES_LISTED_MAX;
+use laneway_wire::limits::{PAGE_LANES_MAX, QUEUES_LISTED_MAX};
 use laneway_wire::{
     DeleteQueueResponse, LaneCursor, LaneQueuePage, LaneRow, LaneStats, MessageCounts, QueueDetail,
     QueueHead, QueueList, QueueRow, QueueStatus, QueueStatusList, QueueTotals, RefreshResponse,
@@ -25,8 +25,6 @@ use crate::{stamp, warning};
 
 /// The contract's word for how messages are kept.
 pub(super) const STORAGE: &str = "segments";
-
-const PAGE_LANES_MAX: usize = 1_000;
 
 pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let _memory = budget::reserve_for_listing().await?;
@@ -58,9 +56,8 @@ pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, 
 }
 
 async fn page(gateway: &Gateway, queue: &str, query: &Query) -> Result<Response, ApiError> {
-    let limit = query
-        .size("laneLimit", 0..=PAGE_LANES_MAX)?
-        .unwrap_or(PAGE_LANES_MAX);
+    let lanes_max = PAGE_LANES_MAX as usize;
+    let limit = query.size("laneLimit", 0..=lanes_max)?.unwrap_or(lanes_max);
     let from = query.text("laneCursor").map_or(Ok(LaneId(0)), str::parse);
     let from = from.map_err(|_| ApiError::bad_request("laneCursor must be the nextCursor of a page"))?;
     let Some(page) = gateway.node.queue_page(queue, from, limit).await? else {

@@ -188,7 +188,7 @@ impl Messages {
     ) -> Option<Vec<T>> {
         let mut responses = vec![own];
         if let Some(peers) = &self.router.peers {
-            let body = vec![Bytes::from(vec![R::NUMBER]), codec::encode(&request).into()];
+            let body = request.to_call();
             let mut calls = Vec::new();
             for peer in peers.nodes() {
                 calls.push(peers.call(peer, PEER_TIMEOUT, body.clone()));

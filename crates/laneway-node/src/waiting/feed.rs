@@ -164,20 +164,16 @@ impl Feed {
                 )
             };
             if !updates.0.is_empty() {
-                drop(peers.call(node, SEND_TIMEOUT, encode(&updates)).await);
+                drop(peers.call(node, SEND_TIMEOUT, updates.to_call()).await);
             }
             if !ends.0.is_empty() {
-                drop(peers.call(node, SEND_TIMEOUT, encode(&ends)).await);
+                drop(peers.call(node, SEND_TIMEOUT, ends.to_call()).await);
             }
             if !updates.0.is_empty() || !ends.0.is_empty() {
                 tokio::time::sleep(BATCH_PAUSE).await;
             }
         }
     }
-}
-
-fn encode<T: Verb + Serialize>(message: &T) -> Vec<Bytes> {
-    vec![vec![T::NUMBER].into(), codec::encode(message).into()]
 }
 
 /// Starts or renews subscriptions, and returns what is ready now.

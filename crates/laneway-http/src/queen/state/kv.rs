@@ -20,6 +20,7 @@ use super::{aborted, scope_and_name};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
+use crate::query::Query;
 
 pub(super) fn parse(body: &[u8]) -> Result<KvCall, ApiError> {
     KvCall::parse(&KV.operations(body, KV_OPERATIONS_MAX)?, false)
@@ -27,8 +28,9 @@ pub(super) fn parse(body: &[u8]) -> Result<KvCall, ApiError> {
 
 pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
-    let query = parts.uri.query().unwrap_or_default();
-    let is_draining = query.split('&').any(|pair| pair == "draining=true");
+    // Earlier releases ignore the query, even a malformed one.
+    let query = Query::parse(parts.uri.query().unwrap_or_default());
+    let is_draining = query.is_ok_and(|query| query.text("draining") == Some("true"));
     Ok(
         match run(
             &gateway,

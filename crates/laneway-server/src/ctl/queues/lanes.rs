@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::{Args, value_parser};
 use laneway_client::Client;
 use laneway_client::wire::controls::LaneControls;
+use laneway_client::wire::limits::PAGE_LANES_MAX;
 use laneway_client::wire::queues::OnExhausted;
 use laneway_client::wire::{ConfigureRequest, LaneQueuePage, QueueList};
 
@@ -14,8 +15,6 @@ use super::lookup::if_visible;
 use super::settings::Settings;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
-
-const PAGE_LANES_MAX: u32 = 1_000;
 
 #[derive(Debug, Args)]
 pub(crate) struct PageArgs {
