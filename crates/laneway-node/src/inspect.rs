@@ -8,10 +8,10 @@ mod nodes;
 pub(crate) mod queues;
 mod realms;
 pub(crate) mod retention;
-pub(crate) mod retry_only;
 pub(crate) mod stuck;
 pub(crate) mod throughput;
 mod timeline;
+pub(crate) mod warnings;
 pub(crate) mod workers;
 
 pub use crate::dead_letters::Kind;

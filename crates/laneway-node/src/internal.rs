@@ -5,6 +5,7 @@ mod ports;
 pub use laneway_core::internal::controls::{Due, Flag, Limit, Once, Rate, Setting, Unchanged};
 pub use laneway_raft::internal::{rare_event, requeue};
 pub use laneway_replica::internal::PipelineFaults;
+pub use laneway_replica::seams::Seams;
 pub use laneway_storage::release_free_pages;
 
 pub use self::ports::reserve_address;
@@ -23,6 +24,7 @@ pub use crate::inspect::history::QueuePoint;
 pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
 pub use crate::inspect::retention::LargeHistory;
 pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
+pub use crate::inspect::warnings::Warnings;
 pub use crate::inspect::workers::QueueWorkers;
 pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
@@ -37,6 +39,7 @@ pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::node::dev::{DataAck, DataRequest, Injection};
 pub use crate::node::routing::Routing;
+pub use crate::options::NodeConfig;
 pub use crate::quotas::usage::QuotaUsage;
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
 pub use crate::routing::memory::FullMemory;
@@ -89,11 +92,12 @@ pub mod schedules {
 /// KV entries, locks, timers and streams.
 pub mod state {
     pub use crate::messages::transaction::{MessageOp, MessageOpAction, MessageRollback};
+    pub use crate::state::StateStore;
     pub use crate::state::listing::{Listing, Scope, StateSummary};
     pub use crate::state::streams::{ClaimedLanes, Query, Registration};
     pub use crate::state::wait::{ChangedKeys, KnownKey};
-    pub use crate::state::{
-        Aborted, Committed, Fetch, Found, StateOp, StateRequest, StateResult, StateStore, Transacted,
+    pub use crate::transactions::request::{
+        Aborted, Committed, Fetch, Found, StateOp, StateRequest, StateResult, Transacted,
     };
 }
 

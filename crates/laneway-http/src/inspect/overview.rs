@@ -46,7 +46,7 @@ const PERMISSIONS: [(&str, Permission); 15] = [
 ];
 
 pub(crate) async fn me(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let authenticated = gateway.settings.api_keys || gateway.options.auth.is_some();
+    let authenticated = gateway.requires_credentials();
     let call = Call::read(gateway, request, &[]).await?;
     let caller = call.caller();
     let granted = PERMISSIONS
@@ -71,8 +71,9 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     (body.queues, body.twins) = (queues.len(), twins);
     (body.load, body.unsettled) = (load(total.depth), unsettled(total.unsettled));
 
-    let retry_only = inspector.retry_only_queues(call.caller().project()).await;
-    let retry_only: BTreeSet<_> = retry_only
+    let warnings = inspector.warnings(call.caller().project()).await;
+    let retry_only: BTreeSet<_> = warnings
+        .retry_only_queues
         .iter()
         .map(|(kind, name)| (kind_name(*kind), name))
         .collect();
@@ -102,8 +103,8 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     });
     body.timeline = timeline.collect();
     if call.caller().check(Permission::Monitor).is_ok() {
-        body.large_histories = large_histories(inspector, call.caller()).await;
-        body.full_nodes = inspector.full_nodes().await.into_iter().map(full_node).collect();
+        body.large_histories = large_histories(warnings.large_histories, call.caller());
+        body.full_nodes = warnings.full_nodes.into_iter().map(full_node).collect();
     }
     Ok(json::response(StatusCode::OK, &body))
 }

@@ -1,12 +1,12 @@
 //! The overview's list of lane queues that need a retention.
 
 use laneway_node::access::Principal;
-use laneway_node::inspect::Inspector;
+use laneway_node::internal;
 use laneway_wire::inspect::LargeHistory;
 
-pub(super) async fn large_histories(inspector: &Inspector, caller: &Principal) -> Vec<LargeHistory> {
+pub(super) fn large_histories(all: Vec<internal::LargeHistory>, caller: &Principal) -> Vec<LargeHistory> {
     let mut rows = Vec::new();
-    for history in inspector.large_histories().await {
+    for history in all {
         if caller.in_default_project() && caller.can_access(&history.queue) {
             let mut row = LargeHistory::default();
             row.command = command(&history.queue);

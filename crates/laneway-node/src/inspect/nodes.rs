@@ -33,7 +33,7 @@ impl Inspector {
     pub fn nodes(&self) -> BoxFuture<'_, Vec<NodeUsage>> {
         Box::pin(async move {
             let mut nodes = vec![self.usage()];
-            for response in self.ask_peers(vec![NodeUsage::NUMBER]).await {
+            for response in self.ask_peers(vec![vec![NodeUsage::NUMBER].into()]).await {
                 nodes.extend(codec::decode::<NodeUsage>(&response));
             }
             nodes.sort_by_key(|usage| usage.node);
@@ -48,7 +48,7 @@ impl Inspector {
         Box::pin(async move {
             let mut nodes = Vec::from_iter(self.router.full_memory());
             if self.router.feature_level() >= FeatureLevel::RELEASE_0_5 {
-                for response in self.ask_peers(vec![FullMemory::NUMBER]).await {
+                for response in self.ask_peers(vec![vec![FullMemory::NUMBER].into()]).await {
                     nodes.extend(codec::decode::<Option<FullMemory>>(&response).ok().flatten());
                 }
             }
@@ -58,14 +58,14 @@ impl Inspector {
     }
 
     /// The responses of the peers that respond in time.
-    pub(super) async fn ask_peers(&self, request: Vec<u8>) -> Vec<Bytes> {
+    pub(super) async fn ask_peers(&self, call: Vec<Bytes>) -> Vec<Bytes> {
         let Some(peers) = &self.router.peers else {
             return Vec::new();
         };
         let mut calls = Vec::new();
         for peer in peers.nodes() {
             if self.router.raft_id_of(peer).is_some() {
-                calls.push(peers.call_small(peer, PEER_TIMEOUT, vec![request.clone().into()]));
+                calls.push(peers.call_small(peer, PEER_TIMEOUT, call.clone()));
             }
         }
         join_all(calls).await.into_iter().flatten().collect()

@@ -4,19 +4,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use laneway_core::settings::QueueRow;
-use laneway_raft::FeatureLevel;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Inspector;
 use crate::background::{Runner, Task};
 use crate::lanes::reports::queues::sums;
-use crate::routing::Verb;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 
@@ -38,26 +34,23 @@ pub struct LargeHistory {
 }
 
 impl Inspector {
-    /// Each queue once, largest first, as the nodes last measured them. Below feature level 6, it knows only
-    /// of this node.
+    /// The large histories of [`Self::warnings`]. It asks no peer if every queue has a retention.
     #[doc(hidden)]
     pub fn large_histories(&self) -> BoxFuture<'_, Vec<LargeHistory>> {
         Box::pin(async move {
-            let mut unreported = self.queues_without_retention();
-            let mut all = self.large_histories.lock().clone();
-            if !unreported.is_empty() && self.router.feature_level() >= FeatureLevel::RELEASE_0_6 {
-                for response in self.ask_peers(vec![LargeHistory::NUMBER]).await {
-                    all.extend(codec::decode::<Vec<LargeHistory>>(&response).unwrap_or_default());
-                }
+            if self.queues_without_retention().is_empty() {
+                return Vec::new();
             }
-            all.sort_by_key(|history| (Reverse(history.settled_bytes), history.node));
-            all.retain(|history| unreported.remove(&history.id));
-            all
+            self.largest_of_each_queue(self.collect_warnings().await.histories)
         })
     }
 
-    pub(crate) async fn send_large_histories(&self, _from: u16, _: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&*self.large_histories.lock()).into()])
+    /// Leaves out the queues that got a retention since they were measured.
+    pub(super) fn largest_of_each_queue(&self, mut all: Vec<LargeHistory>) -> Vec<LargeHistory> {
+        let mut unreported = self.queues_without_retention();
+        all.sort_by_key(|history| (Reverse(history.settled_bytes), history.node));
+        all.retain(|history| unreported.remove(&history.id));
+        all
     }
 
     pub(crate) async fn watch_histories(&self, runner: &Runner) {

@@ -38,8 +38,7 @@ impl Inspector {
             }
             let request = ReadTraffic(members.iter().map(|member| member.id).collect());
             let mut counts = self.messages.traffic.of(&request.0);
-            let body = [&[ReadTraffic::NUMBER][..], &codec::encode(&request)].concat();
-            for response in self.ask_peers(body).await {
+            for response in self.ask_peers(request.to_call()).await {
                 counts.extend(codec::decode::<Vec<IntervalCount>>(&response).unwrap_or_default());
             }
             Ok(rates(&counts, since, self.now()))

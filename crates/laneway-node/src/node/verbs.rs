@@ -17,7 +17,7 @@ use crate::routing::wire::WireError;
 use crate::routing::{GroupVerb, Verb, fanout};
 use crate::{
     access, backup, cluster, dead_letters, encryption, growth, lanes, messages, registry, relay, routing,
-    state, waiting,
+    state, transactions, waiting,
 };
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
@@ -91,7 +91,7 @@ verbs! {
         26: lanes::dead_letters::purge::Purge => replicas,
         27: lanes::reports::browse::Browse => replicas,
         28: lanes::reports::browse::DescribeMessages => replicas,
-        29: state::part::TransactPart => replicas,
+        29: transactions::lane_part::TransactPart => replicas,
         30: lanes::fetch::Fetch => replicas,
         31: lanes::reports::written::ListLanes => replicas,
         32: state::traces::HasLane => replicas,
@@ -99,7 +99,7 @@ verbs! {
         34: state::traces::ListTraceNames => replicas,
         35: waiting::Probe => replicas,
         36: routing::memory::ReplicaFull => replicas,
-        37: state::leader::MessageTransact => state,
+        37: transactions::state_part::MessageTransact => transactions,
         38: routing::memory::ReplicaOverfull => replicas,
         39: messages::jobs::records::ReadFullJob => replicas,
         40: messages::workflows::read::ReadFullStep => replicas,
@@ -205,7 +205,7 @@ verbs! {
         237: dead_letters::messages::ReplayLetter => dead_letters,
         238: lanes::dead_letters::ReplayToGroup => lanes,
         239: messages::redrive::coordinator::WaitingFor => messages,
-        240: state::leader::StateTransact => state,
+        240: transactions::state_part::StateTransact => transactions,
         241: state::listing::ListRecords => replicas,
         242: state::listing::ListScopes => replicas,
         243: state::streams::ClaimIdle => replicas,
@@ -231,7 +231,6 @@ verbs! {
         94: messages::controls::dispatch::SurveyNode => messages.serve_survey,
         95: messages::controls::dispatch::UrgentSent => messages.serve_urgent_sent,
         106: crate::inspect::NodeUsage => inspector.report_usage,
-        108: crate::inspect::retention::LargeHistory => inspector.send_large_histories,
         139: waiting::EndedJobs => waiters.receive_ends,
         140: waiting::ReadyUpdates => waiters.receive_updates,
         141: routing::layout::KnownLayout => cluster.send_layout,
@@ -246,11 +245,11 @@ verbs! {
         191: cluster::recovery::Request => cluster.serve_recovery,
         203: cluster::requests::ListBackups => cluster.serve_backups,
         204: cluster::load::NodeLoad => cluster.send_load,
-        205: crate::inspect::retry_only::ListRetryOnly => inspector.send_retry_only,
+        205: crate::inspect::warnings::ReadWarnings => inspector.send_warnings,
         206: messages::queue_expiry::advance::ListIdleTimes => messages.send_idle_times,
         211: cluster::replica_views::ReplicaView => cluster.send_replica_views,
         216: crate::inspect::history::ReadHistory => inspector.send_history,
-        217: state::running::IsRunning => state.serve_is_running,
+        217: transactions::running::IsRunning => transactions.serve_is_running,
         219: crate::inspect::throughput::ReadTraffic => inspector.send_traffic,
         249: waiting::lost::RelayLost => waiters.relay_lost,
         250: messages::queue_expiry::ListUsedQueues => messages.send_used_queues,

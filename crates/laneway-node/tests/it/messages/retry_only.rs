@@ -26,7 +26,7 @@ async fn start(totals: &[u64]) -> TestCluster {
 
 async fn await_retry_only(node: &Node, names: &[&str]) {
     until(async || {
-        let queues = node.inspector().retry_only_queues(DEFAULT_PROJECT).await;
+        let queues = node.inspector().warnings(DEFAULT_PROJECT).await.retry_only_queues;
         queues.iter().map(|(_, name)| name).eq(names)
     })
     .await;
@@ -71,7 +71,13 @@ async fn backoff_stops_new_deliveries_but_not_retries_or_other_queues() {
     }
     assert!(queue.counts().await.visible > 0);
     await_retry_only(node, &["q"]).await;
-    assert!(node.inspector().retry_only_queues("shop").await.is_empty());
+    assert!(
+        node.inspector()
+            .warnings("shop")
+            .await
+            .retry_only_queues
+            .is_empty()
+    );
 
     other.send([numbered(1)]).await;
     assert_eq!(other.drain(ack).await.len(), 1);

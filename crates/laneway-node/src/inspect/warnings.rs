@@ -1,0 +1,96 @@
+//! Collects the nodes' warnings about their memory and disk, in one call to each peer.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use laneway_core::ids::QueueId;
+use laneway_raft::FeatureLevel;
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+use super::retention::LargeHistory;
+use super::{Inspector, Kind};
+use crate::messages::DEFAULT_PROJECT;
+use crate::routing::Verb;
+use crate::routing::memory::FullMemory;
+
+/// What the overview warns of.
+#[derive(Debug)]
+pub struct Warnings {
+    /// In the order of their numbers.
+    pub full_nodes: Vec<FullMemory>,
+    /// The project's queues that deliver only retries, because their deliveries fill a node's memory.
+    pub retry_only_queues: Vec<(Kind, String)>,
+    /// Each queue once, largest first, as the nodes last measured them.
+    pub large_histories: Vec<LargeHistory>,
+}
+
+/// Asks a node for its [`NodeWarnings`]. Needs feature level 6.
+#[derive(Serialize)]
+pub(crate) struct ReadWarnings;
+
+/// The warnings of one node, or of several.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct NodeWarnings {
+    full: Vec<FullMemory>,
+    retry_only: BTreeSet<QueueId>,
+    pub(super) histories: Vec<LargeHistory>,
+}
+
+impl Inspector {
+    /// Covers this node and the peers that respond in time. Below feature level 6, peers report only a full
+    /// memory.
+    #[doc(hidden)]
+    pub fn warnings<'a>(&'a self, project: &'a str) -> BoxFuture<'a, Warnings> {
+        Box::pin(async move {
+            let mut all = self.collect_warnings().await;
+            if self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
+                all.full = self.full_nodes().await;
+            }
+            all.full.sort_by_key(|full| full.node);
+            Warnings {
+                full_nodes: all.full,
+                retry_only_queues: self.names_in_project(all.retry_only, project),
+                large_histories: self.largest_of_each_queue(all.histories),
+            }
+        })
+    }
+
+    pub(super) async fn collect_warnings(&self) -> NodeWarnings {
+        let mut all = self.own_warnings();
+        if self.router.feature_level() >= FeatureLevel::RELEASE_0_6 {
+            for response in self.ask_peers(ReadWarnings.to_call()).await {
+                let peer: NodeWarnings = codec::decode(&response).unwrap_or_default();
+                all.full.extend(peer.full);
+                all.retry_only.extend(peer.retry_only);
+                all.histories.extend(peer.histories);
+            }
+        }
+        all
+    }
+
+    pub(crate) async fn send_warnings(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
+        Ok(vec![codec::encode(&self.own_warnings()).into()])
+    }
+
+    fn own_warnings(&self) -> NodeWarnings {
+        NodeWarnings {
+            full: Vec::from_iter(self.router.full_memory()),
+            retry_only: self.router.replicas.retry_only_queues(),
+            histories: self.large_histories.lock().clone(),
+        }
+    }
+
+    fn names_in_project(&self, ids: BTreeSet<QueueId>, project: &str) -> Vec<(Kind, String)> {
+        let catalog = self.router.replicas.catalog.machine();
+        let named = |id| {
+            if let Some(queue) = catalog.messages().queue(id) {
+                return (queue.project == project).then(|| (Kind::Message, queue.name.clone()));
+            }
+            let queue = catalog.queue_by_id(id).filter(|_| project == DEFAULT_PROJECT)?;
+            Some((Kind::Lane, queue.name.clone()))
+        };
+        ids.into_iter().filter_map(named).collect()
+    }
+}
