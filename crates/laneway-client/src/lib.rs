@@ -3,6 +3,9 @@
 //! also gives handles for [`Kv`], a [`Lock`] and [`Timers`]. Below them, [`Client`] has one method for each
 //! verb of the HTTP API, with the bodies of `laneway-wire` and typed errors.
 //!
+//! The client ignores fields that a later broker adds to a response, so settings that it reads and writes
+//! back lack them.
+//!
 //! **Invariants.** A [`Client`] retries nothing: only the caller knows whether a repeat is wanted. A call
 //! that may or may not have been carried out fails with an error whose [`ClientError::outcome_unknown`] is
 //! true; repeating it with the same request id ([`Client::with_request_id`]) is then safe.
@@ -46,7 +49,6 @@ mod queue;
 mod quotas;
 mod recovery;
 mod redrive;
-mod released;
 mod schedules;
 mod state;
 mod status;
@@ -57,6 +59,9 @@ mod tyo;
 mod upgrade;
 mod webhook;
 mod worker;
+
+// Last, because the reference lists methods in the order of their modules.
+mod released;
 
 pub use access::AuditQuery;
 pub use ack::Ack;

@@ -17,6 +17,9 @@ use crate::queue::queue_path;
 use crate::redrive::replay_path;
 use crate::{AuditQuery, Client, ClientError, DeadLetter, DeadLetterQuery, DeadLetterScope, MessageQueue};
 
+/// # Superseded methods
+///
+/// These keep working. Each names the method that new code should call.
 impl Client {
     /// Superseded by [`Self::issue_key`].
     pub async fn create_key(&self, key: &CreateKey) -> Result<CreatedKey, ClientError> {
@@ -120,6 +123,9 @@ impl Client {
     }
 }
 
+/// # Superseded methods
+///
+/// These keep working. Each names the method that new code should call.
 impl MessageQueue {
     /// Superseded by [`Self::describe`].
     pub async fn get(&self) -> Result<Queue, ClientError> {
