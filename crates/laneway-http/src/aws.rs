@@ -143,10 +143,10 @@ impl Exchange<'_> {
         let gateway = self.gateway;
         if !gateway.requires_credentials() {
             // The Query protocol can change state with a GET.
-            browser::check(&parts.headers, true, &gateway.settings.allowed_origins)?;
+            browser::check(&parts.headers, true, &gateway.config.allowed_origins)?;
             return Ok(None);
         }
-        if !gateway.settings.api_keys {
+        if !gateway.config.api_keys {
             return Err(
                 Code::InvalidClientTokenId.with("AWS clients sign with API keys: turn on http.api_keys")
             );

@@ -19,8 +19,8 @@ use self::counts::Counts;
 use self::failure_log::FailureLog;
 use self::hints::LaneHints;
 use self::shedding::Shedder;
+use crate::config::HttpConfig;
 use crate::error::ApiError;
-use crate::options::{HttpOptions, HttpSettings};
 
 pub(crate) mod body;
 pub(crate) mod counts;
@@ -62,8 +62,7 @@ pub(crate) struct Gateway {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) node: Node,
-    pub(crate) options: HttpOptions,
-    pub(crate) settings: HttpSettings,
+    pub(crate) config: HttpConfig,
     pub(crate) bodies: BodyReader,
     pub(crate) sends: Shedder,
     pub(crate) responses: ResponseBudget,
@@ -85,24 +84,22 @@ impl Gateway {
     /// `closing` turns true when the server shuts down.
     pub(crate) fn new(
         node: Node,
-        options: HttpOptions,
-        settings: HttpSettings,
+        config: HttpConfig,
         labels: impl Iterator<Item = &'static str>,
         closing: watch::Receiver<bool>,
     ) -> Self {
         Self {
             shared: Arc::new(Shared {
-                bodies: BodyReader::new(&options, node.memory()),
+                bodies: BodyReader::new(&config, node.memory()),
                 sends: Shedder::new(Instant::now()),
                 hints: LaneHints::default(),
-                responses: settings
+                responses: config
                     .shared_responses
                     .clone()
-                    .unwrap_or_else(|| ResponseBudget::new(settings.responses_bytes_max as u64))
+                    .unwrap_or_else(|| ResponseBudget::new(config.responses_bytes_max as u64))
                     .charged_to(node.memory(), MemoryKind::Responses),
                 node,
-                options,
-                settings,
+                config,
                 counts: Counts::new(labels),
                 failures: FailureLog::default(),
                 closing,
@@ -135,7 +132,7 @@ impl Gateway {
     }
 
     pub(crate) fn requires_credentials(&self) -> bool {
-        self.settings.api_keys || self.options.auth.is_some()
+        self.config.requires_credentials()
     }
 
     /// Whether the server shuts down.

@@ -17,6 +17,7 @@ mod audit_note;
 mod auth;
 mod aws;
 mod browser;
+mod config;
 mod error;
 mod exposition;
 mod failures;
@@ -27,10 +28,10 @@ mod job_state;
 mod json;
 mod kinds;
 mod names;
-mod options;
 mod queen;
 mod query;
 mod queues;
+mod released;
 mod schedules;
 mod sending;
 mod server;
@@ -45,11 +46,13 @@ pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};
 #[doc(hidden)]
 pub use aws::aws_actions;
 pub use browser::Origin;
-pub use fuzz::{FUZZ_ROUTES, fuzz_body};
-pub use options::{HttpOptions, HttpSettings, SqsSettings};
 #[doc(hidden)]
-pub use server::listener::serve_streams;
-pub use server::listener::{serve, serve_with};
+pub use config::HttpConfig;
+pub use config::SqsSettings;
+pub use fuzz::{FUZZ_ROUTES, fuzz_body};
+pub use released::{HttpOptions, HttpSettings, serve, serve_with};
+#[doc(hidden)]
+pub use server::listener::{Listener, serve_gateway};
 #[doc(hidden)]
 pub use server::standby::serve_standby;
 #[doc(hidden)]

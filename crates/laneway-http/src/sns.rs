@@ -69,7 +69,7 @@ async fn caller_identity(call: &Call, _: Params) -> Result<Value> {
     // While authentication is off, a request need not be signed.
     let key_id =
         Signature::parse(&call.parts).map_or_else(|_| "anonymous".to_owned(), |signature| signature.key_id);
-    let account = &call.gateway.settings.sqs.account_id;
+    let account = &call.gateway.config.sqs.account_id;
     Ok(json!({"Account": account, "Arn": format!("arn:aws:iam::{account}:user/{key_id}"), "UserId": key_id}))
 }
 

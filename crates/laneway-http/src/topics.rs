@@ -16,7 +16,7 @@ use crate::queues::call::Call;
 impl Gateway {
     /// Fails only in a program that embeds the gateway without starting topics.
     pub(crate) fn topics(&self) -> Result<&Topics, Error> {
-        self.settings.topics.as_ref().ok_or_else(|| {
+        self.config.topics.as_ref().ok_or_else(|| {
             Error::Cluster(RequestError {
                 class: ErrorClass::Invalid,
                 code: "not_supported",

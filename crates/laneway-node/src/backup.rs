@@ -23,11 +23,9 @@ pub use laneway_storage::backup::{BackupError, BackupHeader, BackupSummary, veri
 pub use self::create::Backup;
 pub use self::offline::{OfflineError, PartitionState};
 pub use self::recover::Recovery;
-pub use self::restore::restore;
-#[doc(hidden)]
-pub use self::restore::restore_checked;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::options::NodeLimits;
+pub use crate::released::restore;
 
 /// Among a backup's settings if its cluster required credentials.
 const AUTHENTICATION: &str = "authentication";

@@ -6,7 +6,8 @@
 //! - [`inspect`]: the operator's view across all kinds of queue.
 //! - [`controls`] and `schedules`: operators' actions on lanes, and messages that are sent at set times.
 //! - `dead_letters`: searches and bulk tasks on dead letters of every kind.
-//! - `state`: transactions, and the store for KV, locks, timers and streams.
+//! - `state`: the store for KV, locks, timers and streams.
+//! - `transactions`: atomic changes to queues and state, across partitions.
 //! - `lanes`: lane queues.
 //! - [`messages`]: message queues.
 //! - `encryption` and [`access`]: payload keys; API keys and the audit trail.
@@ -57,11 +58,13 @@ mod process;
 mod quotas;
 pub mod registry;
 pub mod relay;
+mod released;
 mod routing;
 mod runtime;
 mod schedules;
 mod state;
 mod stuck;
+mod transactions;
 mod waiting;
 
 pub use api::*;
@@ -83,6 +86,7 @@ pub use laneway_storage::TooNew;
 pub use laneway_storage::failpoint::{ArmError, arm as arm_failpoint};
 pub use node::{Node, Recovered, StartError};
 pub use options::{
-    EncryptionKey, NAMES_BYTES_MAX, NodeLimits, NodeOptions, NodeSettings, PARTITIONS_DEFAULT,
-    PARTITIONS_MAX, PeerNetOptions, RaftOptions, StorageOptions,
+    EncryptionKey, NAMES_BYTES_MAX, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX,
+    PeerNetOptions, RaftOptions, StorageOptions,
 };
+pub use released::NodeOptions;

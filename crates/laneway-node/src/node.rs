@@ -19,6 +19,7 @@ mod verbs;
 
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_raft::run_blocking;
 use laneway_replica::Replicas;
@@ -43,12 +44,13 @@ use crate::lanes::Lanes;
 use crate::lanes::controls::LaneControls;
 use crate::messages::Messages;
 use crate::node::history::{History, keep_history};
-use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
+use crate::options::{EncryptionKey, NodeConfig};
 use crate::registry::Registry;
 use crate::relay::Relay;
 use crate::routing::Router;
 use crate::schedules::Schedules;
 use crate::state::{State, StateStore};
+use crate::transactions::Transactions;
 use crate::waiting::Waiters;
 
 pub use start::{Recovered, StartError};
@@ -66,6 +68,7 @@ pub(crate) struct Inner {
     pub(crate) waiters: Arc<Waiters>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) lanes: Arc<Lanes>,
+    pub(crate) transactions: Arc<Transactions>,
     state: Arc<State>,
     dead_letters: Arc<DeadLetters>,
     access: Access,
@@ -94,37 +97,16 @@ impl Node {
     /// Returns when all partitions are recovered; they may still be electing (see [`Node::readiness`]).
     /// Errors: nothing was changed when the data directory is refused. Damaged data of one of three or more
     /// nodes is no error: it is moved aside, and the node gets everything from the others.
-    pub async fn start(options: NodeOptions) -> Result<(Self, Recovered), StartError> {
-        Self::start_with(options, NodeSettings::default()).await
-    }
-
-    /// Like [`Node::start`], with further settings.
-    pub async fn start_with(
-        options: NodeOptions,
-        settings: NodeSettings,
-    ) -> Result<(Self, Recovered), StartError> {
-        let mut seams = Seams::machine();
-        if let Some(transport) = &settings.peer_transport {
+    #[doc(hidden)]
+    pub fn open(
+        config: NodeConfig,
+        mut seams: Seams,
+    ) -> BoxFuture<'static, Result<(Self, Recovered), StartError>> {
+        if let Some(transport) = &config.settings.peer_transport {
             seams.transport = Arc::clone(transport);
         }
-        start::start_node(options, settings, seams).await
-    }
-
-    /// Like [`Node::start`], on another disk, clock and network than the machine's.
-    #[cfg(any(test, feature = "test-util"))]
-    pub async fn start_on(options: NodeOptions, seams: Seams) -> Result<(Self, Recovered), StartError> {
-        start::start_node(options, NodeSettings::default(), seams).await
-    }
-
-    /// Like [`Node::start_with`], on the given seams. This crate's integration tests call it without the
-    /// feature `test-util`.
-    #[doc(hidden)]
-    pub async fn start_on_with(
-        options: NodeOptions,
-        settings: NodeSettings,
-        seams: Seams,
-    ) -> Result<(Self, Recovered), StartError> {
-        start::start_node(options, settings, seams).await
+        // Boxed, so that the start is compiled in this crate only.
+        Box::pin(start::start_or_replace(config, seams))
     }
 
     /// API keys and the audit trail.
@@ -132,7 +114,7 @@ impl Node {
         &self.inner.access
     }
 
-    /// Replaces [`NodeOptions::encryption_keys`] while the node runs.
+    /// Replaces the encryption keys while the node runs.
     pub fn set_encryption_keys(&self, keys: &[EncryptionKey]) {
         self.inner.keyring.replace(keys);
     }
@@ -209,6 +191,7 @@ impl Node {
     fn run_tasks(&self) {
         let inner = &self.inner;
         let runner = &inner.background;
+        inner.transactions.spawn_tasks(runner);
         inner.state.spawn_tasks(runner);
         inner.lanes.spawn_tasks(runner);
         self.lane_controls().spawn_tasks(runner);

@@ -17,7 +17,7 @@ pub const PARTITIONS_DEFAULT: u16 = 4;
 
 /// What a node is started with.
 #[derive(Clone, Debug)]
-pub struct NodeOptions {
+pub struct NodeConfig {
     /// Where all of the node's files live. Made when missing.
     pub data_dir: PathBuf,
     /// This node's number in the cluster, from 1.
@@ -38,6 +38,8 @@ pub struct NodeOptions {
     /// For queues that store their messages encrypted. The first one encrypts, each decrypts what it has
     /// encrypted. The same on all nodes.
     pub encryption_keys: Vec<EncryptionKey>,
+    /// What the replicas hold, for themselves and for the layers above them.
+    pub settings: NodeSettings,
 }
 
 /// A key of AES-256.
@@ -74,7 +76,7 @@ pub struct PeerNetOptions {
     pub takeover_ms: u64,
 }
 
-impl NodeOptions {
+impl NodeConfig {
     /// Defaults for a one-node cluster with its data in `data_dir`.
     pub fn new(data_dir: PathBuf) -> Self {
         Self {
@@ -87,6 +89,7 @@ impl NodeOptions {
             raft: RaftOptions::default(),
             peers: None,
             encryption_keys: Vec::new(),
+            settings: NodeSettings::default(),
         }
     }
 }

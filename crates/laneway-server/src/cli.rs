@@ -15,7 +15,7 @@ use laneway_node::PeerNetOptions;
 use crate::archive::{self, ArchiveCommand};
 use crate::config::overrides::Overrides;
 use crate::config::tyo::TyoSetup;
-use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup, Sources};
+use crate::config::{DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup, Sources};
 use crate::ctl::{self, CtlArgs};
 use crate::dev::{self, Apply, DEV_NODES_MAX, DevNodes, Startup};
 use crate::flags;
@@ -189,7 +189,7 @@ pub fn run(cli: Cli) -> Result<()> {
             let sources = Sources::new(file, overrides);
             let setup = Setup::from_sources(&sources)?;
             let file = sources.node_file();
-            write!(io::stdout(), "{}: {}", file.display(), summary(&setup.config))?;
+            write!(io::stdout(), "{}: {}", file.display(), summary(&setup))?;
             writeln!(io::stdout(), "  authentication: {}", setup.authentication())?;
             writeln!(io::stdout(), "  TLS: {}", setup.tls)?;
             ctl::printed(write!(io::stdout(), "\n{}", sources.describe()?))
@@ -215,11 +215,11 @@ fn serve(args: ServeArgs, standby: Option<StandbyMode>, dev: Option<UnixStream>)
     setup.standby = standby;
     setup.dev = dev.map(Arc::new);
     if setup.dev.is_none() {
-        dev::refuse_moved_clock(&setup.config.node.data_dir)?;
+        dev::refuse_moved_clock(&setup.node.data_dir)?;
     }
     logging::set_level(&setup.log_level)?;
     if standby.is_none() {
-        standby::refuse_standby_dir(&setup.config.node.data_dir)?;
+        standby::refuse_standby_dir(&setup.node.data_dir)?;
     }
     run::run_and_notify(setup, args.until_input_ends, &|_| {
         if !args.no_build_notice {
@@ -265,7 +265,7 @@ fn dev(args: DevArgs, startup: &Startup) -> Result<()> {
     dev::refuse_data_of_several(&data)?;
     let controller = startup.controller(vec![data.clone()])?;
     logging::install(log_format)?;
-    let mut setup = Setup::from(Config::dev(data, partitions.unwrap_or(0), listen));
+    let mut setup = Setup::dev(data, partitions.unwrap_or(0), listen);
     setup.dev = Some(Arc::new(controller.connect(1)?));
     setup.http.not_ready_while = startup.not_ready_while();
     run::run_and_notify(Setup { tyo, ..setup }, false, &|address| {
@@ -276,8 +276,8 @@ fn dev(args: DevArgs, startup: &Startup) -> Result<()> {
 }
 
 /// What a checked configuration means, for people: one line, and more about the other nodes.
-fn summary(config: &Config) -> String {
-    let (node, listen) = (&config.node, config.listen);
+fn summary(setup: &Setup) -> String {
+    let (node, listen) = (&setup.node, setup.listen);
     let mut text = format!(
         "ok: cluster {}, node {}, listens on {listen}, data in {}\n",
         node.cluster,

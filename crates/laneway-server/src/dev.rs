@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::tyo::TyoSetup;
 use crate::logging::{LogFormat, output};
+pub use crate::released::dev::run;
 use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
 pub(crate) use apply::Apply;
 pub(crate) use clock::{describe as describe_offset, refuse_moved_clock};
@@ -126,10 +127,6 @@ impl Stopping {
 /// Runs the nodes until SIGTERM or SIGINT.
 ///
 /// Errors: one line that says why nothing was started and what to do.
-pub fn run(options: &DevNodes) -> Result<()> {
-    run_with(options, None, None, &Startup::default())
-}
-
 pub(crate) fn run_with(
     options: &DevNodes,
     replicas: Option<u16>,

@@ -22,11 +22,11 @@ pub(crate) fn report(setup: &Setup) -> Vec<SecurityWarning> {
             });
         }
     };
-    if setup.config.http.auth.is_none() && !setup.http.api_keys {
+    if !setup.http.requires_credentials() {
         check(
             "http_unauthenticated",
             "HTTP",
-            &setup.config.listen.to_string(),
+            &setup.listen.to_string(),
             "turn on API keys or JWTs",
         );
     }
@@ -38,7 +38,7 @@ pub(crate) fn report(setup: &Setup) -> Vec<SecurityWarning> {
             "set auth.enabled in tyo.settings_file",
         );
     }
-    if let Some(peers) = &setup.config.node.peers
+    if let Some(peers) = &setup.node.peers
         && setup.tls.peer_mode() != Some(PeerMode::Require)
     {
         check(

@@ -14,7 +14,8 @@ use laneway_node::access::{MasterKey, initial_admin_token};
 use laneway_node::{EncryptionKey, PARTITIONS_DEFAULT};
 use laneway_tls::{Authority, KeyFiles, host_names};
 
-use crate::config::{Config, RawNode, parse_cluster};
+use crate::config::raw::RawNodeFile;
+use crate::config::{Setup, parse};
 use crate::flags;
 use crate::run::absolute;
 use layout::Member;
@@ -85,11 +86,11 @@ pub(crate) fn init(args: &InitArgs) -> Result<()> {
     )?;
     let cluster = layout::cluster_file(&args.name, args.partitions, &members);
     let source = Path::new("init");
-    let probe = RawNode {
+    let probe = RawNodeFile {
         listen: "127.0.0.1:0".to_owned(),
-        ..RawNode::default()
+        ..RawNodeFile::default()
     };
-    Config::check(&parse_cluster(source, &cluster)?, source, &probe, source)?;
+    Setup::check(&parse::cluster_file(source, &cluster)?, source, &probe, source)?;
 
     let (authority, ca) = Authority::generate(&args.name)?;
     let (master, encryption) = (EncryptionKey::random()?, EncryptionKey::random()?);

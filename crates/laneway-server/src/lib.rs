@@ -24,6 +24,7 @@ mod otlp;
 mod outbox;
 mod peer_transport;
 mod platform;
+mod released;
 mod reload;
 mod restore;
 pub mod run;

@@ -1,7 +1,8 @@
 //! Chooses the default of `memory_bytes_max`, and shrinks the default sizes of caches and buffers to match.
 
-use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::{NodeLimits, NodeOptions, NodeSettings, PARTITIONS_DEFAULT, StorageOptions};
+use laneway_http::HttpConfig;
+use laneway_node::internal::NodeConfig;
+use laneway_node::{NodeLimits, NodeSettings, PARTITIONS_DEFAULT, StorageOptions};
 use rustix::process::{Resource, getrlimit};
 
 use crate::config::Setup;
@@ -17,22 +18,22 @@ const DEDUP_ROWS_MIN: u64 = 200_000;
 const ACCOUNT_FIFTHS: u64 = 3;
 
 pub(crate) fn fit_defaults(setup: &mut Setup) {
-    let Some(limit) = fit_account(&mut setup.node, available_bytes()) else {
+    let Some(limit) = fit_account(&mut setup.node.settings, available_bytes()) else {
         return;
     };
-    fit_node(&mut setup.config.node, limit);
+    fit_node(&mut setup.node, limit);
     // The largest request and the largest response must still fit.
-    let http = &mut setup.config.http;
-    let (body, pop) = (http.body_bytes_max as u64, setup.config.node.limits.pop_bytes_max);
+    let http = &mut setup.http;
+    let (body, pop) = (http.body_bytes_max as u64, setup.node.limits.pop_bytes_max);
     let bytes = (limit / 8).max(body.max(pop).saturating_mul(2));
     shrink(
         &mut http.bodies_bytes_max,
-        HttpOptions::default().bodies_bytes_max,
+        HttpConfig::default().bodies_bytes_max,
         bytes,
     );
     shrink(
-        &mut setup.http.responses_bytes_max,
-        HttpSettings::default().responses_bytes_max,
+        &mut http.responses_bytes_max,
+        HttpConfig::default().responses_bytes_max,
         bytes,
     );
     if let Some(tyo) = &mut setup.tyo {
@@ -71,7 +72,7 @@ fn available_bytes() -> Option<u64> {
 }
 
 /// Gives each cache a sixteenth of `limit`, divided among the partitions.
-fn fit_node(node: &mut NodeOptions, limit: u64) {
+fn fit_node(node: &mut NodeConfig, limit: u64) {
     let bytes = limit / 16 / u64::from(node.partitions.max(PARTITIONS_DEFAULT));
     let rows = bytes / ROW_BYTES;
     let (storage, default) = (&mut node.storage, StorageOptions::default());
@@ -155,7 +156,7 @@ mod tests {
 
     #[test]
     fn defaults_shrink_and_chosen_values_stay() {
-        let mut node = NodeOptions::new("data".into());
+        let mut node = NodeConfig::new("data".into());
         node.storage.runs_in_memory_max = 5_000_000;
         fit_node(&mut node, 1 << 40);
         assert_eq!(node.storage.tail_cache_bytes, 8 << 20);

@@ -45,20 +45,20 @@ impl Reloader {
 
     async fn try_reload(&mut self) -> Result<Option<String>> {
         let Some(sources) = &self.initial.sources else {
-            if self.initial.config.own_key {
-                let keys = DevKey::read(&self.initial.config.node.data_dir.join(ENCRYPTION_KEY_FILE))?;
+            if self.initial.own_key {
+                let keys = DevKey::read(&self.initial.node.data_dir.join(ENCRYPTION_KEY_FILE))?;
                 self.node.set_encryption_keys(&keys);
             }
             return Ok(None);
         };
         let setup = Setup::from_sources(sources)?;
         ensure!(
-            setup.config.http.auth.is_some() == self.initial.config.http.auth.is_some()
+            setup.http.auth.is_some() == self.initial.http.auth.is_some()
                 && setup.http.api_keys == self.initial.http.api_keys,
             "turning JWTs or API keys on or off needs a restart"
         );
         ensure!(
-            setup.node.master_key == self.initial.node.master_key,
+            setup.node.settings.master_key == self.initial.node.settings.master_key,
             "changing the master key needs a restart"
         );
         ensure!(
@@ -66,14 +66,10 @@ impl Reloader {
             "changing the [tls] table needs a restart"
         );
         logging::set_level(&setup.log_level)?;
-        self.node.set_encryption_keys(&setup.config.node.encryption_keys);
+        self.node.set_encryption_keys(&setup.node.encryption_keys);
         // A fetch in progress must not overwrite the new keys.
         self.jwks_task.shutdown().await;
-        if let (Some(auth), Some(loaded), None) = (
-            &self.initial.config.http.auth,
-            &setup.config.http.auth,
-            &setup.jwks,
-        ) {
+        if let (Some(auth), Some(loaded), None) = (&self.initial.http.auth, &setup.http.auth, &setup.jwks) {
             auth.replace_keys(loaded);
         }
         self.follow_jwks(setup.jwks.clone());
@@ -81,7 +77,7 @@ impl Reloader {
     }
 
     fn follow_jwks(&mut self, endpoint: Option<Downloader>) {
-        if let (Some(auth), Some(endpoint)) = (&self.initial.config.http.auth, endpoint) {
+        if let (Some(auth), Some(endpoint)) = (&self.initial.http.auth, endpoint) {
             // Requests must be able to wait for the first fetch before the task has been polled.
             let (auth, mut first) = (auth.clone(), Some(auth.key_waiters()));
             let start = move || {

@@ -11,9 +11,9 @@ use bytesize::ByteSize;
 use clap::Args;
 use laneway_archive::ArchiveSettings;
 use laneway_core::time::WallTime;
-use laneway_node::NodeOptions;
-use laneway_node::backup::{self, BackupSummary, OfflineError, Recovery};
+use laneway_node::backup::{BackupSummary, OfflineError, Recovery};
 use laneway_node::internal::follower::Target;
+use laneway_node::internal::{NodeConfig, Seams, restore_on};
 
 use crate::config::overrides::Overrides;
 use crate::config::{Setup, Sources};
@@ -77,27 +77,23 @@ struct NodeArgs {
 }
 
 impl NodeArgs {
-    fn load(self) -> Result<NodeOptions> {
-        Ok(self.load_setup()?.config.node)
-    }
-
-    fn load_setup(self) -> Result<Setup> {
+    fn load(self) -> Result<Setup> {
         logging::install(LogFormat::Text)?;
         let mut setup = Setup::from_sources(&Sources::new(self.config, self.overrides))?;
-        setup.config.node.data_dir = crate::run::absolute(&setup.config.node.data_dir);
+        setup.node.data_dir = crate::run::absolute(&setup.node.data_dir);
         Ok(setup)
     }
 }
 
 pub(crate) fn restore(args: RestoreArgs) -> Result<()> {
-    let setup = args.node.load_setup()?;
+    let setup = args.node.load()?;
     let Some(file) = args.backup else {
         return restore_archive(setup, args.at, args.without_authentication);
     };
     let Target {
-        options,
+        config,
+        seams,
         if_authenticated,
-        ..
     } = target_of(&setup, args.without_authentication);
     let keep_authentication = || {
         if_authenticated
@@ -105,11 +101,11 @@ pub(crate) fn restore(args: RestoreArgs) -> Result<()> {
             .map(OfflineError::Rejected)
             .map_or(Ok(()), Err)
     };
-    let dir = options.data_dir.display();
-    let summary = backup::restore_checked(open_backup(&file)?, &options, keep_authentication)
+    let dir = config.data_dir.display();
+    let summary = restore_on(seams.vfs, open_backup(&file)?, &config, keep_authentication)
         .with_context(|| format!("cannot restore {} to {dir}", file.display()))?;
     writeln!(io::stdout(), "Restored to {dir}: {}", describe(&summary))?;
-    print_next_steps(&options)
+    print_next_steps(&config)
 }
 
 fn restore_archive(mut setup: Setup, at: Option<WallTime>, without_authentication: bool) -> Result<()> {
@@ -120,12 +116,12 @@ fn restore_archive(mut setup: Setup, at: Option<WallTime>, without_authenticatio
     crate::memory::fit_defaults(&mut setup);
     crate::run::raise_open_files(crate::run::OPEN_FILES_WANTED);
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
-    let dir = setup.config.node.data_dir.display();
+    let dir = setup.node.data_dir.display();
     let restored = runtime.block_on(async {
         let (chain, target) = (
             archive_of(&setup)?
                 .open()?
-                .with_memory_limit(setup.node.memory_bytes_max),
+                .with_memory_limit(setup.node.settings.memory_bytes_max),
             target_of(&setup, without_authentication),
         );
         let restored = laneway_archive::restore::restore(&chain, target, at).await;
@@ -141,7 +137,7 @@ fn restore_archive(mut setup: Setup, at: Option<WallTime>, without_authenticatio
     restored.key_problem.map_or(Ok(()), |problem| {
         writeln!(io::stdout(), "Before you start: {problem}.")
     })?;
-    print_next_steps(&setup.config.node)
+    print_next_steps(&setup.node)
 }
 
 pub(crate) fn archive_of(setup: &Setup) -> Result<&ArchiveSettings> {
@@ -151,19 +147,18 @@ pub(crate) fn archive_of(setup: &Setup) -> Result<&ArchiveSettings> {
 
 /// The node that restored data is for.
 pub(crate) fn target_of(setup: &Setup, without_authentication: bool) -> Target {
-    let mut target = Target::new(setup.config.node.clone(), setup.node.clone());
-    target.options.data_dir = crate::run::absolute(&target.options.data_dir);
-    let requires_credentials = setup.http.api_keys || setup.config.http.auth.is_some();
-    if !requires_credentials && !without_authentication {
+    let mut target = Target::new(setup.node.clone());
+    target.config.data_dir = crate::run::absolute(&target.config.data_dir);
+    if !setup.http.requires_credentials() && !without_authentication {
         target.if_authenticated = Some(DROPS_AUTHENTICATION.to_owned());
     }
     target
 }
 
 pub(crate) fn recover(args: RecoverArgs) -> Result<()> {
-    let options = args.node.load()?;
-    let failed = || format!("cannot recover {}", options.data_dir.display());
-    let recovery = Recovery::inspect(&options).with_context(failed)?;
+    let config = args.node.load()?.node;
+    let failed = || format!("cannot recover {}", config.data_dir.display());
+    let recovery = Recovery::inspect_on(Seams::machine().vfs, &config).with_context(failed)?;
     print_report(&recovery)?;
     let id = format!("{:016x}", recovery.cluster_id());
     let Some(given) = args.accept_data_loss else {
@@ -175,7 +170,7 @@ pub(crate) fn recover(args: RecoverArgs) -> Result<()> {
         given.trim().eq_ignore_ascii_case(&id),
         "nothing was changed: this cluster's id is {id}, not {given:?}"
     );
-    for (node, address) in other_nodes(&options) {
+    for (node, address) in other_nodes(&config) {
         let mut resolved = address.to_socket_addrs().into_iter().flatten();
         ensure!(
             !resolved.any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok()),
@@ -187,7 +182,7 @@ pub(crate) fn recover(args: RecoverArgs) -> Result<()> {
         io::stdout(),
         "Recovered. The cluster has a new id, and rejects the other nodes' old data."
     )?;
-    print_next_steps(&options)
+    print_next_steps(&config)
 }
 
 fn print_report(recovery: &Recovery<'_>) -> io::Result<()> {
@@ -217,21 +212,21 @@ fn print_report(recovery: &Recovery<'_>) -> io::Result<()> {
     Ok(())
 }
 
-fn other_nodes(options: &NodeOptions) -> impl Iterator<Item = (&u16, &String)> {
-    options
+fn other_nodes(config: &NodeConfig) -> impl Iterator<Item = (&u16, &String)> {
+    config
         .peers
         .iter()
         .flat_map(|net| &net.addresses)
-        .filter(|(node, _)| **node != options.node)
+        .filter(|(node, _)| **node != config.node)
 }
 
-fn print_next_steps(options: &NodeOptions) -> Result<()> {
+fn print_next_steps(config: &NodeConfig) -> Result<()> {
     let mut out = io::stdout().lock();
     writeln!(
         out,
         "Start this node with `laneway serve`, using the old cluster's encryption keys and master key."
     )?;
-    for (node, address) in other_nodes(options) {
+    for (node, address) in other_nodes(config) {
         writeln!(
             out,
             "Start node {node} at {address} with an empty data directory; it joins by itself."

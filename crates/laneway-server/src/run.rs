@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use laneway_archive::{ArchiveSettings, Archiver, Chain};
+use laneway_http::{Listener, serve_gateway};
 use laneway_node::access::MasterKey;
 use laneway_node::dev::Link;
-use laneway_node::internal::runtime;
-use laneway_node::{Node, NodeOptions, StartError};
+use laneway_node::internal::{NodeConfig, Seams, runtime};
+use laneway_node::{Node, StartError};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -22,9 +23,10 @@ use tracing::{info, warn};
 
 use self::deliveries::Deliveries;
 use self::files::Sockets;
-use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
+use crate::config::{DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::otlp::Exporter;
 use crate::platform;
+pub use crate::released::run;
 use crate::reload::Reloader;
 use crate::tyo::TyoListener;
 
@@ -34,18 +36,8 @@ pub(crate) const OPEN_FILES_WANTED: u64 = 65_536;
 /// How often the node is asked whether its log still works.
 const FAILURE_LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Runs a node until SIGTERM or SIGINT, or, with `until_input_ends`, until standard input ends: a parent
-/// process holds the other end, which closes however the parent dies.
+/// Runs a node until SIGTERM or SIGINT, or, with `or_input_ends`, until standard input ends.
 ///
-/// Errors: one line that says why the node did not start and what to do.
-pub fn run(config: Config, until_input_ends: bool) -> Result<()> {
-    run_setup(config.into(), until_input_ends)
-}
-
-pub(crate) fn run_setup(setup: Setup, until_input_ends: bool) -> Result<()> {
-    run_and_notify(setup, until_input_ends, &|_| ())
-}
-
 /// Calls `listening` with the HTTP address, inside the node's runtime.
 pub(crate) fn run_and_notify(
     setup: Setup,
@@ -80,7 +72,7 @@ fn run_until(mut setup: Setup, until: Until, listening: &dyn Fn(SocketAddr)) -> 
 /// webhook requests.
 fn fit_sockets(setup: &mut Setup) -> usize {
     let tyo_connections = setup.tyo.as_ref().map_or(0, |tyo| tyo.options.connections_max);
-    let wanted = Sockets::wanted(setup.config.http.connections_max, tyo_connections);
+    let wanted = Sockets::wanted(setup.http.connections_max, tyo_connections);
     let files = raise_open_files((wanted.files() as u64).max(OPEN_FILES_WANTED));
     let files = files.and_then(|files| usize::try_from(files).ok());
     setup.http.overflow_connections_max = wanted.overflow(files.unwrap_or(usize::MAX));
@@ -96,7 +88,7 @@ fn fit_sockets(setup: &mut Setup) -> usize {
         hint = platform::OPEN_FILES_HINT,
         "the open file limit is too low for connections_max: raise it with ulimit -n or LimitNOFILE"
     );
-    setup.config.http.connections_max = sockets.http;
+    setup.http.connections_max = sockets.http;
     if let Some(tyo) = &mut setup.tyo {
         tyo.options.connections_max = sockets.tyo;
     }
@@ -109,9 +101,9 @@ async fn serve_with_tracing(
     until: Until,
     listening: &dyn Fn(SocketAddr),
 ) -> Result<()> {
-    let start = |options| Exporter::start(options, setup.config.node.node);
+    let start = |options| Exporter::start(options, setup.node.node);
     let exporter = setup.tracing.as_ref().map(start).transpose()?;
-    setup.node.spans = exporter.clone().map(|exporter| exporter as _);
+    setup.node.settings.spans = exporter.clone().map(|exporter| exporter as _);
     let served = Box::pin(serve(setup, webhook_requests, until, listening)).await;
     if let Some(exporter) = exporter {
         exporter.shutdown().await;
@@ -135,28 +127,28 @@ async fn serve(
     until: Until,
     listening: &dyn Fn(SocketAddr),
 ) -> Result<()> {
-    let mut options = setup.config.node.clone();
-    options.data_dir = absolute(&options.data_dir);
+    let data_dir = absolute(&setup.node.data_dir);
     // Before anything can refuse to start, so that a report of a refusal has the version.
-    info!(version = env!("CARGO_PKG_VERSION"), data_dir = %options.data_dir.display(), "starting");
+    info!(version = env!("CARGO_PKG_VERSION"), data_dir = %data_dir.display(), "starting");
     // Before anybody may send one: until then it would end the process without a word.
     let mut signals = watch_for(until)?;
     let mut hangups = watch_hangups()?;
     // The port comes first: when it is taken nothing on disk is touched.
-    let listener = bind(setup.config.listen).await?;
+    let listener = bind(setup.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
     if !crate::standby::follow(&mut setup, &listener, &mut signals, &mut hangups).await? {
         return Ok(());
     }
-    options
-        .encryption_keys
-        .clone_from(&setup.config.node.encryption_keys);
     let tyo = TyoListener::bind(setup.tyo.clone()).await?;
     let chain = setup.archive.as_ref().map(ArchiveSettings::open).transpose()?;
-    let dev_keys = prepare_dev(&mut setup, &mut options)?;
+    let dev_keys = prepare_dev(&mut setup, &data_dir)?;
     let dev = connect_dev(&mut setup).await?;
+    let config = NodeConfig {
+        data_dir,
+        ..setup.node.clone()
+    };
     let (node, recovered) = tokio::select! {
-        started = Node::start_with(options, setup.node.clone()) => started.map_err(|refusal| told(&refusal))?,
+        started = Node::open(config, Seams::machine()) => started.map_err(|refusal| told(&refusal))?,
         signal = signals.next() => {
             // Nobody was served yet; what the start was doing is as safe as at a crash.
             info!(signal, "stopped while starting");
@@ -176,12 +168,12 @@ async fn serve(
     tokio::spawn(runtime::release_memory_after_loads());
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let deliveries = Deliveries::start(&mut setup, &node, address, webhook_requests);
-    let stop_tyo = tyo.start(node.clone(), setup.config.http.shutdown_timeout);
+    let stop_tyo = tyo.start(node.clone(), setup.http.shutdown_timeout);
     setup.http.security_warnings = crate::exposure::report(&setup);
     let authentication = setup.authentication();
     let (stop, stopped) = oneshot::channel::<()>();
     let stopped = async move { stopped.await.unwrap_or_default() };
-    let gateway = laneway_http::serve_with(listener, node.clone(), setup.config.http, setup.http, stopped);
+    let gateway = serve_gateway(Listener::Tcp(listener), node.clone(), setup.http, stopped);
     let serving = tokio::spawn(gateway);
     info!(%address, authentication, tls = %setup.tls, "listening");
     listening(address);
@@ -197,9 +189,7 @@ async fn serve(
     let (served, (), ()) = tokio::join!(serving, stop_tyo, stop_deliveries);
     drop(archiver);
     node.shutdown().await;
-    served
-        .context("the gateway panicked")?
-        .context("the gateway failed")?;
+    served.context("the gateway panicked")?;
     if let Some(failure) = failure {
         bail!("{failure}");
     }
@@ -208,8 +198,8 @@ async fn serve(
 }
 
 async fn start_archiver(chain: Option<Chain>, setup: &Setup, node: &Node) -> Option<Archiver> {
-    let is_authenticated = setup.http.api_keys || setup.config.http.auth.is_some();
-    let chain = chain?.with_memory_limit(setup.node.memory_bytes_max);
+    let is_authenticated = setup.http.requires_credentials();
+    let chain = chain?.with_memory_limit(setup.node.settings.memory_bytes_max);
     Some(Archiver::start(node.clone(), chain, setup.archive.as_ref()?, is_authenticated).await)
 }
 
@@ -247,25 +237,25 @@ async fn connect_dev(setup: &mut Setup) -> Result<Option<Arc<Link>>> {
     };
     let link = Link::connect(socket.try_clone()?).await;
     let link = link.context("cannot reach the parent process of `laneway dev`")?;
-    setup.node.clock_offset_us = Arc::clone(&link.clock_offset_us);
+    setup.node.settings.clock_offset_us = Arc::clone(&link.clock_offset_us);
     // In a virtual machine, a laptop's sleep looks like a jump of the clock.
-    setup.node.follows_clock_jumps = true;
-    setup.node.clock_jump_ms_max = DEV_CLOCK_JUMP_MS_MAX;
+    setup.node.settings.follows_clock_jumps = true;
+    setup.node.settings.clock_jump_ms_max = DEV_CLOCK_JUMP_MS_MAX;
     Ok(Some(link))
 }
 
 /// Gives `laneway dev` its keys and local webhooks. The caller saves the keys once the node has started.
-fn prepare_dev(setup: &mut Setup, options: &mut NodeOptions) -> Result<Vec<DevKey>> {
-    if !setup.config.own_key {
+fn prepare_dev(setup: &mut Setup, data_dir: &Path) -> Result<Vec<DevKey>> {
+    if !setup.own_key {
         return Ok(Vec::new());
     }
-    for range in dev_webhook_ranges(setup.config.listen) {
+    for range in dev_webhook_ranges(setup.listen) {
         setup.http.webhook_addresses.allow(range)?;
     }
-    let encryption = DevKey::load_or_generate(&options.data_dir, ENCRYPTION_KEY_FILE)?;
-    let master = DevKey::load_or_generate(&options.data_dir, MASTER_KEY_FILE)?;
-    options.encryption_keys.clone_from(&encryption.keys);
-    setup.node.master_key = Some(MasterKey::new(master.keys[0].0));
+    let encryption = DevKey::load_or_generate(data_dir, ENCRYPTION_KEY_FILE)?;
+    let master = DevKey::load_or_generate(data_dir, MASTER_KEY_FILE)?;
+    setup.node.encryption_keys.clone_from(&encryption.keys);
+    setup.node.settings.master_key = Some(MasterKey::new(master.keys[0].0));
     Ok(vec![encryption, master])
 }
 

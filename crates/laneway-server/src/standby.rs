@@ -53,7 +53,7 @@ pub(crate) async fn follow(
         return Ok(true);
     };
     let target = restore::target_of(setup, mode.without_authentication);
-    let dir = target.options.data_dir.clone();
+    let dir = target.config.data_dir.clone();
     let failed = || format!("cannot run a standby in {}", dir.display());
     let is_served = Resident::of(&dir).is_some();
     if is_served && setup.archive.is_none() {
@@ -61,9 +61,9 @@ pub(crate) async fn follow(
     }
     let archive = restore::archive_of(setup)?;
     let (chain, interval) = (archive.open()?, archive.interval);
-    let chain = chain.with_memory_limit(setup.node.memory_bytes_max);
+    let chain = chain.with_memory_limit(setup.node.settings.memory_bytes_max);
     ensure!(
-        is_served || setup.config.http.auth.is_none() || setup.node.master_key.is_some(),
+        is_served || setup.http.auth.is_none() || setup.node.settings.master_key.is_some(),
         "a standby accepts only the master key, so nobody could promote this one: set master_key_file"
     );
     let Some((standby, runner)) = Standby::open(chain, target, interval)
@@ -74,13 +74,12 @@ pub(crate) async fn follow(
         return Ok(true);
     };
     let (stop, stopped) = oneshot::channel::<()>();
-    let http = (setup.config.http.clone(), setup.http.clone());
     let stopped = async move { stopped.await.unwrap_or_default() };
     let serving = laneway_http::serve_standby(
         listener,
         standby.clone(),
-        http,
-        setup.node.master_key.clone(),
+        setup.http.clone(),
+        setup.node.settings.master_key.clone(),
         stopped,
     );
     let address = listener.local_addr().context("the listener has no address")?;
@@ -122,12 +121,12 @@ fn reload(setup: &mut Setup, standby: &Standby) {
     let reloaded = setup.sources.as_ref().map(|sources| {
         let reloaded = Setup::from_sources(sources)?;
         logging::set_level(&reloaded.log_level)?;
-        anyhow::Ok(reloaded.config.node.encryption_keys)
+        anyhow::Ok(reloaded.node.encryption_keys)
     });
     match reloaded.transpose() {
         Ok(keys) => {
             let keys = keys.unwrap_or_default();
-            setup.config.node.encryption_keys.clone_from(&keys);
+            setup.node.encryption_keys.clone_from(&keys);
             // The standby may be busy, and is polled by the caller.
             let standby = standby.clone();
             tokio::spawn(async move { standby.set_encryption_keys(keys).await });

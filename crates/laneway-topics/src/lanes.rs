@@ -77,19 +77,20 @@ fn item(
         );
         return Err(Error::new(ErrorCode::InvalidRequest, text));
     }
-    let annotations = Annotations {
-        id: None,
-        headers: (!headers.is_empty()).then_some(json.as_str()),
-        producer: message.sender.as_deref(),
-    };
-    Ok(PushItem {
+    let mut item = PushItem {
         queue: queue.into(),
         lane: lane.into(),
         transaction_id: id.to_string().into(),
         trace_id: None,
-        producer: annotations.write(),
+        producer: None,
         payload: payload(body),
-    })
+    };
+    item.set_annotations(Annotations {
+        id: None,
+        headers: (!headers.is_empty()).then_some(json.as_str()),
+        producer: message.sender.as_deref(),
+    });
+    Ok(item)
 }
 
 /// A lane holds JSON, so any other text becomes a JSON string.

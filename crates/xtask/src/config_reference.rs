@@ -9,28 +9,28 @@ use anyhow::{Context, Result, bail};
 use crate::Breach;
 use crate::repo::{self, say};
 
-/// The module whose `raw.rs` and `settings.rs` document the keys.
-const SOURCE: &str = "crates/laneway-server/src/config";
+/// The folder whose files document the keys.
+const SOURCE: &str = "crates/laneway-server/src/config/raw";
 
 /// The page made from it.
 const PAGE: &str = "docs/configuration.md";
 
-/// The page's headings, each with the structs that hold its keys.
-const SECTIONS: &[(&str, &[&str])] = &[
-    ("Cluster file", &["RawCluster", "RawClusterSettings"]),
-    ("Cluster file: `[limits]`", &["RawClusterLimits"]),
-    ("Cluster file: `[raft]`", &["RawRaft"]),
-    ("Cluster file: `[[nodes]]`", &["RawClusterNode"]),
-    ("Node file", &["RawNode", "RawSettings"]),
-    ("Node file: `[limits]`", &["RawNodeLimits", "RawLimitSettings"]),
-    ("Node file: `[storage]`", &["RawStorage"]),
-    ("Node file: `[http]`", &["RawHttp", "RawHttpSettings"]),
-    ("Node file: `[tls]`", &["RawTls"]),
-    ("Node file: `[sqs]`", &["RawSqs"]),
-    ("Node file: `[tracing]`", &["RawTracing"]),
-    ("Node file: `[tyo]`", &["RawTyo"]),
-    ("Node file: `[webhooks]`", &["RawWebhooks"]),
-    ("Node file: `[archive]`", &["RawArchive"]),
+/// The page's headings, each with the struct that holds its keys.
+const SECTIONS: &[(&str, &str)] = &[
+    ("Cluster file", "RawClusterFile"),
+    ("Cluster file: `[limits]`", "RawClusterLimits"),
+    ("Cluster file: `[raft]`", "RawRaft"),
+    ("Cluster file: `[[nodes]]`", "RawClusterNode"),
+    ("Node file", "RawNodeFile"),
+    ("Node file: `[limits]`", "RawLimitSettings"),
+    ("Node file: `[storage]`", "RawStorage"),
+    ("Node file: `[http]`", "RawHttpSettings"),
+    ("Node file: `[tls]`", "RawTls"),
+    ("Node file: `[sqs]`", "RawSqs"),
+    ("Node file: `[tracing]`", "RawTracing"),
+    ("Node file: `[tyo]`", "RawTyo"),
+    ("Node file: `[webhooks]`", "RawWebhooks"),
+    ("Node file: `[archive]`", "RawArchive"),
 ];
 
 const INTRODUCTION: &str = r#"# Configuration
@@ -84,21 +84,21 @@ pub(crate) fn check() -> Result<Vec<Breach>> {
 }
 
 fn render() -> Result<String> {
-    let read = |file| repo::read(&Path::new(SOURCE).join(file));
-    let source = read("raw.rs")? + &read("settings.rs")?;
+    let mut source = String::new();
+    for file in ["cluster.rs", "node.rs", "http.rs", "services.rs"] {
+        source += &repo::read(&Path::new(SOURCE).join(file))?;
+    }
     let mut page = INTRODUCTION.to_owned();
-    for (heading, structs) in SECTIONS {
-        let (about, _) = section(&source, structs[0])?;
+    for (heading, name) in SECTIONS {
+        let (about, keys) = section(&source, name)?;
         write!(page, "\n## {heading}\n\n{about}\n\n")?;
         page.push_str("| Key | Default | Unit and range | Description |\n| --- | --- | --- | --- |\n");
-        for name in *structs {
-            for key in section(&source, name)?.1 {
-                writeln!(
-                    page,
-                    "| `{}` | {} | {} | {} |",
-                    key.name, key.default, key.unit, key.effect
-                )?;
-            }
+        for key in keys {
+            writeln!(
+                page,
+                "| `{}` | {} | {} | {} |",
+                key.name, key.default, key.unit, key.effect
+            )?;
         }
     }
     Ok(page)

@@ -12,14 +12,16 @@ mod largest;
 mod layers;
 mod links;
 mod messages;
+mod released;
 mod shared_build;
 mod top_level;
 
 /// Runs every check, prints each breach on a line and the largest files; fails when there was a breach.
 pub(crate) fn run() -> Result<()> {
-    let checks: [(&str, Check); 11] = [
+    let checks: [(&str, Check); 12] = [
         ("dependency arrows", arrows::check),
         ("module layers", layers::check),
+        ("released forms", released::check),
         ("shared build", shared_build::check),
         ("top-level folders", top_level::check),
         ("file sizes", file_size::check),

@@ -305,12 +305,12 @@ fn standby_checks_its_settings_and_keys() {
     process(async {
         let (store, disk, key) = (MemoryStore::default(), SimVfs::new(), EncryptionKey([1; 32]));
         let mut secured = target(&SimVfs::new());
-        secured.options.encryption_keys = vec![key.clone()];
-        secured.settings.master_key = Some(MasterKey::new([2; 32]));
+        secured.config.encryption_keys = vec![key.clone()];
+        secured.config.settings.master_key = Some(MasterKey::new([2; 32]));
         let source = Source::start(&store, secured).await;
 
         let (mut other_limit, mut open) = (target(&disk), target(&disk));
-        other_limit.options.limits.lanes_max += 1;
+        other_limit.config.limits.lanes_max += 1;
         open.if_authenticated = Some("needs authentication".to_owned());
         for (wrong, why) in [
             (&other_limit, "limits.lanes_max"),

@@ -42,7 +42,7 @@ pub(crate) async fn finalize(gateway: Gateway, request: Request) -> Result<Respo
 }
 
 pub(crate) async fn security(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    let warnings = gateway.settings.security_warnings.clone();
+    let warnings = gateway.config.security_warnings.clone();
     Ok(json::response(StatusCode::OK, &SecurityResponse { warnings }))
 }
 
@@ -59,7 +59,7 @@ pub(super) fn series(page: &mut Page, gateway: &Gateway) {
             ),
         ],
     );
-    let Some(certificates) = &gateway.settings.certificates else {
+    let Some(certificates) = &gateway.config.certificates else {
         return;
     };
     for (certificate, expiry) in certificates.expiries() {

@@ -47,7 +47,7 @@ fn probe(gateway: &Gateway, readiness: Readiness) -> Response {
         ready: readiness.ready,
         reasons: readiness.reasons,
     };
-    let marker = gateway.settings.not_ready_while.as_ref();
+    let marker = gateway.config.not_ready_while.as_ref();
     if marker.is_some_and(|marker| marker.exists()) {
         body.ready = false;
         body.reasons.push("applying the definitions".to_owned());

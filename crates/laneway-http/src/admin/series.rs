@@ -130,12 +130,12 @@ pub(super) fn http(page: &mut Page, gateway: &Gateway) {
             ("http_connections", connections, "Open HTTP connections."),
             (
                 "http_connections_max",
-                gateway.options.connections_max as u64,
+                gateway.config.connections_max as u64,
                 "The limit of open HTTP connections.",
             ),
             (
                 "log_lines_dropped_total",
-                (gateway.settings.dropped_log_lines)(),
+                (gateway.config.dropped_log_lines)(),
                 "Log lines lost because standard error was read too slowly.",
             ),
             ("http_body_bytes", bodies, "Request bodies in memory."),

@@ -17,9 +17,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
+use crate::config::HttpConfig;
 use crate::error::ApiError;
 use crate::json;
-use crate::options::HttpOptions;
 
 /// Unit of the bound on all bodies together.
 const UNIT_BYTES: usize = 1024;
@@ -77,13 +77,13 @@ struct Held {
 }
 
 impl BodyReader {
-    pub(crate) fn new(options: &HttpOptions, memory: &MemoryAccount) -> Self {
+    pub(crate) fn new(config: &HttpConfig, memory: &MemoryAccount) -> Self {
         let reserve_bytes = usize::try_from(memory.total_bytes() / RESERVE_SHARE).unwrap_or(usize::MAX);
         let reserve_max = (reserve_bytes / UNIT_BYTES).min(Semaphore::MAX_PERMITS);
-        let units_max = (options.bodies_bytes_max / UNIT_BYTES).clamp(1, Semaphore::MAX_PERMITS);
+        let units_max = (config.bodies_bytes_max / UNIT_BYTES).clamp(1, Semaphore::MAX_PERMITS);
         Self {
-            body_bytes_max: options.body_bytes_max,
-            read_timeout: options.body_read_timeout,
+            body_bytes_max: config.body_bytes_max,
+            read_timeout: config.body_read_timeout,
             units: Arc::new(Semaphore::new(units_max)),
             units_max,
             memory: memory.clone(),
@@ -362,12 +362,12 @@ mod tests {
     use super::*;
 
     fn reader(body_bytes_max: usize, bodies_bytes_max: usize) -> BodyReader {
-        let options = HttpOptions {
+        let config = HttpConfig {
             body_bytes_max,
             bodies_bytes_max,
-            ..HttpOptions::default()
+            ..HttpConfig::default()
         };
-        BodyReader::new(&options, &MemoryAccount::new(1 << 20))
+        BodyReader::new(&config, &MemoryAccount::new(1 << 20))
     }
 
     fn frames(frames: Vec<&'static [u8]>) -> Body {

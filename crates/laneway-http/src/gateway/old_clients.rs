@@ -30,7 +30,7 @@ impl Gateway {
     /// The gateway for the handler of a request with these headers.
     pub(crate) fn for_client(mut self, headers: &HeaderMap) -> Self {
         // Later Rust clients name themselves, and the libraries of 0.4 ask for the check of a queue's kind.
-        self.omits_burst = self.settings.omit_burst_for_old_clients
+        self.omits_burst = self.config.omit_burst_for_old_clients
             && !headers.contains_key(header::USER_AGENT)
             && !headers.contains_key(CHECK_KIND_HEADER);
         // Of our clients, only the Rust one asks for complete listings.

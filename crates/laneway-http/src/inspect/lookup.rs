@@ -5,9 +5,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::budget::reserve_for_payloads;
 use laneway_node::inspect::{Kind, Scope};
+use laneway_node::internal::FailureSubject;
 use laneway_node::internal::jobs::{NAME_ATTRIBUTE, NOT_DUE};
 use laneway_node::internal::lookup::{Content, FoundMessage, Progress, Stage};
-use laneway_node::internal::{Annotations, FailureSubject};
 use laneway_node::messages::MessageId;
 use laneway_node::triage::LetterId;
 use laneway_node::{ErrorClass, RequestError};
@@ -153,7 +153,7 @@ fn add_content(body: &mut wire::FoundMessage, content: Content, prefix: &str) {
         Content::Lane(lane, message) => {
             (body.kind, body.lane) = (kind_name(Kind::Lane).to_owned(), Some(lane));
             let Some(message) = message else { return };
-            let headers = Annotations::read(message.producer.as_deref()).headers;
+            let headers = message.annotations().headers;
             let headers = headers.and_then(|headers| serde_json::from_str(headers).ok());
             (body.body, body.attributes) = (text(&message.payload), headers.unwrap_or_default());
             body.dedup_id = Some(message.transaction_id);

@@ -296,16 +296,16 @@ mod tests {
     use axum::http::HeaderMap;
 
     use super::*;
-    use crate::options::HttpOptions;
+    use crate::config::HttpConfig;
 
     const UNPACKED_BYTES_MAX: usize = 4096;
 
     fn bodies() -> BodyReader {
-        let options = HttpOptions {
+        let config = HttpConfig {
             body_bytes_max: UNPACKED_BYTES_MAX,
-            ..HttpOptions::default()
+            ..HttpConfig::default()
         };
-        BodyReader::new(&options, &laneway_node::memory::MemoryAccount::new(1 << 30))
+        BodyReader::new(&config, &laneway_node::memory::MemoryAccount::new(1 << 30))
     }
 
     async fn read(body: Vec<u8>) -> Result<Body, ApiError> {

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use laneway_node::internal::Annotations;
-use laneway_node::{FeatureLevel, PoppedMessage, PushItem};
+use laneway_node::{FeatureLevel, PushItem};
 use laneway_wire::input::is_empty_value;
 use laneway_wire::state::{HEADERS_BYTES_MAX, HEADERS_MAX};
 use serde_json::value::RawValue;
@@ -55,26 +54,18 @@ pub(super) fn attach(item: &mut PushItem, headers: Option<&RawValue>) -> Result<
         return Err(ApiError::bad_request(message));
     };
     let json = serde_json::to_string(&parsed).expect("plain data is JSON");
-    item.producer = Annotations {
-        headers: Some(&json),
-        ..Annotations::read(item.producer.as_deref())
-    }
-    .write();
+    item.set_headers(Some(&json));
     Ok(())
 }
 
 /// Removes headers below feature level 3, where an older node would show them as the name of the producer.
 pub(super) async fn fit_to_level(gateway: &Gateway, items: &mut [PushItem]) -> Result<(), ApiError> {
-    let has_headers = |item: &PushItem| Annotations::read(item.producer.as_deref()).headers.is_some();
+    let has_headers = |item: &PushItem| item.annotations().headers.is_some();
     if !items.iter().any(has_headers) || gateway.node.has_level(FeatureLevel::RELEASE_0_3).await? {
         return Ok(());
     }
     for item in items {
-        item.producer = Annotations {
-            headers: None,
-            ..Annotations::read(item.producer.as_deref())
-        }
-        .write();
+        item.set_headers(None);
     }
     warn_of_ignored();
     Ok(())
@@ -82,8 +73,4 @@ pub(super) async fn fit_to_level(gateway: &Gateway, items: &mut [PushItem]) -> R
 
 fn warn_of_ignored() {
     warning::add("headers are ignored until the upgrade is finalized: they need feature level 3".to_owned());
-}
-
-pub(super) fn annotations(message: &PoppedMessage) -> Annotations<'_> {
-    Annotations::read(message.producer.as_deref())
 }

@@ -195,9 +195,7 @@ fn answer(info: &MessageInfo) -> Result<MessageDetail<'_>, ApiError> {
         data: Cow::Borrowed(payload),
         payload: Cow::Borrowed(payload),
         trace_id: info.message.trace_id.map(|id| UuidText::new(id).to_string()),
-        producer_sub: super::headers::annotations(&info.message)
-            .producer
-            .map(str::to_owned),
+        producer_sub: info.message.annotations().producer.map(str::to_owned),
         created_at: stamp::micros(info.message.created),
         offset: info.message.offset.0,
         partition_id: info.lane.to_string(),
@@ -233,9 +231,7 @@ fn row(info: &MessageInfo) -> Result<MessageRow<'_>, ApiError> {
         data: Cow::Borrowed(payload),
         payload: Cow::Borrowed(payload),
         trace_id: info.message.trace_id.map(|id| UuidText::new(id).to_string()),
-        producer_sub: super::headers::annotations(&info.message)
-            .producer
-            .map(str::to_owned),
+        producer_sub: info.message.annotations().producer.map(str::to_owned),
         created_at: stamp::micros(info.message.created),
         offset: info.message.offset.0,
         queue: Cow::Borrowed(&info.queue.name),

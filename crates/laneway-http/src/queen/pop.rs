@@ -100,7 +100,7 @@ async fn answer(
         return Err(ApiError::wrong_method(uri.path()));
     }
     let raw_query = uri.query().unwrap_or_default();
-    let mut pop = parse(source?, raw_query, gateway.options.group_start_default)?;
+    let mut pop = parse(source?, raw_query, gateway.config.group_start_default)?;
     let framed = Query::parse(raw_query)?.flag("frames");
     if gateway.is_closing() {
         pop.wait = None;
@@ -129,7 +129,7 @@ async fn answer(
             .lanes
             .iter()
             .flat_map(|lane| &lane.messages)
-            .any(|message| super::headers::annotations(message).headers.is_some())
+            .any(|message| message.annotations().headers.is_some())
     };
     let format = if framed && !has_headers() {
         Format::Frames

@@ -7,7 +7,6 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use laneway_node::internal::Annotations;
 use laneway_node::{PushItem, PushReply, PushRequest, RequestId};
 use laneway_wire::input::with_extensions;
 use laneway_wire::limits::LANE_DEFAULT;
@@ -89,11 +88,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
 /// Who sends the messages of a request.
 pub(crate) fn producer(gateway: &Gateway) -> Option<Arc<str>> {
     let subject = gateway.principal().subject()?;
-    Annotations {
-        producer: Some(&subject),
-        ..Annotations::default()
-    }
-    .write()
+    PushItem::producer_named(&subject)
 }
 
 /// The short answer.

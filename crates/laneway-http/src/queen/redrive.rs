@@ -250,9 +250,7 @@ fn row(info: &DeadLetterInfo) -> Result<DeadLetterRow<'_>, ApiError> {
         retry_count: info.row.retries_used,
         created_at: filed.clone(),
         failed_at: filed,
-        producer_sub: super::headers::annotations(&info.message)
-            .producer
-            .map(str::to_owned),
+        producer_sub: info.message.annotations().producer.map(str::to_owned),
     })
 }
 

@@ -22,7 +22,7 @@ const CURSOR_EXPECTED: &str = "the nextCursor of a previous page";
 pub(crate) async fn create_key(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
     // Otherwise anyone could create a key now and use it once authentication is on.
-    if !call.gateway.settings.api_keys {
+    if !call.gateway.config.api_keys {
         return Err(AccessError::KeysDisabled.into());
     }
     let caller = call.caller();

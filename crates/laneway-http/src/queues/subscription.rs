@@ -25,7 +25,7 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         timeout_seconds: body.timeout,
         secret: body.secret,
     };
-    let (node, policy) = (&call.gateway.node, &call.gateway.settings.webhook_addresses);
+    let (node, policy) = (&call.gateway.node, &call.gateway.config.webhook_addresses);
     let headers = SecretHeaders::check(node, body.headers.unwrap_or_default()).await?;
     let created = subscribe_with_headers(node, policy, &queue, new, headers, call.idempotency_key()?).await?;
     let details = to_wire(&call, created, Some(DeliveryStatus::default()));

@@ -83,7 +83,7 @@ fn may_get_faults(gateway: &Gateway, request: &Request) -> bool {
     let headers = request.headers();
     let page = headers.get(header::REFERER).and_then(|page| page.to_str().ok());
     !gateway.requires_credentials()
-        && browser::check(headers, true, &gateway.settings.allowed_origins).is_ok()
+        && browser::check(headers, true, &gateway.config.allowed_origins).is_ok()
         && !page.is_some_and(|page| page.contains("/console/"))
 }
 

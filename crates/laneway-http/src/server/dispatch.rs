@@ -30,7 +30,7 @@ use crate::sqs::service::Service;
 use crate::{aws, sqs, warning};
 
 pub(super) async fn respond(gateway: Gateway, request: Request) -> Response {
-    let cors = Cors::of(&request, &gateway.settings.allowed_origins);
+    let cors = Cors::of(&request, &gateway.config.allowed_origins);
     if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
         return preflight;
     }

@@ -69,7 +69,7 @@ pub(super) async fn admit(
             ));
         }
         let changes_state = route.operation.method != "get" || permission == Permission::Receive;
-        browser::check(headers, changes_state, &gateway.settings.allowed_origins)?;
+        browser::check(headers, changes_state, &gateway.config.allowed_origins)?;
         ANONYMOUS.clone()
     };
     if !matches!(
@@ -105,8 +105,8 @@ async fn scraper(gateway: &Gateway, path: &str, headers: &HeaderMap) -> Principa
 async fn authenticate(gateway: &Gateway, path: &str, token: &str) -> Result<Principal, ApiError> {
     let access = gateway.node.access();
     // Boxed, so that the call to the catalog does not enlarge every request's future.
-    let caller = match &gateway.options.auth {
-        Some(jwt) if !(gateway.settings.api_keys && token.starts_with(API_KEY_PREFIX)) => {
+    let caller = match &gateway.config.auth {
+        Some(jwt) if !(gateway.config.api_keys && token.starts_with(API_KEY_PREFIX)) => {
             let claims = Box::pin(jwt.verify(token)).await?;
             return Ok(Principal::from_jwt(claims.subject, claims.roles));
         }

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,8 +29,8 @@ use super::metered::{LARGE_HEADS_MAX, Metered};
 use super::overflow::Overflow;
 use super::slot::{CONNECTION_BYTES, Slot};
 use super::{dev, guard, platform, router};
+use crate::config::HttpConfig;
 use crate::gateway::{Gateway, OverMemory, OverTls};
-use crate::options::{HttpOptions, HttpSettings};
 
 /// Pause after a failed accept that says something of this process (no file descriptors left), not of one
 /// peer.
@@ -51,51 +51,40 @@ const OVERFLOW_MIN: usize = 64;
 /// The time that an evicted connection gets to send its response.
 const FAREWELL: Duration = Duration::from_millis(50);
 
-/// Serves the API of `node` on `listener` until `shutdown` resolves.
-///
-/// Then it accepts no more, answers waiting pops with 204 at once, lets running requests finish for
-/// [`HttpOptions::shutdown_timeout`], and returns. The node is not shut down. Cancel safety: dropping the
-/// future cuts every connection. Errors: none for now; a failed accept is logged and tried again.
-pub async fn serve(
-    listener: TcpListener,
-    node: Node,
-    options: HttpOptions,
-    shutdown: impl Future<Output = ()>,
-) -> io::Result<()> {
-    serve_with(listener, node, options, HttpSettings::default(), shutdown).await
-}
-
-/// As [`serve`], with further settings.
-pub async fn serve_with(
-    listener: TcpListener,
-    node: Node,
-    options: HttpOptions,
-    settings: HttpSettings,
-    shutdown: impl Future<Output = ()>,
-) -> io::Result<()> {
-    let own = listener.local_addr().ok().map(|address| address.ip());
-    let own = own.filter(|own| !own.is_unspecified());
-    let streams = sockets(listener, options.body_read_timeout.max(SILENCE_MIN));
-    serve_streams(streams, own, node, options, settings, shutdown).await;
-    Ok(())
-}
-
 /// Connections, each with its peer's address.
 type Streams = BoxStream<'static, (Stream, SocketAddr)>;
 
-/// As [`serve_with`], on connections of any kind. A peer at the address `own` counts as local.
-pub async fn serve_streams(
-    mut streams: Streams,
-    own: Option<IpAddr>,
+/// Where the gateway's connections come from.
+#[expect(missing_debug_implementations, reason = "a stream has nothing to show")]
+pub enum Listener {
+    Tcp(TcpListener),
+    /// Connections of any kind, such as a test's pipes.
+    Streams(Streams),
+}
+
+/// Serves the API of `node` on `listener` until `shutdown` resolves.
+///
+/// It then ends long polls at once, gives running requests `shutdown_timeout` to finish, and returns. The
+/// node is not shut down. Cancel safety: dropping the future cuts every connection.
+pub async fn serve_gateway(
+    listener: Listener,
     node: Node,
-    options: HttpOptions,
-    settings: HttpSettings,
+    config: HttpConfig,
     shutdown: impl Future<Output = ()>,
 ) {
+    // A peer at the address `own` counts as local.
+    let (mut streams, own) = match listener {
+        Listener::Tcp(listener) => {
+            let own = listener.local_addr().ok().map(|address| address.ip());
+            let streams = sockets(listener, config.body_read_timeout.max(SILENCE_MIN));
+            (streams, own.filter(|own| !own.is_unspecified()))
+        }
+        Listener::Streams(streams) => (streams, None),
+    };
     let (close, closing) = watch::channel(false);
-    let gateway = Gateway::new(node, options, settings, router::labels(), closing.clone());
+    let gateway = Gateway::new(node, config, router::labels(), closing.clone());
     let permits = Arc::new(Semaphore::new(
-        gateway.options.connections_max.clamp(1, Semaphore::MAX_PERMITS),
+        gateway.config.connections_max.clamp(1, Semaphore::MAX_PERMITS),
     ));
     let mut connections = JoinSet::new();
     let mut overflow = Overflow::new(overflow_capacity(&gateway));
@@ -109,7 +98,7 @@ pub async fn serve_streams(
                 let Some((stream, peer)) = accepted else { break };
                 let slot = Slot::new(&permits, gateway.node.memory());
                 if !slot.is_admitted() {
-                    overflow.add(&slot, gateway.options.connections_max);
+                    overflow.add(&slot, gateway.config.connections_max);
                 }
                 let (large_heads, mut gateway) = (Arc::clone(&large_heads), gateway.clone());
                 gateway.has_local_peer = guard::is_local_peer(peer, own);
@@ -119,7 +108,7 @@ pub async fn serve_streams(
     }
     drop(streams);
     close.send_replace(true);
-    let drained = timeout(gateway.options.shutdown_timeout, async {
+    let drained = timeout(gateway.config.shutdown_timeout, async {
         while let Some(ended) = connections.join_next().await {
             report(ended);
         }
@@ -133,7 +122,7 @@ pub async fn serve_streams(
 fn overflow_capacity(gateway: &Gateway) -> usize {
     let fitting = gateway.node.memory().total_bytes() / OVERFLOW_SHARE / CONNECTION_BYTES;
     let fitting = usize::try_from(fitting).unwrap_or(usize::MAX).max(OVERFLOW_MIN);
-    gateway.settings.overflow_connections_max.min(fitting)
+    gateway.config.overflow_connections_max.min(fitting)
 }
 
 fn sockets(listener: TcpListener, silence: Duration) -> Streams {
@@ -199,7 +188,7 @@ impl Connection {
         let _open = Open::new(&gateway);
         let accepted = tokio::select! {
             biased;
-            accepted = gateway.settings.tls.accept(stream) => accepted,
+            accepted = gateway.config.tls.accept(stream) => accepted,
             () = closed(&mut closing) => return,
             () = slot.evicted() => return,
         };
@@ -230,7 +219,7 @@ impl Connection {
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(gateway.options.head_read_timeout)
+                .header_read_timeout(gateway.config.head_read_timeout)
                 .serve_connection(TokioIo::new(stream), service)
         );
         let ended = tokio::select! {

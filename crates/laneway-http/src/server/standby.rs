@@ -29,10 +29,10 @@ use super::dispatch::error_response;
 use super::guard::{bearer_token, is_local, is_local_peer};
 use crate::admin::health;
 use crate::browser::{self, Cors};
+use crate::config::HttpConfig;
 use crate::error::ApiError;
 use crate::exposition::{Page, Value};
 use crate::gateway::body::discard;
-use crate::options::{HttpOptions, HttpSettings};
 use crate::sqs::service::Service;
 use crate::{json, sqs, stamp};
 
@@ -53,8 +53,7 @@ const NOT_SERVING: &str =
 
 struct Site {
     standby: Standby,
-    settings: HttpSettings,
-    requires_credentials: bool,
+    config: HttpConfig,
     master_key: Option<MasterKey>,
 }
 
@@ -63,18 +62,17 @@ struct Site {
 pub async fn serve_standby(
     listener: &TcpListener,
     standby: Standby,
-    (options, settings): (HttpOptions, HttpSettings),
+    config: HttpConfig,
     master_key: Option<MasterKey>,
     shutdown: impl Future<Output = ()>,
 ) {
     let site = Arc::new(Site {
         standby,
-        requires_credentials: settings.api_keys || options.auth.is_some(),
-        settings,
+        config,
         master_key,
     });
     let own = listener.local_addr().ok().map(|address| address.ip());
-    let connections_max = options.connections_max.clamp(1, CONNECTIONS_MAX);
+    let connections_max = site.config.connections_max.clamp(1, CONNECTIONS_MAX);
     let (mut connections, mut shutdown) = (JoinSet::new(), pin!(shutdown));
     loop {
         tokio::select! {
@@ -96,7 +94,7 @@ pub async fn serve_standby(
 
 impl Site {
     async fn serve(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, own: Option<IpAddr>) {
-        let Ok(Ok((stream, _))) = timeout(READ_TIMEOUT, self.settings.tls.accept(stream)).await else {
+        let Ok(Ok((stream, _))) = timeout(READ_TIMEOUT, self.config.tls.accept(stream)).await else {
             return;
         };
         let service = service_fn(|request: hyper::Request<Incoming>| {
@@ -119,7 +117,7 @@ impl Site {
     }
 
     async fn respond(&self, request: Request, is_local: bool) -> Response {
-        let cors = Cors::of(&request, &self.settings.allowed_origins);
+        let cors = Cors::of(&request, &self.config.allowed_origins);
         if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
             return preflight;
         }
@@ -185,7 +183,7 @@ impl Site {
 
     /// The API keys are in a catalog that may lack a revocation, so only the master key counts.
     fn admit(&self, request: &Request, is_local: bool, changes_state: bool) -> Result<(), ApiError> {
-        if self.requires_credentials {
+        if self.config.requires_credentials() {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let now = WallTime(u64::try_from(now.as_micros()).unwrap_or(u64::MAX));
             let token = bearer_token(request.headers())?;
@@ -205,7 +203,7 @@ impl Site {
                 "without authentication, admin routes accept only direct callers on this machine: turn on API keys to use them from elsewhere",
             ));
         }
-        browser::check(request.headers(), changes_state, &self.settings.allowed_origins)
+        browser::check(request.headers(), changes_state, &self.config.allowed_origins)
     }
 
     fn status(&self) -> Response {

@@ -75,7 +75,7 @@ pub(super) fn edit_topic(settings: &mut TopicSettings, is_fifo: bool, given: &At
 }
 
 pub(super) fn describe_topic(call: &Call, details: &TopicDetails, arn: &str) -> Value {
-    let (settings, owner) = (&details.topic.settings, &call.gateway.settings.sqs.account_id);
+    let (settings, owner) = (&details.topic.settings, &call.gateway.config.sqs.account_id);
     // Terraform cannot read a topic without a policy.
     let policy = json!({"Version": "2008-10-17", "Id": "__default_policy_ID", "Statement": [{
         "Sid": "__default_statement_ID", "Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "SNS:*", "Resource": arn,

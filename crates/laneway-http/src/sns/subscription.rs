@@ -179,6 +179,6 @@ fn summary(call: &Call, topics: &Topics, subscription: &Subscription) -> Value {
         "TopicArn": topics.topic_arn(topic),
         "Protocol": protocol,
         "Endpoint": endpoint,
-        "Owner": call.gateway.settings.sqs.account_id,
+        "Owner": call.gateway.config.sqs.account_id,
     })
 }

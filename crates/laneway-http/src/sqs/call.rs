@@ -92,7 +92,7 @@ impl Call {
     }
 
     pub(super) fn url(&self, name: &str) -> String {
-        let account = &self.gateway.settings.sqs.account_id;
+        let account = &self.gateway.config.sqs.account_id;
         format!("{}/{account}/{name}", self.origin())
     }
 
@@ -102,7 +102,7 @@ impl Call {
     }
 
     pub(crate) fn arn(&self, name: &str) -> String {
-        let settings = &self.gateway.settings.sqs;
+        let settings = &self.gateway.config.sqs;
         format!("arn:aws:sqs:{}:{}:{name}", settings.region, settings.account_id)
     }
 }
@@ -112,7 +112,7 @@ impl Call {
 /// The forwarded headers need no trusted proxy: they decide nothing but URLs, which a caller can already
 /// choose with `Host`.
 pub(crate) fn origin(gateway: &Gateway, parts: &Parts) -> String {
-    if let Some(base) = &gateway.settings.sqs.public_url {
+    if let Some(base) = &gateway.config.sqs.public_url {
         return base.trim_end_matches('/').to_owned();
     }
     // Each proxy appends to the list, so the first value is the client's.

@@ -106,7 +106,7 @@ impl View<'_> {
         let sender = message
             .sender
             .as_ref()
-            .unwrap_or(&self.call.gateway.settings.sqs.account_id);
+            .unwrap_or(&self.call.gateway.config.sqs.account_id);
         let dedup_id = match dead_letter {
             Some(_) if self.is_fifo => Some(message.id.to_string()),
             _ => message.dedup_id.clone(),

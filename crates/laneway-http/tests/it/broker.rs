@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use laneway_http::{HttpOptions, HttpSettings, serve_streams, serve_with};
+use laneway_http::{HttpOptions, HttpSettings, Listener, serve_gateway, serve_with};
 use laneway_node::access::MasterKey;
 use laneway_node::internal::test_util::{self, TestCluster, advance, eventually};
 use laneway_node::{ClusterChange, EncryptionKey, FeatureLevel, Node, NodeLimits, NodeOptions, NodeSettings};
@@ -158,7 +158,14 @@ impl Broker {
         let (streams, mut accepted) = mpsc::unbounded_channel();
         let serving = if is_simulated() {
             let accepted = stream::poll_fn(move |context| accepted.poll_recv(context)).boxed();
-            serve_streams(accepted, None, node.clone(), options, settings, stopped.map(drop)).boxed()
+            let config = (options, settings).into();
+            serve_gateway(
+                Listener::Streams(accepted),
+                node.clone(),
+                config,
+                stopped.map(drop),
+            )
+            .boxed()
         } else {
             let serving = serve_with(listener, node.clone(), options, settings, stopped.map(drop));
             serving.map(Result::unwrap).boxed()

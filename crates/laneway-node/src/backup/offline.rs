@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 
 use crate::cluster::pending_nodes;
 use crate::identity::LOCK_FILE;
-use crate::options::NodeOptions;
+use crate::options::NodeConfig;
 use crate::routing::layout;
 
 /// Why a restore or recovery failed.
@@ -64,35 +64,39 @@ pub(crate) fn lock(vfs: &dyn Vfs, dir: &Path) -> Result<Box<dyn VfsLock>, Offlin
 }
 
 #[derive(Debug)]
-pub(crate) struct DataDir<'a> {
-    pub(crate) options: &'a NodeOptions,
+pub(crate) struct DataDir {
+    pub(crate) config: NodeConfig,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) wal: Wal,
 }
 
-impl<'a> DataDir<'a> {
+impl DataDir {
     /// The caller holds the [`lock`].
-    pub(crate) fn open(vfs: Arc<dyn Vfs>, options: &'a NodeOptions) -> io::Result<Self> {
+    pub(crate) fn open(vfs: Arc<dyn Vfs>, config: &NodeConfig) -> io::Result<Self> {
         let wal_options = WalOptions {
-            segment_bytes: options.storage.wal_segment_bytes,
-            segments_max: options.storage.wal_segments_max,
+            segment_bytes: config.storage.wal_segment_bytes,
+            segments_max: config.storage.wal_segments_max,
             tail_cache_bytes: 0,
         };
         // Every write is waited for, so the log needs no thread of its own.
         let (wal, _) = Wal::open_undriven(
             Arc::clone(&vfs),
-            options.data_dir.join("wal"),
+            config.data_dir.join("wal"),
             wal_options,
             Box::new(|| ()),
         )
         .map_err(io::Error::other)?;
-        Ok(Self { options, vfs, wal })
+        Ok(Self {
+            config: config.clone(),
+            vfs,
+            wal,
+        })
     }
 
     pub(super) fn path_of(&self, group: PartitionId) -> PathBuf {
         match group {
-            PartitionId::CATALOG => self.options.data_dir.join("catalog"),
-            PartitionId(id) => self.options.data_dir.join(format!("partitions/{id:04}")),
+            PartitionId::CATALOG => self.config.data_dir.join("catalog"),
+            PartitionId(id) => self.config.data_dir.join(format!("partitions/{id:04}")),
         }
     }
 
@@ -128,7 +132,7 @@ impl<'a> DataDir<'a> {
     }
 
     pub(super) fn replay_catalog(&self) -> io::Result<CatalogMachine> {
-        let limits = &self.options.limits;
+        let limits = &self.config.limits;
         let mut machine = CatalogMachine::new(CatalogLimits {
             queues_max: limits.queues_max,
             groups_per_queue_max: limits.groups_max,
@@ -148,9 +152,9 @@ impl<'a> DataDir<'a> {
 
     pub(super) fn replay_partition(&self, partition: PartitionId) -> io::Result<PartitionState> {
         let limits = Limits {
-            lanes_max: self.options.limits.lanes_max,
-            kept_answers_max: self.options.limits.kept_answers_max,
-            kept_answer_ms: self.options.limits.kept_answer_ms,
+            lanes_max: self.config.limits.lanes_max,
+            kept_answers_max: self.config.limits.kept_answers_max,
+            kept_answer_ms: self.config.limits.kept_answer_ms,
             ..Limits::default()
         };
         let mut machine = PartitionMachine::new(partition, limits);
@@ -187,12 +191,12 @@ impl<'a> DataDir<'a> {
         mut entry: CatalogEntry,
     ) -> io::Result<()> {
         let configured = self
-            .options
+            .config
             .peers
             .iter()
             .flat_map(|net| net.addresses.keys().copied());
-        let others: Vec<u16> = configured.filter(|node| *node != self.options.node).collect();
-        pending_nodes::save(&*self.vfs, &self.options.data_dir, &others)?;
+        let others: Vec<u16> = configured.filter(|node| *node != self.config.node).collect();
+        pending_nodes::save(&*self.vfs, &self.config.data_dir, &others)?;
         // These name the former members.
         for table in [tables::LAYOUT, tables::LEADER_OVERRIDES] {
             entry.commands.push(CatalogCommand::Registry(Write {

@@ -1,6 +1,7 @@
 //! Turns the survivor of a lost quorum into a new cluster.
 
 use std::io;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogMachine, CatalogReply};
@@ -11,13 +12,13 @@ use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_raft::offline::force_sole_voter;
 use laneway_replica::catalog::stored_growth;
-use laneway_storage::vfs::{RealVfs, Vfs, VfsLock};
+use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::Wal;
 
 use super::offline::{DataDir, OfflineError, PartitionState, lock};
 use crate::cluster::{VOTERS_FILE, corruption, recovery};
 use crate::identity::Identity;
-use crate::options::NodeOptions;
+use crate::options::NodeConfig;
 
 /// What a stopped node holds. Its data changes only in [`Recovery::commit`].
 #[derive(Debug)]
@@ -31,22 +32,19 @@ pub struct Recovery<'a> {
     repair: CatalogEntry,
     /// Whether the feature level allows the recovery commands.
     can_repair: bool,
-    data: DataDir<'a>,
+    data: DataDir,
     _lock: Box<dyn VfsLock>,
+    /// The type was released with a lifetime.
+    _lifetime: PhantomData<&'a ()>,
 }
 
-impl<'a> Recovery<'a> {
+impl Recovery<'_> {
     /// Locks the data directory and replays it in memory. Blocking.
-    pub fn inspect(options: &'a NodeOptions) -> Result<Self, OfflineError> {
-        Self::inspect_on(Arc::new(RealVfs), options)
-    }
-
-    /// Like [`Self::inspect`], on the given file system.
     #[doc(hidden)]
-    pub fn inspect_on(vfs: Arc<dyn Vfs>, options: &'a NodeOptions) -> Result<Self, OfflineError> {
-        let identity = read_identity(&*vfs, options)?;
-        let lock = lock(&*vfs, &options.data_dir)?;
-        let data = DataDir::open(vfs, options)?;
+    pub fn inspect_on(vfs: Arc<dyn Vfs>, config: &NodeConfig) -> Result<Self, OfflineError> {
+        let identity = read_identity(&*vfs, config)?;
+        let lock = lock(&*vfs, &config.data_dir)?;
+        let data = DataDir::open(vfs, config)?;
         let mut catalog = data.replay_catalog()?;
         let count = stored_growth(&catalog).map_or(identity.partitions, |growth| growth.count);
         let ids = (0..count).map(PartitionId);
@@ -73,7 +71,7 @@ impl<'a> Recovery<'a> {
             .iter()
             .map(|state| state.catalog_version)
             .fold(catalog.version(), Ord::max);
-        let can_repair = crate::level_file::read(&*data.vfs, &options.data_dir)? >= FeatureLevel::RELEASE_0_3;
+        let can_repair = crate::level_file::read(&*data.vfs, &config.data_dir)? >= FeatureLevel::RELEASE_0_3;
         Ok(Self {
             catalog_last_write: catalog.stamps().wall,
             catalog_changes_lost: newest.0 - catalog.version().0,
@@ -90,6 +88,7 @@ impl<'a> Recovery<'a> {
             identity,
             data,
             _lock: lock,
+            _lifetime: PhantomData,
         })
     }
 
@@ -101,7 +100,7 @@ impl<'a> Recovery<'a> {
     /// Makes this node the only voter of a cluster with a new id. If interrupted, the recovery can be
     /// repeated. Blocking.
     pub fn commit(self) -> Result<(), OfflineError> {
-        let (vfs, dir) = (&*self.data.vfs, &self.data.options.data_dir);
+        let (vfs, dir) = (&*self.data.vfs, &self.data.config.data_dir);
         // With this file, corrupt data would be moved aside in the hope that peers have a copy.
         if vfs.exists(&dir.join(VOTERS_FILE))? {
             vfs.remove(&dir.join(VOTERS_FILE))?;
@@ -144,11 +143,11 @@ fn incomplete(reason: &str) -> OfflineError {
     ))
 }
 
-fn read_identity(vfs: &dyn Vfs, options: &NodeOptions) -> Result<Identity, OfflineError> {
-    let dir = &options.data_dir;
+fn read_identity(vfs: &dyn Vfs, config: &NodeConfig) -> Result<Identity, OfflineError> {
+    let dir = &config.data_dir;
     let identity = Identity::read(vfs, dir).map_err(io::Error::other)?;
     let identity = identity.ok_or_else(|| unfit("the directory holds no data"))?;
-    if (identity.node, &identity.cluster) != (options.node, &options.cluster) {
+    if (identity.node, &identity.cluster) != (config.node, &config.cluster) {
         let Identity { node, cluster, .. } = identity;
         return Err(OfflineError::Rejected(format!(
             "the directory belongs to node {node} of cluster {cluster}: give that node's configuration"

@@ -11,54 +11,41 @@ use laneway_core::time::Stamps;
 use laneway_raft::{GENERATION_MAX, offline};
 use laneway_storage::backup::{BackupHeader, BackupReader, BackupSummary};
 use laneway_storage::snapshot::{Generation, IncomingSnapshot};
-use laneway_storage::vfs::{RealVfs, Vfs};
+use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::WalEntry;
 
 use super::offline::{DataDir, OfflineError, lock};
 use super::{AUTHENTICATION, FEATURE_LEVEL, replay_settings, too_new};
 use crate::cluster::restored;
 use crate::identity::{Identity, LOCK_FILE};
-use crate::options::NodeOptions;
+use crate::options::NodeConfig;
 
 /// Restores into an empty or missing data directory. A failure leaves no data there. Blocking.
-pub fn restore(backup: impl Read, options: &NodeOptions) -> Result<BackupSummary, OfflineError> {
-    restore_checked(backup, options, || Ok(()))
-}
-
-/// Like [`restore`]. If the backup's cluster required credentials or had API keys, `if_authenticated` can
-/// reject it.
-pub fn restore_checked(
-    backup: impl Read,
-    options: &NodeOptions,
-    if_authenticated: impl Fn() -> Result<(), OfflineError>,
-) -> Result<BackupSummary, OfflineError> {
-    restore_on(Arc::new(RealVfs), backup, options, if_authenticated)
-}
-
-/// Like [`restore_checked`], on the given file system.
+///
+/// If the backup's cluster required credentials or had API keys, `if_authenticated` can reject it.
 pub fn restore_on(
     vfs: Arc<dyn Vfs>,
     backup: impl Read,
-    options: &NodeOptions,
+    config: &NodeConfig,
     if_authenticated: impl Fn() -> Result<(), OfflineError>,
 ) -> Result<BackupSummary, OfflineError> {
     let (reader, header) = BackupReader::open(backup)?;
-    check_header(&header, options, &if_authenticated)?;
-    let dir = &options.data_dir;
+    check_header(&header, config, &if_authenticated)?;
+    let dir = &config.data_dir;
     vfs.create_dir_all(dir)?;
     // Before locking, to leave no lock file among other data, and again in case a node ran in between.
     check_empty(&*vfs, dir)?;
     let _lock = lock(&*vfs, dir)?;
     check_empty(&*vfs, dir)?;
     // The first error is the one to report.
-    unpack(&vfs, reader, header, options, if_authenticated)
+    unpack(&vfs, reader, header, config, if_authenticated)
         .inspect_err(|_| drop(restored::delete_data(&*vfs, dir)))
 }
 
-/// Fails unless a node with these options can restore the backup.
+/// Fails unless a node with this configuration can restore the backup.
 pub(crate) fn check_header(
     header: &BackupHeader,
-    options: &NodeOptions,
+    config: &NodeConfig,
     if_authenticated: impl Fn() -> Result<(), OfflineError>,
 ) -> Result<(), OfflineError> {
     if let Some(reason) = too_new(header) {
@@ -67,7 +54,7 @@ pub(crate) fn check_header(
     if header.settings.iter().any(|(key, _)| key == AUTHENTICATION) {
         if_authenticated()?;
     }
-    let configured = replay_settings(options.partitions, &options.limits);
+    let configured = replay_settings(config.partitions, &config.limits);
     let differing = header.settings.iter().filter(|setting| {
         ![AUTHENTICATION, FEATURE_LEVEL].contains(&setting.0.as_str()) && !configured.contains(setting)
     });
@@ -100,13 +87,13 @@ fn unpack(
     vfs: &Arc<dyn Vfs>,
     mut reader: BackupReader<impl Read>,
     header: BackupHeader,
-    options: &NodeOptions,
+    config: &NodeConfig,
     if_authenticated: impl Fn() -> Result<(), OfflineError>,
 ) -> Result<BackupSummary, OfflineError> {
     // A node rejects a catalog without an identity, which is written last. So an interrupted restore never
     // serves.
-    vfs.create_dir_all(&options.data_dir.join("catalog"))?;
-    let data = DataDir::open(Arc::clone(vfs), options)?;
+    vfs.create_dir_all(&config.data_dir.join("catalog"))?;
+    let data = DataDir::open(Arc::clone(vfs), config)?;
     for group in header.groups() {
         unpack_group(&mut reader, &data, group, |_| Ok(()))?;
     }
@@ -125,11 +112,11 @@ fn unpack(
         ..catalog.stamps()
     };
     let identity = Identity {
-        cluster: options.cluster.clone(),
+        cluster: config.cluster.clone(),
         cluster_id: restored::cluster_id(summary.checksum),
-        node: options.node,
+        node: config.node,
         generation: rand::random::<u64>() & GENERATION_MAX,
-        partitions: options.partitions,
+        partitions: config.partitions,
         voters: Vec::new(),
     };
     data.reset_members(
@@ -140,16 +127,16 @@ fn unpack(
             commands: Vec::new(),
         },
     )?;
-    restored::mark_undecided(&**vfs, &options.data_dir, &data.wal)?;
+    restored::mark_undecided(&**vfs, &config.data_dir, &data.wal)?;
     identity
-        .write(&**vfs, &options.data_dir)
+        .write(&**vfs, &config.data_dir)
         .map_err(io::Error::other)?;
     Ok(summary)
 }
 
 pub(crate) fn unpack_group(
     reader: &mut BackupReader<impl Read>,
-    data: &DataDir<'_>,
+    data: &DataDir,
     group: PartitionId,
     mut inspect: impl FnMut(&WalEntry) -> Result<(), OfflineError>,
 ) -> Result<(), OfflineError> {

@@ -1,14 +1,19 @@
 //! A lane message's headers, and the id that a timer promised.
 //!
 //! The released types that carry a message cannot gain fields, so both travel in its producer's name, as
-//! `NUL ‖ id ‖ NUL ‖ headers ‖ NUL ‖ producer`. Writing that form needs feature level 3.
+//! `NUL ‖ id ‖ NUL ‖ headers ‖ NUL ‖ producer`. Writing that form needs feature level 3. Only this crate
+//! packs and unpacks it; the others use the methods that this file gives a message.
 
 use std::sync::Arc;
 
 use laneway_core::ids::MessageId;
 
+use crate::api::{PoppedMessage, PushItem};
+
+/// What a lane's message carries beside its payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Annotations<'a> {
+    /// The id that a timer or schedule promised.
     pub id: Option<MessageId>,
     /// A JSON object.
     pub headers: Option<&'a str>,
@@ -17,7 +22,7 @@ pub struct Annotations<'a> {
 
 impl<'a> Annotations<'a> {
     /// Reads the `producer` of a message.
-    pub fn read(stored: Option<&'a str>) -> Self {
+    pub(crate) fn read(stored: Option<&'a str>) -> Self {
         let unpack = || {
             let (id, rest) = stored?.strip_prefix('\0')?.split_once('\0')?;
             let (headers, producer) = rest.split_once('\0')?;
@@ -36,7 +41,7 @@ impl<'a> Annotations<'a> {
 
     /// The `producer` to store. A name that starts with NUL is wrapped, so that it cannot pass for
     /// annotations.
-    pub fn write(self) -> Option<Arc<str>> {
+    pub(crate) fn write(self) -> Option<Arc<str>> {
         let (headers, producer) = (
             self.headers.unwrap_or_default(),
             self.producer.unwrap_or_default(),
@@ -55,6 +60,45 @@ impl<'a> Annotations<'a> {
             ..Self::read(stored)
         }
         .write()
+    }
+}
+
+impl PushItem {
+    /// The `producer` of messages that `name` sends. The messages of a request can share it.
+    #[doc(hidden)]
+    pub fn producer_named(name: &str) -> Option<Arc<str>> {
+        Annotations {
+            producer: Some(name),
+            ..Annotations::default()
+        }
+        .write()
+    }
+
+    #[doc(hidden)]
+    pub fn annotations(&self) -> Annotations<'_> {
+        Annotations::read(self.producer.as_deref())
+    }
+
+    #[doc(hidden)]
+    pub fn set_annotations(&mut self, annotations: Annotations<'_>) {
+        self.producer = annotations.write();
+    }
+
+    /// `headers` is a JSON object.
+    #[doc(hidden)]
+    pub fn set_headers(&mut self, headers: Option<&str>) {
+        self.producer = Annotations {
+            headers,
+            ..self.annotations()
+        }
+        .write();
+    }
+}
+
+impl PoppedMessage {
+    #[doc(hidden)]
+    pub fn annotations(&self) -> Annotations<'_> {
+        Annotations::read(self.producer.as_deref())
     }
 }
 

@@ -27,8 +27,8 @@ use crate::api::{
 };
 use crate::internal::test_util::lone_node;
 use crate::node::Node;
-use crate::options::{NodeLimits, NodeOptions};
 use crate::routing::{RetryDeadline, RouteError, Target, after_another_attempt};
+use crate::{NodeLimits, NodeOptions};
 
 const SOON: Duration = Duration::from_secs(10);
 

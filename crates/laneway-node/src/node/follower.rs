@@ -36,14 +36,13 @@ use crate::backup::restore::check_header;
 use crate::cluster::restored;
 use crate::encryption::key_id;
 use crate::identity::Identity;
-use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
+use crate::options::{EncryptionKey, NodeConfig};
 use crate::routing::features::feature_level;
 
 /// What the data is for: the settings of the node that will serve it.
 #[derive(Clone, Debug)]
 pub struct Target {
-    pub options: NodeOptions,
-    pub settings: NodeSettings,
+    pub config: NodeConfig,
     pub seams: Seams,
     /// If set, the data of a cluster that used authentication is rejected with this text.
     pub if_authenticated: Option<String>,
@@ -51,10 +50,9 @@ pub struct Target {
 
 impl Target {
     /// On this machine's disk and clock.
-    pub fn new(options: NodeOptions, settings: NodeSettings) -> Self {
+    pub fn new(config: NodeConfig) -> Self {
         Self {
-            options,
-            settings,
+            config,
             seams: Seams::machine(),
             if_authenticated: None,
         }
@@ -117,14 +115,14 @@ impl Follower {
     async fn open(target: Target, name: &'static str) -> Result<Option<Self>, OfflineError> {
         let vfs = Arc::clone(&target.seams.vfs);
         blocking(&*vfs, move || {
-            let Some(folder) = Folder::open(Arc::clone(&target.seams.vfs), &target.options.data_dir, name)?
+            let Some(folder) = Folder::open(Arc::clone(&target.seams.vfs), &target.config.data_dir, name)?
             else {
                 return Ok(None);
             };
             let mut state = None;
             for number in folder.states()? {
                 if let Some(progress) = folder.load::<Progress>(&folder.state(number).join(PROGRESS_FILE))? {
-                    check_header(&progress.base, &target.options, || {
+                    check_header(&progress.base, &target.config, || {
                         refuse(target.if_authenticated.as_ref())
                     })?;
                     state = Some(State {
@@ -170,8 +168,8 @@ impl Follower {
         self.next_state += 1;
         Ok(Unpacker {
             vfs: Arc::clone(&self.target.seams.vfs),
-            options: self.options_of(state),
-            level_max: self.target.settings.feature_level_max,
+            config: self.config_of(state),
+            level_max: self.target.config.settings.feature_level_max,
             if_authenticated: self.target.if_authenticated.clone(),
             state,
             replaces: self.progress().map(|progress| progress.at),
@@ -219,7 +217,7 @@ impl Follower {
                 feed::inspect(
                     group,
                     entry,
-                    self.target.settings.feature_level_max,
+                    self.target.config.settings.feature_level_max,
                     &mut self.new_keys,
                 )?;
             }
@@ -290,7 +288,7 @@ impl Follower {
 
     fn check_catalog(&self, feed: &Feed) -> Result<(), OfflineError> {
         let level = feature_level(&feed.replicas);
-        if level > self.target.settings.feature_level_max {
+        if level > self.target.config.settings.feature_level_max {
             return Err(OfflineError::Rejected(format!(
                 "the cluster is at feature level {level}: upgrade this node, or remove its feature_level_max"
             )));
@@ -306,7 +304,7 @@ impl Follower {
     }
 
     pub fn set_encryption_keys(&mut self, keys: Vec<EncryptionKey>) {
-        self.target.options.encryption_keys = keys;
+        self.target.config.encryption_keys = keys;
     }
 
     /// Why this node could not decrypt or encrypt the messages of the encrypted queues.
@@ -320,14 +318,14 @@ impl Follower {
             return Some(format!("encryption key {key:08x} is missing: {advice}"));
         }
         let catalog = state.feed.as_ref()?.replicas.catalog.machine();
-        let lacks_any = self.target.options.encryption_keys.is_empty()
+        let lacks_any = self.target.config.encryption_keys.is_empty()
             && (catalog.queues().any(|queue| queue.settings.encryption_enabled)
                 || catalog.messages().queues().any(|queue| queue.is_encrypted()));
         lacks_any.then(|| format!("a queue is encrypted, and this node has no key: {advice}"))
     }
 
     fn lacks<'a>(&self, keys: impl Iterator<Item = &'a u32>) -> BTreeSet<u32> {
-        let own: Vec<_> = self.target.options.encryption_keys.iter().map(key_id).collect();
+        let own: Vec<_> = self.target.config.encryption_keys.iter().map(key_id).collect();
         keys.copied().filter(|key| !own.contains(key)).collect()
     }
 
@@ -362,30 +360,26 @@ impl Follower {
         feed.stop().await;
         let wal = feed.replicas.wal.clone();
         let number = self.state.take().map_or(0, |state| state.number);
-        let options = self.options_of(number);
+        let config = self.config_of(number);
         let identity = Identity {
-            cluster: options.cluster.clone(),
+            cluster: config.cluster.clone(),
             cluster_id: self
                 .promotion
                 .unwrap_or_else(|| restored::cluster_id(progress.base_checksum)),
-            node: options.node,
+            node: config.node,
             generation: rand::random::<u64>() & GENERATION_MAX,
-            partitions: options.partitions,
+            partitions: config.partitions,
             voters: Vec::new(),
         };
         let (folder, is_restore) = (Arc::clone(&self.folder), self.is_restore);
         let vfs = Arc::clone(&self.target.seams.vfs);
         blocking(&*self.target.seams.vfs, move || {
-            let data = DataDir {
-                options: &options,
-                vfs,
-                wal,
-            };
+            let data = DataDir { config, vfs, wal };
             let reset = reset(&data, &progress, identity.raft_id(), stamps, is_restore);
             data.wal.close();
             reset?;
             identity
-                .write(&*data.vfs, &options.data_dir)
+                .write(&*data.vfs, &data.config.data_dir)
                 .map_err(io::Error::other)?;
             folder.install(number)?;
             Ok(identity.cluster_id)
@@ -435,14 +429,9 @@ impl Follower {
     }
 
     async fn open_feed(&self, number: u64, progress: &Progress) -> Result<Feed, OfflineError> {
-        let Target {
-            options,
-            settings,
-            seams,
-            ..
-        } = &self.target;
+        let Target { config, seams, .. } = &self.target;
         let dir = self.folder.state(number);
-        let feed = Feed::open(dir, progress.last_indexes.clone(), (options, settings, seams)).await?;
+        let feed = Feed::open(dir, progress.last_indexes.clone(), config, seams).await?;
         if let Err(error) = feed.commit(&progress.last_indexes).await {
             feed.close().await;
             return Err(error.into());
@@ -463,17 +452,17 @@ impl Follower {
         blocking(&*self.target.seams.vfs, save).await
     }
 
-    fn options_of(&self, state: u64) -> NodeOptions {
-        NodeOptions {
+    fn config_of(&self, state: u64) -> NodeConfig {
+        NodeConfig {
             data_dir: self.folder.state(state),
-            ..self.target.options.clone()
+            ..self.target.config.clone()
         }
     }
 }
 
 /// Until the identity is written, opening the state undoes this.
 fn reset(
-    data: &DataDir<'_>,
+    data: &DataDir,
     progress: &Progress,
     raft_id: u64,
     stamps: Stamps,
@@ -488,7 +477,7 @@ fn reset(
     };
     data.reset_members(raft_id, progress.base.partitions, entry)?;
     if is_restore {
-        restored::mark_undecided(&*data.vfs, &data.options.data_dir, &data.wal)?;
+        restored::mark_undecided(&*data.vfs, &data.config.data_dir, &data.wal)?;
     }
     Ok(())
 }

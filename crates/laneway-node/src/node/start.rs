@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use laneway_raft::{FeatureLevel, PeerOptions, Peers, run_blocking};
 use laneway_replica::seams::Seams;
 use laneway_replica::{Replicas, Setup};
@@ -38,11 +37,12 @@ use crate::inspect::Inspector;
 use crate::lanes::Lanes;
 use crate::local_node::LocalNode;
 use crate::messages::Messages;
-use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
+use crate::options::{NodeConfig, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
 use crate::relay::Relay;
 use crate::routing::Router;
 use crate::routing::liveness::Liveness;
 use crate::state::State;
+use crate::transactions::Transactions;
 use crate::waiting::{Feed, Waiters};
 
 pub use outcome::{Recovered, StartError};
@@ -82,7 +82,7 @@ fn io_error(what: impl fmt::Display, source: std::io::Error) -> StartError {
 
 /// An opened data directory, before anything runs on it.
 struct Foundation {
-    options: NodeOptions,
+    config: NodeConfig,
     seams: Seams,
     clock_guard: Arc<ClockGuard>,
     identity: Identity,
@@ -101,13 +101,13 @@ struct Foundation {
 
 impl Foundation {
     /// Blocking.
-    fn open(options: NodeOptions, mut seams: Seams, settings: &NodeSettings) -> Result<Self, StartError> {
-        check(&options)?;
+    fn open(config: NodeConfig, mut seams: Seams) -> Result<Self, StartError> {
+        check(&config)?;
         if seams.clock.wall_us() == 0 {
             return Err(StartError::Clock);
         }
         let vfs = Arc::clone(&seams.vfs);
-        let dir = options.data_dir.clone();
+        let dir = config.data_dir.clone();
         let in_dir = |source| io_error(dir.display(), source);
         vfs.create_dir_all(&dir).map_err(in_dir)?;
         let lock = vfs
@@ -117,18 +117,18 @@ impl Foundation {
                 _ => in_dir(error),
             })?;
         restored::finish_discard(&*vfs, &dir).map_err(in_dir)?;
-        let level = upgrade::read_level(&*vfs, &dir, settings.feature_level_max)?;
+        let level = upgrade::read_level(&*vfs, &dir, config.settings.feature_level_max)?;
         let found = upgrade::read_identity(&*vfs, &dir)?;
         let corruption = corruption::reason(&*vfs, &dir).map_err(in_dir)?;
-        if let Some(what) = corruption.filter(|_| options.peers.is_some()) {
+        if let Some(what) = corruption.filter(|_| config.peers.is_some()) {
             return Err(StartError::Damaged { what });
         }
         let fenced = read_fenced(&*vfs, &dir)?;
         let new = found.is_none();
         let has_data_aside = aside::is_there(&*vfs, &dir).map_err(in_dir)?;
         let identity = match found {
-            Some(identity) => accept(identity, &options)?,
-            None => found_identity(&options, &*vfs, &dir)?,
+            Some(identity) => accept(identity, &config)?,
+            None => found_identity(&config, &*vfs, &dir)?,
         };
         let wal_dir = dir.join("wal");
         // The identity is written when the log is there: once it was, an empty folder is no new log but a
@@ -142,10 +142,10 @@ impl Foundation {
             seams.clock,
             Arc::clone(&vfs),
             dir.clone(),
-            settings,
+            &config.settings,
         ));
         seams.clock = clock_guard.clone();
-        let (wal, recovery) = open_wal(&seams, wal_dir, &options.storage)?;
+        let (wal, recovery) = open_wal(&seams, wal_dir, &config.storage)?;
         if new && !recovery.partitions.is_empty() {
             // A log in which nothing was ever written is that of a first start that did not get so far.
             wal.close();
@@ -160,11 +160,11 @@ impl Foundation {
                 .map_err(|error| io_error("writing the identity", std::io::Error::other(error)))?;
         }
         Ok(Self {
-            options,
+            levels: level..=config.settings.feature_level_max,
+            config,
             seams,
             clock_guard,
             identity,
-            levels: level..=settings.feature_level_max,
             fenced,
             new,
             has_data_aside,
@@ -190,11 +190,11 @@ impl Foundation {
     }
 
     fn local(&self) -> Arc<LocalNode> {
-        let net = self.options.peers.as_ref();
+        let net = self.config.peers.as_ref();
         let local = LocalNode::new(
             self.identity.clone(),
             Arc::clone(&self.seams.vfs),
-            self.options.data_dir.clone(),
+            self.config.data_dir.clone(),
             net.map_or(0, |net| net.fingerprint),
             self.has_data_aside,
         );
@@ -207,7 +207,7 @@ impl Foundation {
         local: &LocalNode,
         service: Arc<NodeService>,
     ) -> Result<Option<Peers>, StartError> {
-        let Some(net) = &self.options.peers else {
+        let Some(net) = &self.config.peers else {
             return Ok(None);
         };
         let node = self.identity.node;
@@ -241,7 +241,7 @@ impl Foundation {
             }
             None => None,
         };
-        let (vfs, dir) = (Arc::clone(&self.seams.vfs), self.options.data_dir.clone());
+        let (vfs, dir) = (Arc::clone(&self.seams.vfs), self.config.data_dir.clone());
         let decide = move || restored::decide(&*vfs, &dir, preferred.is_some());
         let decided = run_blocking(&*self.seams.vfs, decide).await;
         let decided = decided.map_err(std::io::Error::other).and_then(|decided| decided);
@@ -249,7 +249,7 @@ impl Foundation {
             peers.inspect(|peers| peers.shutdown());
             close_wal(&*self.seams.vfs, &self.wal).await;
         }
-        decided.map_err(|source| io_error(self.options.data_dir.display(), source))?;
+        decided.map_err(|source| io_error(self.config.data_dir.display(), source))?;
         if let Some(peer) = preferred {
             tracing::warn!(
                 peer,
@@ -262,7 +262,6 @@ impl Foundation {
     /// Starts all replicas, or leaves nothing running.
     async fn start_replicas(
         &self,
-        settings: NodeSettings,
         peers: Option<&Peers>,
         feed: Arc<Feed>,
         background: &Runner,
@@ -270,16 +269,16 @@ impl Foundation {
         let setup = Setup {
             raft_id: self.identity.raft_id(),
             partitions: self.identity.partitions,
-            data_dir: self.options.data_dir.clone(),
+            data_dir: self.config.data_dir.clone(),
             seams: self.seams.clone(),
             wal: self.wal.clone(),
             rows: Arc::clone(&self.rows),
             peers: peers.cloned(),
             ready: feed,
-            limits: self.options.limits.clone(),
-            settings,
-            storage: self.options.storage.clone(),
-            raft: self.options.raft.clone(),
+            limits: self.config.limits.clone(),
+            settings: self.config.settings.clone(),
+            storage: self.config.storage.clone(),
+            raft: self.config.raft.clone(),
         };
         let started = Replicas::start_supervised(setup, Arc::new(background.clone()))
             .await
@@ -297,11 +296,7 @@ impl Foundation {
     }
 
     /// Returns `None` if the node has discarded its restored data, and must be opened again.
-    async fn build(
-        self,
-        settings: NodeSettings,
-        started: Instant,
-    ) -> Result<Option<(Node, Recovered)>, StartError> {
+    async fn build(self, started: Instant) -> Result<Option<(Node, Recovered)>, StartError> {
         let local = self.local();
         let service = Arc::new(NodeService::default());
         service.is_undecided.store(self.is_undecided, Ordering::SeqCst);
@@ -313,14 +308,14 @@ impl Foundation {
         let feed = Arc::new(Feed::default());
         let background = Runner::new(Arc::clone(&self.seams.clock));
         let replicas = self
-            .start_replicas(settings, peers.as_ref(), Arc::clone(&feed), &background)
+            .start_replicas(peers.as_ref(), Arc::clone(&feed), &background)
             .await?;
         let recovered = self.recovered(started);
-        let router = new_router(&replicas, local, peers, self.options.raft.quorum_lost_after());
+        let router = new_router(&replicas, local, peers, self.config.raft.quorum_lost_after());
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
         let master_key = replicas.settings.master_key.clone();
         let keyring =
-            Arc::new(Keyring::new(&self.options.encryption_keys).with_master_key(master_key.as_ref()));
+            Arc::new(Keyring::new(&self.config.encryption_keys).with_master_key(master_key.as_ref()));
         let quotas = crate::quotas::Quotas::new(Arc::clone(&router), crate::schedules::rates::of_entry);
         let quotas = Arc::new(quotas);
         let messages = Arc::new(Messages::new(
@@ -335,11 +330,12 @@ impl Foundation {
             Arc::clone(&keyring),
             Arc::clone(&quotas),
         ));
-        let state = Arc::new(State::new(Arc::clone(&lanes), Arc::clone(&messages)));
+        let transactions = Arc::new(Transactions::new(Arc::clone(&lanes), Arc::clone(&messages)));
+        let state = Arc::new(State::new(Arc::clone(&transactions)));
         let inspector = Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages));
-        let cluster = Cluster::new(Arc::clone(&router), self.options.peers, self.clock_guard);
+        let cluster = Cluster::new(Arc::clone(&router), self.config.peers, self.clock_guard);
         let cluster = Arc::new(cluster);
-        let inner = Inner {
+        let inner = Arc::new(Inner {
             access: Access::new(Arc::clone(&router), master_key, quotas, background.clone()),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
             relay: Relay::new(Arc::clone(&router)),
@@ -349,22 +345,21 @@ impl Foundation {
             inspector,
             messages,
             lanes,
+            transactions,
             state,
             archive: Arc::new(Archiving::new(Arc::clone(&router), Arc::clone(&cluster))),
             cluster,
             replicas,
             router,
             waiters,
-            journals: (self.options.storage.debug_journal_bytes_max > 0).then_some(self.seams.journals),
+            journals: (self.config.storage.debug_journal_bytes_max > 0).then_some(self.seams.journals),
             started,
             history: History::default(),
             background,
             dev: std::sync::OnceLock::new(),
             lock: Mutex::new(Some(self.lock)),
-        };
-        let node = Node {
-            inner: Arc::new(inner),
-        };
+        });
+        let node = Node { inner };
         service.serve(&node.inner);
         node.note_history().await;
         node.run_tasks();
@@ -390,24 +385,14 @@ fn new_router(
     })
 }
 
-/// Boxed, so that the start is compiled in this crate only.
-pub(super) fn start_node(
-    options: NodeOptions,
-    settings: NodeSettings,
-    seams: Seams,
-) -> BoxFuture<'static, Result<(Node, Recovered), StartError>> {
-    Box::pin(start_or_replace(options, settings, seams))
-}
-
 /// Opens and starts; data that is damaged is moved aside when the other nodes can give it back.
-async fn start_or_replace(
-    options: NodeOptions,
-    settings: NodeSettings,
+pub(super) async fn start_or_replace(
+    config: NodeConfig,
     seams: Seams,
 ) -> Result<(Node, Recovered), StartError> {
-    match open_and_build(options.clone(), settings.clone(), seams.clone()).await {
-        Err(error) if aside::can_be_replaced(&*seams.vfs, &options, &error) => {
-            let dir = options.data_dir.clone();
+    match open_and_build(config.clone(), seams.clone()).await {
+        Err(error) if aside::can_be_replaced(&*seams.vfs, &config, &error) => {
+            let dir = config.data_dir.clone();
             let (vfs, clock) = (Arc::clone(&seams.vfs), Arc::clone(&seams.clock));
             let moved = run_blocking(&*seams.vfs, move || aside::set_aside(&*vfs, &*clock, &dir)).await;
             let moved = moved.map_err(std::io::Error::other).and_then(|moved| moved);
@@ -418,24 +403,20 @@ async fn start_or_replace(
                 moved_to = %aside.display(),
                 "the data of this node is corrupt and was moved aside; it starts empty and replicates from its peers. Delete the moved directory once the node is a voter again"
             );
-            open_and_build(options, settings, seams).await
+            open_and_build(config, seams).await
         }
         outcome => outcome,
     }
 }
 
-async fn open_and_build(
-    options: NodeOptions,
-    settings: NodeSettings,
-    seams: Seams,
-) -> Result<(Node, Recovered), StartError> {
+async fn open_and_build(config: NodeConfig, seams: Seams) -> Result<(Node, Recovered), StartError> {
     let started = Instant::now();
     loop {
-        let given = (options.clone(), seams.clone(), settings.clone());
-        let opened = run_blocking(&*seams.vfs, move || Foundation::open(given.0, given.1, &given.2))
+        let given = (config.clone(), seams.clone());
+        let opened = run_blocking(&*seams.vfs, move || Foundation::open(given.0, given.1))
             .await
             .map_err(|error| io_error("opening the data directory", std::io::Error::other(error)))??;
-        if let Some(built) = opened.build(settings.clone(), started).await? {
+        if let Some(built) = opened.build(started).await? {
             return Ok(built);
         }
         tokio::time::sleep(PORT_RELEASE_WAIT).await;
@@ -469,7 +450,7 @@ pub(super) fn open_wal(
     }
 }
 
-fn check(options: &NodeOptions) -> Result<(), StartError> {
+fn check(config: &NodeConfig) -> Result<(), StartError> {
     let wrong = |option, value: u64, range: &str| {
         Err(StartError::Option {
             option,
@@ -477,36 +458,36 @@ fn check(options: &NodeOptions) -> Result<(), StartError> {
             range: range.to_owned(),
         })
     };
-    if options.partitions > PARTITIONS_MAX {
-        return wrong("partitions", options.partitions.into(), "1 to 1024");
+    if config.partitions > PARTITIONS_MAX {
+        return wrong("partitions", config.partitions.into(), "1 to 1024");
     }
-    if options.node == 0 {
+    if config.node == 0 {
         return wrong("node", 0, "at least 1");
     }
-    if options.raft.election_ms_min >= options.raft.election_ms_max {
+    if config.raft.election_ms_min >= config.raft.election_ms_max {
         return wrong(
             "election_ms_min",
-            options.raft.election_ms_min,
+            config.raft.election_ms_min,
             "below election_ms_max",
         );
     }
     Ok(())
 }
 
-fn accept(identity: Identity, options: &NodeOptions) -> Result<Identity, StartError> {
-    if identity.node != options.node || identity.cluster != options.cluster {
+fn accept(identity: Identity, config: &NodeConfig) -> Result<Identity, StartError> {
+    if identity.node != config.node || identity.cluster != config.cluster {
         return Err(StartError::OtherNode {
-            dir: options.data_dir.clone(),
-            node: options.node,
-            cluster: options.cluster.clone(),
+            dir: config.data_dir.clone(),
+            node: config.node,
+            cluster: config.cluster.clone(),
             found_node: identity.node,
             found_cluster: identity.cluster,
         });
     }
-    if options.partitions != 0 && identity.partitions != options.partitions {
+    if config.partitions != 0 && identity.partitions != config.partitions {
         return Err(StartError::PartitionsDiffer {
-            dir: options.data_dir.clone(),
-            configured: options.partitions,
+            dir: config.data_dir.clone(),
+            configured: config.partitions,
             found: identity.partitions,
         });
     }
@@ -515,7 +496,7 @@ fn accept(identity: Identity, options: &NodeOptions) -> Result<Identity, StartEr
 
 /// Mints an identity for an empty directory; one with data but no identity is refused. Whether there is data
 /// in the log is seen when that is open.
-fn found_identity(options: &NodeOptions, vfs: &dyn Vfs, dir: &Path) -> Result<Identity, StartError> {
+fn found_identity(config: &NodeConfig, vfs: &dyn Vfs, dir: &Path) -> Result<Identity, StartError> {
     for data in ["partitions", "catalog"] {
         let path = dir.join(data);
         if vfs
@@ -525,21 +506,21 @@ fn found_identity(options: &NodeOptions, vfs: &dyn Vfs, dir: &Path) -> Result<Id
             return Err(StartError::NoIdentity { dir: dir.to_owned() });
         }
     }
-    let partitions = if options.partitions == 0 {
+    let partitions = if config.partitions == 0 {
         PARTITIONS_DEFAULT
     } else {
-        options.partitions
+        config.partitions
     };
     let generation = rand::random::<u64>() >> 16;
     let mut identity = Identity {
-        cluster: options.cluster.clone(),
+        cluster: config.cluster.clone(),
         cluster_id: 0,
-        node: options.node,
+        node: config.node,
         generation,
         partitions,
         voters: Vec::new(),
     };
-    if options.peers.is_none() {
+    if config.peers.is_none() {
         // A node of its own founds its cluster at once.
         identity.cluster_id = rand::random::<u64>().max(1);
         identity.voters = vec![identity.raft_id()];

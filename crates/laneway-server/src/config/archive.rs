@@ -5,7 +5,7 @@ use std::time::Duration;
 use laneway_archive::ArchiveSettings;
 
 use super::check::{Checker, quoted};
-use super::settings::RawArchive;
+use super::raw::RawArchive;
 use super::values::Unit;
 use super::{ConfigError, Sources};
 
@@ -18,7 +18,7 @@ impl Sources {
         let path = self.node_file();
         let merged = self.merge();
         merged
-            .and_then(|merged| settings(&merged.settings.archive, &Checker { path }))
+            .and_then(|merged| settings(&merged.node.archive, &Checker { path }))
             .map_err(|error| self.attribute(error))
     }
 }

@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use laneway_node::{NAMES_BYTES_MAX, PARTITIONS_MAX};
+use laneway_node::{FeatureLevel, NAMES_BYTES_MAX, PARTITIONS_MAX};
 
-use super::{ConfigError, RawCluster, RawNode, parse, values};
+use super::raw::{RawClusterFile, RawHttpSettings, RawLimitSettings, RawNodeFile, RawStorage};
+use super::{ConfigError, parse, values};
+use crate::logging;
 
 /// Longest name of a cluster, in bytes.
 const CLUSTER_NAME_BYTES_MAX: usize = 64;
@@ -34,7 +36,7 @@ const CLOCK_SKEW_SECONDS_MAX: u64 = 3600;
 /// Longest transaction id that fits a stored frame, in bytes.
 const TRANSACTION_ID_BYTES_MAX: u64 = 65_535;
 
-pub(super) fn name(key: &'static str, name: &str, checker: &Checker<'_>) -> Result<(), ConfigError> {
+fn name(key: &'static str, name: &str, checker: &Checker<'_>) -> Result<(), ConfigError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() || name.len() > CLUSTER_NAME_BYTES_MAX || !name.chars().all(plain) {
         return Err(checker.refusal(
@@ -46,7 +48,7 @@ pub(super) fn name(key: &'static str, name: &str, checker: &Checker<'_>) -> Resu
     Ok(())
 }
 
-pub(super) fn cluster(raw: &RawCluster, checker: &Checker<'_>) -> Result<(), ConfigError> {
+pub(super) fn cluster(raw: &RawClusterFile, checker: &Checker<'_>) -> Result<(), ConfigError> {
     name("name", &raw.name, checker)?;
     checker.within("partitions", raw.partitions.into(), 1, PARTITIONS_MAX.into())?;
     checker.within(
@@ -55,6 +57,8 @@ pub(super) fn cluster(raw: &RawCluster, checker: &Checker<'_>) -> Result<(), Con
         TAKEOVER_MS_MIN,
         TAKEOVER_MS_MAX,
     )?;
+    checker.within("replicas", raw.replicas.into(), 0, 9)?;
+    name("attribute_prefix", &raw.attribute_prefix, checker)?;
     let limits = &raw.limits;
     checker.at_least("limits.lanes_max", limits.lanes_max.into(), 1)?;
     checker.at_least("limits.queues_max", limits.queues_max.into(), 1)?;
@@ -88,12 +92,32 @@ pub(super) fn cluster(raw: &RawCluster, checker: &Checker<'_>) -> Result<(), Con
     )
 }
 
-pub(super) fn node(raw: &RawNode, checker: &Checker<'_>) -> Result<(), ConfigError> {
+pub(super) fn node(raw: &RawNodeFile, checker: &Checker<'_>) -> Result<(), ConfigError> {
     checker.at_least("node", raw.node.into(), 1)?;
     if raw.data_dir.is_empty() || raw.data_dir.contains('\0') {
         return Err(checker.refusal("data_dir", quoted(&raw.data_dir), "a directory path"));
     }
-    let limits = &raw.limits;
+    if logging::parse_level(&raw.log_level).is_none() {
+        let wanted = "error, warn, info, debug, trace, or a filter such as info,laneway_node=debug";
+        return Err(checker.refusal("log_level", quoted(&raw.log_level), wanted));
+    }
+    let level = FeatureLevel(raw.feature_level_max);
+    if level > FeatureLevel::LATEST {
+        let wanted = format!("at most {}", FeatureLevel::LATEST);
+        return Err(checker.refusal("feature_level_max", level, wanted));
+    }
+    if raw.memory_bytes_max > 0 {
+        checker.at_least("memory_bytes_max", raw.memory_bytes_max, 4 * 1024 * 1024)?;
+    }
+    if !raw.zone.is_empty() {
+        name("zone", &raw.zone, checker)?;
+    }
+    limits(&raw.limits, checker)?;
+    storage(&raw.storage, checker)?;
+    http(&raw.http, checker)
+}
+
+fn limits(limits: &RawLimitSettings, checker: &Checker<'_>) -> Result<(), ConfigError> {
     checker.at_least("limits.commands_max", limits.commands_max.into(), 1)?;
     checker.at_least_other(
         ("limits.in_flight_bytes_max", limits.in_flight_bytes_max.into()),
@@ -111,7 +135,12 @@ pub(super) fn node(raw: &RawNode, checker: &Checker<'_>) -> Result<(), ConfigErr
     checker.at_least("limits.resolve_scan_max", limits.resolve_scan_max.into(), 1)?;
     checker.at_least("limits.leader_wait_ms", limits.leader_wait_ms, 1)?;
     checker.at_least("limits.outcome_wait_ms", limits.outcome_wait_ms, 1)?;
-    let storage = &raw.storage;
+    checker.at_least("limits.messages_in_flight_max", limits.messages_in_flight_max, 1)?;
+    let entries = limits.entries_in_flight_max;
+    checker.within("limits.entries_in_flight_max", entries.into(), 1, 8)
+}
+
+fn storage(storage: &RawStorage, checker: &Checker<'_>) -> Result<(), ConfigError> {
     checker.within(
         "storage.wal_segment_bytes",
         storage.wal_segment_bytes,
@@ -125,12 +154,19 @@ pub(super) fn node(raw: &RawNode, checker: &Checker<'_>) -> Result<(), ConfigErr
         "storage.dedup_rows_in_memory_max",
         storage.dedup_rows_in_memory_max,
         1,
-    )?;
-    let http = &raw.http;
+    )
+}
+
+fn http(http: &RawHttpSettings, checker: &Checker<'_>) -> Result<(), ConfigError> {
     checker.at_least("http.body_bytes_max", count(http.body_bytes_max), 1)?;
     checker.at_least_other(
         ("http.bodies_bytes_max", count(http.bodies_bytes_max)),
         (count(http.body_bytes_max), "http.body_bytes_max"),
+    )?;
+    checker.at_least(
+        "http.responses_bytes_max",
+        count(http.responses_bytes_max),
+        1024 * 1024,
     )?;
     checker.at_least("http.connections_max", count(http.connections_max), 1)?;
     checker.at_least("http.head_read_timeout_ms", http.head_read_timeout_ms, 1)?;

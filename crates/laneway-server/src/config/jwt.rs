@@ -6,19 +6,15 @@ use laneway_client::Downloader;
 use laneway_http::{Auth, TokenRules};
 use url::Url;
 
+use super::ConfigError;
 use super::check::{Checker, quoted};
-use super::settings::RawHttpSettings;
-use super::{ConfigError, RawHttp};
+use super::raw::RawHttpSettings;
 
 /// Environment variables that turn authentication on in Queen.
 const QUEEN_VARIABLES: [&str; 2] = ["JWT_ENABLED", "JWT_SECRET"];
 
 /// The token verifier, if JWTs are configured.
-pub(super) fn auth(
-    raw: &RawHttp,
-    settings: &RawHttpSettings,
-    checker: &Checker<'_>,
-) -> Result<Option<Auth>, ConfigError> {
+pub(super) fn auth(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<Option<Auth>, ConfigError> {
     let non_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
     let rules = TokenRules {
         issuer: non_empty(&raw.jwt_issuer),
@@ -27,7 +23,7 @@ pub(super) fn auth(
     };
     let (key, file) = ("http.jwt_key_file", &raw.jwt_key_file);
     let auth = match (file.is_empty(), raw.jwt_keys_url.is_empty()) {
-        (true, true) => return check_unused(raw, settings, checker).map(|()| None),
+        (true, true) => return check_unused(raw, checker).map(|()| None),
         (true, false) => Auth::without_keys(&rules),
         (false, true) => Auth::from_key_file(&checker.read(key, file)?, &rules).map_err(|error| {
             checker.refusal(
@@ -38,14 +34,14 @@ pub(super) fn auth(
         })?,
         (false, false) => return Err(checker.refusal(key, quoted(file), "empty when jwt_keys_url is set")),
     };
-    if settings.jwt_role_claims.is_empty() {
+    if raw.jwt_role_claims.is_empty() {
         return Err(checker.refusal("http.jwt_role_claims", "[]", "at least one claim"));
     }
-    Ok(Some(auth.with_role_claims(&settings.jwt_role_claims)))
+    Ok(Some(auth.with_role_claims(&raw.jwt_role_claims)))
 }
 
 /// Token rules without a key suggest that the operator believes authentication is on.
-fn check_unused(raw: &RawHttp, settings: &RawHttpSettings, checker: &Checker<'_>) -> Result<(), ConfigError> {
+fn check_unused(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<(), ConfigError> {
     let wanted = "left out unless jwt_key_file or jwt_keys_url is set: without a key, tokens are not checked";
     for (key, value) in [
         ("http.jwt_issuer", &raw.jwt_issuer),
@@ -55,10 +51,10 @@ fn check_unused(raw: &RawHttp, settings: &RawHttpSettings, checker: &Checker<'_>
             return Err(checker.refusal(key, quoted(value), wanted));
         }
     }
-    if settings.jwt_role_claims != laneway_http::ROLE_CLAIMS_DEFAULT {
+    if raw.jwt_role_claims != laneway_http::ROLE_CLAIMS_DEFAULT {
         return Err(checker.refusal(
             "http.jwt_role_claims",
-            format!("{:?}", settings.jwt_role_claims),
+            format!("{:?}", raw.jwt_role_claims),
             wanted,
         ));
     }
@@ -76,11 +72,10 @@ fn check_unused(raw: &RawHttp, settings: &RawHttpSettings, checker: &Checker<'_>
 
 /// The JWKS endpoint, if there is one.
 pub(super) fn endpoint(
-    raw: &RawHttp,
-    settings: &RawHttpSettings,
+    raw: &RawHttpSettings,
     checker: &Checker<'_>,
 ) -> Result<Option<Downloader>, ConfigError> {
-    let (ca_key, ca_file) = ("http.jwt_keys_ca_file", &settings.jwt_keys_ca_file);
+    let (ca_key, ca_file) = ("http.jwt_keys_ca_file", &raw.jwt_keys_ca_file);
     let scheme = Url::parse(&raw.jwt_keys_url).map(|url| url.scheme().to_owned());
     let bad_ca = |wanted| checker.refusal(ca_key, quoted(ca_file), wanted);
     if !ca_file.is_empty() && scheme.as_deref() != Ok("https") {

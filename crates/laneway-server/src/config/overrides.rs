@@ -11,9 +11,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::check::{Checker, quoted};
-use super::settings::{RawClusterSettings, RawSettings};
+use super::raw::{RawClusterFile, RawNodeFile};
 use super::values::{self, Unit};
-use super::{ConfigError, RawCluster, RawNode, parse};
+use super::{ConfigError, parse};
 
 const PREFIX: &str = "LANEWAY_";
 
@@ -44,12 +44,7 @@ pub(super) struct Key {
 
 pub(super) static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
     let mut keys = Vec::new();
-    for defaults in [
-        json!(RawCluster::default()),
-        json!(RawClusterSettings::default()),
-        json!(RawNode::default()),
-        json!(RawSettings::default()),
-    ] {
+    for defaults in [json!(RawClusterFile::default()), json!(RawNodeFile::default())] {
         collect_keys("", defaults, &mut keys);
     }
     keys.sort_by_key(|key| (key.name.contains('.'), key.name.clone()));

@@ -6,47 +6,36 @@ use std::{fs, io};
 
 use encoding_rs::{Encoding, UTF_8};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use toml::de::{DeTable, DeValue, Deserializer};
+use toml::de::{DeTable, DeValue};
 
-use super::settings::{RawClusterSettings, RawSettings};
+use super::ConfigError;
+use super::raw::{RawClusterFile, RawNodeFile};
 use super::values::Unit;
-use super::{ConfigError, RawCluster, RawNode};
 
 /// Largest configuration or key file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Parses a node file.
-pub fn parse_node(path: &Path, text: &str) -> Result<RawNode, ConfigError> {
-    node_file(path, text).map(|(node, _)| node)
-}
-
-pub(super) fn node_file(path: &Path, text: &str) -> Result<(RawNode, RawSettings), ConfigError> {
+pub(crate) fn node_file(path: &Path, text: &str) -> Result<RawNodeFile, ConfigError> {
     let text = &normalize(path, text)?;
-    deserialize(text).map_err(
-        |error| match deserialize::<RawCluster, RawClusterSettings>(text) {
-            Ok(_) => ConfigError::OtherFile {
-                path: path.to_path_buf(),
-                is: "cluster file",
-                wanted: "node file",
-                which: "such as node-1.toml",
-            },
-            Err(_) => parse_error(path, text, &error, |key| {
-                locate_in_node(key)
-                    .or_else(|| locate_in_cluster(key).map(|_| "in the cluster file".to_owned()))
-            }),
+    toml::from_str(text).map_err(|error| match toml::from_str::<RawClusterFile>(text) {
+        Ok(_) => ConfigError::OtherFile {
+            path: path.to_path_buf(),
+            is: "cluster file",
+            wanted: "node file",
+            which: "such as node-1.toml",
         },
-    )
+        Err(_) => parse_error(path, text, &error, |key| {
+            locate::<RawNodeFile>(key)
+                .or_else(|| locate::<RawClusterFile>(key).map(|_| "in the cluster file".to_owned()))
+        }),
+    })
 }
 
 /// Parses a cluster file.
-pub fn parse_cluster(path: &Path, text: &str) -> Result<RawCluster, ConfigError> {
-    cluster_file(path, text).map(|(cluster, _)| cluster)
-}
-
-pub(super) fn cluster_file(path: &Path, text: &str) -> Result<(RawCluster, RawClusterSettings), ConfigError> {
+pub(crate) fn cluster_file(path: &Path, text: &str) -> Result<RawClusterFile, ConfigError> {
     let text = &normalize(path, text)?;
-    deserialize(text).map_err(|error| match deserialize::<RawNode, RawSettings>(text) {
+    toml::from_str(text).map_err(|error| match toml::from_str::<RawNodeFile>(text) {
         Ok(_) => ConfigError::OtherFile {
             path: path.to_path_buf(),
             is: "node file",
@@ -54,7 +43,8 @@ pub(super) fn cluster_file(path: &Path, text: &str) -> Result<(RawCluster, RawCl
             which: "as cluster_file in the node file",
         },
         Err(_) => parse_error(path, text, &error, |key| {
-            locate_in_cluster(key).or_else(|| locate_in_node(key).map(|_| "in the node file".to_owned()))
+            locate::<RawClusterFile>(key)
+                .or_else(|| locate::<RawNodeFile>(key).map(|_| "in the node file".to_owned()))
         }),
     })
 }
@@ -125,49 +115,14 @@ fn find_quantities(table: &DeTable<'_>, found: &mut Vec<(Range<usize>, Result<u6
     }
 }
 
-/// The settings `S` take their keys first. `R` gets the rest and rejects unknown ones.
-fn deserialize<R: DeserializeOwned, S: DeserializeOwned + Default + Serialize>(
-    text: &str,
-) -> Result<(R, S), toml::de::Error> {
-    let mut table = DeTable::parse(text)?;
-    let settings = S::deserialize(Deserializer::from(table.clone()))?;
-    remove_keys(table.get_mut(), &defaults::<S>());
-    Ok((R::deserialize(Deserializer::from(table))?, settings))
-}
-
-fn remove_keys(table: &mut DeTable<'_>, keys: &toml::Table) {
-    for (key, default) in keys {
-        let value = table.get_mut(key.as_str()).map(toml::Spanned::get_mut);
-        if let (Some(DeValue::Table(inner)), Some(keys)) = (value, default.as_table()) {
-            remove_keys(inner, keys);
-            if !inner.is_empty() {
-                continue;
-            }
-        }
-        table.remove(key.as_str());
-    }
-}
-
-fn defaults<T: Default + Serialize>() -> toml::Table {
-    toml::Table::try_from(T::default()).expect("the defaults are valid TOML")
-}
-
 /// Where `key` belongs in a file of type `T`, if anywhere.
 fn locate<T: Default + Serialize>(key: &str) -> Option<String> {
-    let defaults = defaults::<T>();
+    let defaults = toml::Table::try_from(T::default()).expect("the defaults are valid TOML");
     if defaults.contains_key(key) {
         return Some("above the first [table] of the file".to_owned());
     }
     let (table, _) = defaults.iter().find(|(_, table)| table.get(key).is_some())?;
     Some(format!("under [{table}]"))
-}
-
-fn locate_in_cluster(key: &str) -> Option<String> {
-    locate::<RawCluster>(key).or_else(|| locate::<RawClusterSettings>(key))
-}
-
-fn locate_in_node(key: &str) -> Option<String> {
-    locate::<RawNode>(key).or_else(|| locate::<RawSettings>(key))
 }
 
 fn parse_error(

@@ -6,9 +6,10 @@ use std::fmt::Write as _;
 use laneway_node::{NodeSettings, PeerNetOptions, is_peer_address};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::ConfigError;
 use super::check::{Checker, quoted};
+use super::raw::{RawClusterFile, RawClusterLimits, RawNodeFile, RawRaft};
 use super::values::listen_address;
-use super::{ConfigError, RawCluster, RawClusterLimits, RawNode, RawRaft};
 
 /// Most nodes of a cluster: one for each of the most partitions.
 const NODES_MAX: usize = 1024;
@@ -18,9 +19,9 @@ const CANONICAL_HEADER: &str = "laneway-cluster 1";
 
 /// Checks the list of nodes and this node's place in it. `None` = there is no list.
 pub(super) fn options(
-    raw_cluster: &RawCluster,
+    raw_cluster: &RawClusterFile,
     cluster: &Checker<'_>,
-    raw_node: &RawNode,
+    raw_node: &RawNodeFile,
     node: &Checker<'_>,
 ) -> Result<Option<PeerNetOptions>, ConfigError> {
     let addresses = addresses(raw_cluster, cluster)?;
@@ -62,7 +63,7 @@ pub(super) fn options(
 }
 
 /// The list by number.
-fn addresses(raw: &RawCluster, checker: &Checker<'_>) -> Result<BTreeMap<u16, String>, ConfigError> {
+fn addresses(raw: &RawClusterFile, checker: &Checker<'_>) -> Result<BTreeMap<u16, String>, ConfigError> {
     if raw.nodes.len() > NODES_MAX {
         let wanted = format!("at most {NODES_MAX} tables");
         return Err(checker.refusal("[[nodes]]", format_args!("{} tables", raw.nodes.len()), wanted));
@@ -87,15 +88,13 @@ fn addresses(raw: &RawCluster, checker: &Checker<'_>) -> Result<BTreeMap<u16, St
     Ok(by_node)
 }
 
-/// Hash of every value that all nodes must have alike: all of the cluster file but the list of nodes, which
-/// may change from node to node while a cluster grows or shrinks.
-fn fingerprint(raw: &RawCluster) -> u64 {
-    xxh3_64(canonical(raw).as_bytes())
-}
-
-/// Adds the prefix to a fingerprint. The default adds nothing, so that nodes of release 0.2 still match.
-pub(super) fn with_attribute_prefix(fingerprint: u64, prefix: &str) -> u64 {
-    if prefix == NodeSettings::default().attribute_prefix {
+/// Hash of every value that all nodes must have alike: all of the cluster file but `replicas` and the list
+/// of nodes, which may change from node to node while a cluster grows or shrinks.
+fn fingerprint(raw: &RawClusterFile) -> u64 {
+    let fingerprint = xxh3_64(canonical(raw).as_bytes());
+    let prefix = &raw.attribute_prefix;
+    // The default prefix adds nothing, so that nodes of release 0.2 still match.
+    if *prefix == NodeSettings::default().attribute_prefix {
         return fingerprint;
     }
     xxh3_64(format!("{fingerprint}\nattribute_prefix = {prefix}\n").as_bytes())
@@ -103,14 +102,16 @@ pub(super) fn with_attribute_prefix(fingerprint: u64, prefix: &str) -> u64 {
 
 /// One line for each value, in this order. The patterns name every field, so that a new one cannot be
 /// forgotten.
-fn canonical(raw: &RawCluster) -> String {
-    let RawCluster {
+fn canonical(raw: &RawClusterFile) -> String {
+    let RawClusterFile {
         name,
         partitions,
         generation_takeover_ms,
         limits,
         raft,
         nodes: _,
+        replicas: _,
+        attribute_prefix: _,
     } = raw;
     let RawClusterLimits {
         lanes_max,
@@ -154,13 +155,13 @@ mod tests {
 
     #[test]
     fn fingerprint_is_of_all_values_but_the_nodes() {
-        let plain = RawCluster::default();
-        let changed = |change: fn(&mut RawCluster)| {
-            let mut raw = RawCluster::default();
+        let plain = RawClusterFile::default();
+        let changed = |change: fn(&mut RawClusterFile)| {
+            let mut raw = RawClusterFile::default();
             change(&mut raw);
             fingerprint(&raw)
         };
-        let node = |raw: &mut RawCluster| {
+        let node = |raw: &mut RawClusterFile| {
             raw.nodes.push(super::super::RawClusterNode {
                 node: 1,
                 peer: "a:1".to_owned(),
@@ -181,7 +182,7 @@ mod tests {
     /// Nodes of different builds compare it.
     #[test]
     fn fingerprint_is_golden() {
-        let raw = RawCluster {
+        let raw = RawClusterFile {
             name: "three".to_owned(),
             partitions: 4,
             generation_takeover_ms: 10_000,
@@ -199,7 +200,7 @@ mod tests {
                 election_ms_min: 9,
                 election_ms_max: 10,
             },
-            nodes: Vec::new(),
+            ..RawClusterFile::default()
         };
         let text = canonical(&raw);
         assert!(

@@ -1,31 +1,34 @@
 //! Everything that a node is started with, loaded from its files.
 
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use laneway_archive::ArchiveSettings;
 use laneway_client::Downloader;
-use laneway_http::HttpSettings;
-use laneway_node::{FeatureLevel, NodeSettings};
-use laneway_webhook::AddressPolicy;
+use laneway_http::HttpConfig;
+use laneway_node::access::MasterKey;
+use laneway_node::internal::NodeConfig;
 
-use super::check::{self, Checker, count, quoted};
-use super::settings::{RawHttpSettings, RawSettings, RawTracing, RawWebhooks};
+use super::check::{self, Checker, quoted};
+use super::raw::{RawClusterFile, RawNodeFile, RawTracing};
 use super::sources::{Merged, Sources};
 use super::tls::TlsModes;
 use super::tyo::TyoSetup;
-use super::{Config, ConfigError, jwt, keys};
+use super::{ConfigError, convert, jwt, keys, peers, values};
 use crate::logging;
 use crate::otlp;
 use crate::run::absolute;
 
-/// A [`Config`] and the settings that it has no fields for.
+/// A checked configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
-    pub(crate) config: Config,
+    pub(crate) listen: SocketAddr,
+    /// The node keeps its keys in its data directory, and creates them if they are missing.
+    pub(crate) own_key: bool,
     /// What SIGHUP reads again. `laneway dev` has none.
     pub(crate) sources: Option<Sources>,
-    pub(crate) node: NodeSettings,
-    pub(crate) http: HttpSettings,
+    pub(crate) node: NodeConfig,
+    pub(crate) http: HttpConfig,
     pub(crate) tyo: Option<TyoSetup>,
     pub(crate) archive: Option<ArchiveSettings>,
     /// Set by `laneway standby`.
@@ -39,6 +42,34 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
+    /// A node and its gateway, with every optional service off.
+    pub(crate) fn new(listen: SocketAddr, node: NodeConfig, mut http: HttpConfig) -> Self {
+        http.dropped_log_lines = logging::output::dropped_log_lines;
+        Self {
+            listen,
+            own_key: false,
+            sources: None,
+            node,
+            http,
+            tyo: None,
+            archive: None,
+            standby: None,
+            dev: None,
+            tls: TlsModes::OFF,
+            tracing: None,
+            jwks: None,
+            log_level: String::new(),
+        }
+    }
+
+    /// One node with every default. `partitions` 0 takes those of an existing data directory.
+    pub(crate) fn dev(data_dir: PathBuf, partitions: u16, listen: SocketAddr) -> Self {
+        let mut setup = Self::new(listen, NodeConfig::new(data_dir), HttpConfig::default());
+        setup.node.partitions = partitions;
+        setup.own_key = true;
+        setup
+    }
+
     /// Reads a node file and every file that it names.
     pub(crate) fn load(node_file: &Path) -> Result<Self, ConfigError> {
         Self::from_sources(&Sources::file_only(node_file))
@@ -46,64 +77,54 @@ impl Setup {
 
     /// Merges and validates the settings, and reads every file that they name.
     pub(crate) fn from_sources(sources: &Sources) -> Result<Self, ConfigError> {
-        Self::validate(sources).map_err(|error| sources.attribute(error))
+        sources
+            .merge()
+            .and_then(|merged| Self::from_merged(sources, &merged))
+            .map_err(|error| sources.attribute(error))
     }
 
-    fn validate(sources: &Sources) -> Result<Self, ConfigError> {
-        let node_file = sources.node_file();
+    /// Validates what [`Sources::merge`] returned, and reads every file that it names.
+    pub(crate) fn from_merged(sources: &Sources, merged: &Merged) -> Result<Self, ConfigError> {
+        let (raw, node_file) = (&merged.node, sources.node_file());
         let checker = Checker { path: node_file };
-        let Merged {
-            node: raw,
-            settings,
-            cluster,
-            cluster_settings,
-            cluster_file,
-            node_text,
-            ..
-        } = sources.merge()?;
-        let mut config = Config::check(&cluster, &cluster_file, &raw, node_file)?;
-        config.node.encryption_keys = keys::load(node_file, &raw.encryption_key_file)?;
-        config.http.auth = jwt::auth(&raw.http, &settings.http, &checker)?;
-        if logging::parse_level(&settings.log_level).is_none() {
-            let wanted = "error, warn, info, debug, trace, or a filter such as info,laneway_node=debug";
-            return Err(checker.refusal("log_level", quoted(&settings.log_level), wanted));
-        }
-        let mut http = http_settings(&settings.http, &checker)?;
-        http.webhook_addresses = webhook_addresses(&settings.webhooks, &checker)?;
-        http.sqs = super::sqs::settings(&settings.sqs, &checker)?;
-        let mut node = node_settings(&settings, &config.node.data_dir, &checker)?;
-        node.defers_small_checkpoints = !sources.sets(&node_text, "storage.checkpoint_ms_max");
-        let replicas = cluster_settings.replicas;
-        Checker { path: &cluster_file }.within("replicas", replicas.into(), 0, 9)?;
-        node.replicas = (replicas > 0).then_some(replicas);
-        let prefix = cluster_settings.attribute_prefix;
-        check::name("attribute_prefix", &prefix, &Checker { path: &cluster_file })?;
-        if let Some(peers) = &mut config.node.peers {
-            peers.fingerprint = super::peers::with_attribute_prefix(peers.fingerprint, &prefix);
-        }
-        node.attribute_prefix = prefix;
-        let archive = super::archive::settings(&settings.archive, &checker)?;
-        node.archive_hold_bytes_max = archive.as_ref().map(|archive| archive.hold_bytes_max);
-        let setup = Self {
-            archive,
-            standby: None,
-            dev: None,
-            node,
-            config,
-            sources: Some(sources.clone()),
-            http,
-            tyo: TyoSetup::load(&settings.tyo, &checker)?,
-            tracing: tracing_options(&settings.tracing, &checker)?,
-            jwks: jwt::endpoint(&raw.http, &settings.http, &checker)?,
-            log_level: settings.log_level,
-            tls: TlsModes::OFF,
-        };
-        setup.with_tls(&settings.tls, &checker)
+        let mut setup = Self::check(&merged.cluster, &merged.cluster_file, raw, node_file)?;
+        setup.sources = Some(sources.clone());
+        setup.log_level.clone_from(&raw.log_level);
+        setup.node.encryption_keys = keys::load(node_file, &raw.encryption_key_file)?;
+        setup.http.auth = jwt::auth(&raw.http, &checker)?;
+        let settings = &mut setup.node.settings;
+        settings.master_key = master_key(raw, &setup.node.data_dir, &checker)?;
+        settings.defers_small_checkpoints = !sources.sets(&merged.node_text, "storage.checkpoint_ms_max");
+        setup.archive = super::archive::settings(&raw.archive, &checker)?;
+        settings.archive_hold_bytes_max = setup.archive.as_ref().map(|archive| archive.hold_bytes_max);
+        setup.tyo = TyoSetup::load(&raw.tyo, &checker)?;
+        setup.tracing = tracing_options(&raw.tracing, &checker)?;
+        setup.jwks = jwt::endpoint(&raw.http, &checker)?;
+        setup.with_tls(&raw.tls, &checker)
+    }
+
+    /// Validates the values of the node and its gateway. It reads no file, so the result has no keys. The
+    /// paths are for messages, and for paths relative to the node's file.
+    pub(crate) fn check(
+        cluster: &RawClusterFile,
+        cluster_file: &Path,
+        raw: &RawNodeFile,
+        node_file: &Path,
+    ) -> Result<Self, ConfigError> {
+        let cluster_checker = Checker { path: cluster_file };
+        check::cluster(cluster, &cluster_checker)?;
+        let checker = Checker { path: node_file };
+        check::node(raw, &checker)?;
+        let listen = values::listen_address(&raw.listen)
+            .map_err(|wanted| checker.refusal("listen", quoted(&raw.listen), wanted))?;
+        let peers = peers::options(cluster, &cluster_checker, raw, &checker)?;
+        let node = convert::node(cluster, raw, peers, &checker)?;
+        Ok(Self::new(listen, node, convert::http(raw, &checker)?))
     }
 
     /// Names the authentication mode, for the log and `check-config`.
     pub(crate) fn authentication(&self) -> String {
-        let jwt = match (&self.jwks, &self.config.http.auth) {
+        let jwt = match (&self.jwks, &self.http.auth) {
             (Some(endpoint), _) => format!("JWT, JWKS at {endpoint}"),
             (None, Some(auth)) => format!("JWT, {}", auth.describe_keys()),
             (None, None) if self.http.api_keys => return "API keys".to_owned(),
@@ -117,101 +138,24 @@ impl Setup {
     }
 }
 
-impl From<Config> for Setup {
-    fn from(config: Config) -> Self {
-        Self {
-            sources: None,
-            tyo: None,
-            archive: None,
-            standby: None,
-            dev: None,
-            node: NodeSettings::default(),
-            http: default_http_settings(),
-            tls: TlsModes::OFF,
-            tracing: None,
-            jwks: Downloader::new(&config.jwt_keys_url),
-            log_level: String::new(),
-            config,
-        }
-    }
-}
-
-fn node_settings(
-    raw: &RawSettings,
+fn master_key(
+    raw: &RawNodeFile,
     data_dir: &Path,
     checker: &Checker<'_>,
-) -> Result<NodeSettings, ConfigError> {
-    let mut settings = NodeSettings::default();
-    settings.clock_jump_ms_max = raw.clock_jump_ms_max;
-    checker.at_least(
-        "limits.messages_in_flight_max",
-        raw.limits.messages_in_flight_max,
-        1,
-    )?;
-    settings.messages_in_flight_max = raw.limits.messages_in_flight_max;
-    let entries = raw.limits.entries_in_flight_max;
-    checker.within("limits.entries_in_flight_max", entries.into(), 1, 8)?;
-    settings.entries_in_flight_max = entries;
-    match FeatureLevel(raw.feature_level_max) {
-        FeatureLevel(0) => {}
-        level if level <= FeatureLevel::LATEST => settings.feature_level_max = level,
-        level => {
-            return Err(checker.refusal(
-                "feature_level_max",
-                level,
-                format!("at most {}", FeatureLevel::LATEST),
-            ));
-        }
-    }
-    if raw.memory_bytes_max > 0 {
-        checker.at_least("memory_bytes_max", raw.memory_bytes_max, 4 * 1024 * 1024)?;
-        settings.memory_bytes_max = raw.memory_bytes_max;
-    }
-    settings.trust_local_keys = raw.trust_local_keys;
-    if !raw.zone.is_empty() {
-        check::name("zone", &raw.zone, checker)?;
-        settings.zone = Some(raw.zone.clone());
-    }
+) -> Result<Option<MasterKey>, ConfigError> {
     let (key, file) = ("master_key_file", &raw.master_key_file);
-    if !file.is_empty() {
-        let path = checker.resolve(key, file)?;
-        if absolute(&path).starts_with(absolute(data_dir)) {
-            return Err(checker.refusal(
-                key,
-                quoted(file),
-                "outside data_dir, so that a copy of the data reveals no secret",
-            ));
+    if file.is_empty() {
+        if raw.http.api_keys {
+            return Err(checker.refusal(key, quoted(file), "set when http.api_keys is true"));
         }
-        settings.master_key = Some(keys::read_master_key(&path)?);
-    } else if raw.http.api_keys {
-        return Err(checker.refusal(key, quoted(file), "set when http.api_keys is true"));
+        return Ok(None);
     }
-    Ok(settings)
-}
-
-fn default_http_settings() -> HttpSettings {
-    let mut settings = HttpSettings::default();
-    settings.dropped_log_lines = crate::logging::output::dropped_log_lines;
-    settings
-}
-
-fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSettings, ConfigError> {
-    let mut settings = default_http_settings();
-    checker.at_least(
-        "http.responses_bytes_max",
-        count(raw.responses_bytes_max),
-        1024 * 1024,
-    )?;
-    settings.responses_bytes_max = raw.responses_bytes_max;
-    settings.api_keys = raw.api_keys;
-    settings.omit_burst_for_old_clients = raw.omit_burst_for_old_clients;
-    for origin in &raw.allowed_origins {
-        let wanted = "a scheme, a host and an optional port, such as https://app.example.com, with no path or wildcard";
-        let parsed = laneway_http::Origin::parse(origin)
-            .ok_or_else(|| checker.refusal("http.allowed_origins", quoted(origin), wanted))?;
-        settings.allowed_origins.push(parsed);
+    let path = checker.resolve(key, file)?;
+    if absolute(&path).starts_with(absolute(data_dir)) {
+        let wanted = "outside data_dir, so that a copy of the data reveals no secret";
+        return Err(checker.refusal(key, quoted(file), wanted));
     }
-    Ok(settings)
+    keys::read_master_key(&path).map(Some)
 }
 
 fn tracing_options(raw: &RawTracing, checker: &Checker<'_>) -> Result<Option<otlp::Options>, ConfigError> {
@@ -224,19 +168,4 @@ fn tracing_options(raw: &RawTracing, checker: &Checker<'_>) -> Result<Option<otl
     options
         .map(Some)
         .ok_or_else(|| checker.refusal("tracing.endpoint", quoted(without_credentials), wanted))
-}
-
-fn webhook_addresses(raw: &RawWebhooks, checker: &Checker<'_>) -> Result<AddressPolicy, ConfigError> {
-    let invalid =
-        |key, range: &str| checker.refusal(key, quoted(range), "an IP address or a range such as 10.0.0.0/8");
-    let mut policy = AddressPolicy::default();
-    for range in &raw.allow {
-        policy
-            .allow(range)
-            .map_err(|_| invalid("webhooks.allow", range))?;
-    }
-    for range in &raw.deny {
-        policy.deny(range).map_err(|_| invalid("webhooks.deny", range))?;
-    }
-    Ok(policy)
 }

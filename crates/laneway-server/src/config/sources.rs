@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::check::Checker;
 use super::overrides::{KEYS, Overrides};
-use super::settings::{RawClusterSettings, RawSettings};
-use super::{ConfigError, RawCluster, RawNode, parse};
+use super::raw::{RawClusterFile, RawNodeFile};
+use super::{ConfigError, parse};
 
 /// Stands for the node file in messages when there is none.
 const NO_FILE: &str = "configuration";
@@ -27,11 +27,9 @@ pub(crate) struct Sources {
 }
 
 /// The merged values, not yet validated.
-pub(super) struct Merged {
-    pub(super) node: RawNode,
-    pub(super) settings: RawSettings,
-    pub(super) cluster: RawCluster,
-    pub(super) cluster_settings: RawClusterSettings,
+pub(crate) struct Merged {
+    pub(crate) node: RawNodeFile,
+    pub(super) cluster: RawClusterFile,
     pub(super) cluster_file: PathBuf,
     pub(super) node_text: String,
     cluster_text: String,
@@ -46,7 +44,7 @@ impl Sources {
         Self { file, overrides }
     }
 
-    pub(super) fn file_only(file: &Path) -> Self {
+    pub(crate) fn file_only(file: &Path) -> Self {
         Self {
             file: Some(file.to_owned()),
             overrides: Overrides::default(),
@@ -57,13 +55,13 @@ impl Sources {
         self.file.as_deref().unwrap_or_else(|| Path::new(NO_FILE))
     }
 
-    pub(super) fn merge(&self) -> Result<Merged, ConfigError> {
+    pub(crate) fn merge(&self) -> Result<Merged, ConfigError> {
         let path = self.node_file();
         let node_text = match &self.file {
             Some(file) => parse::read(file, "give the path of a readable TOML file")?,
             None => String::new(),
         };
-        let (node, settings) = parse::node_file(path, &node_text)?;
+        let node = parse::node_file(path, &node_text)?;
         let node = self.overrides.apply(node)?;
         let (key, checker) = ("cluster_file", Checker { path });
         let is_named = self.file.is_some() || self.overrides.origin(key).is_some();
@@ -75,12 +73,10 @@ impl Sources {
         } else {
             (path.to_owned(), String::new())
         };
-        let (cluster, cluster_settings) = parse::cluster_file(&cluster_file, &cluster_text)?;
+        let cluster = parse::cluster_file(&cluster_file, &cluster_text)?;
         Ok(Merged {
             node,
-            settings: self.overrides.apply(settings)?,
             cluster: self.overrides.apply(cluster)?,
-            cluster_settings: self.overrides.apply(cluster_settings)?,
             cluster_file,
             node_text,
             cluster_text,
@@ -117,13 +113,7 @@ impl Sources {
                 merged.cluster_file.as_path(),
                 &merged.cluster_text,
             ),
-            (
-                json!(merged.cluster_settings),
-                merged.cluster_file.as_path(),
-                &merged.cluster_text,
-            ),
             (json!(merged.node), self.node_file(), &merged.node_text),
-            (json!(merged.settings), self.node_file(), &merged.node_text),
         ];
         let mut lines = String::new();
         for key in KEYS.iter() {

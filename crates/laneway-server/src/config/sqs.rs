@@ -5,7 +5,7 @@ use url::Url;
 
 use super::ConfigError;
 use super::check::{Checker, quoted};
-use super::settings::RawSqs;
+use super::raw::RawSqs;
 
 pub(super) fn settings(raw: &RawSqs, checker: &Checker<'_>) -> Result<SqsSettings, ConfigError> {
     if !(1..=64).contains(&raw.region.len())

@@ -1,12 +1,13 @@
 use std::fs;
+use std::path::Path;
 
 use super::*;
 
 #[track_caller]
 fn check(cluster: &str, node: &str, wanted: Result<(), &str>) {
     let path = Path::new("x.toml");
-    let result = parse_cluster(path, cluster).and_then(|cluster| {
-        parse_node(path, node).and_then(|node| Config::check(&cluster, path, &node, path))
+    let result = parse::cluster_file(path, cluster).and_then(|cluster| {
+        parse::node_file(path, node).and_then(|node| Setup::check(&cluster, path, &node, path))
     });
     match (result, wanted) {
         (Ok(_), Ok(())) => {}
@@ -55,6 +56,7 @@ fn unknown_keys_are_refused_by_name_and_line() {
         "[storage]\nwal_segments = 3\n",
         Err("unknown field `wal_segments`"),
     );
+    check("", "[tyo]\nport = 1\n", Err("x.toml:2: unknown field `port`"));
     check(
         "",
         "[nodes]\n",
@@ -349,7 +351,7 @@ fn files_are_read_as_editors_save_them() {
         ] {
             fs::write(dir.path().join(file), encode(text)).unwrap();
         }
-        let Setup { config, http, .. } = Setup::load(&dir.path().join("node.toml")).unwrap();
+        let config = Setup::load(&dir.path().join("node.toml")).unwrap();
         let limits = &config.node.limits;
         assert_eq!(
             (limits.leader_wait_ms, limits.pop_bytes_max, limits.kept_answer_ms),
@@ -358,7 +360,7 @@ fn files_are_read_as_editors_save_them() {
         assert_eq!(config.listen.to_string(), "127.0.0.1:7000");
         assert_eq!(config.node.encryption_keys[0].0, [7; 32]);
         assert_eq!(
-            http.allowed_origins,
+            config.http.allowed_origins,
             [laneway_http::Origin::parse("https://a.example").unwrap()]
         );
     }
@@ -451,25 +453,19 @@ fn shipped_files_are_valid() {
 /// `Default: …` of each key's comment is what the key really defaults to.
 #[test]
 fn documented_defaults_are_the_defaults() {
-    let cluster = toml::Value::try_from(RawCluster::default()).unwrap();
-    let node = toml::Value::try_from(RawNode::default()).unwrap();
-    let settings = toml::Value::try_from(settings::RawSettings::default()).unwrap();
-    let cluster_settings = toml::Value::try_from(settings::RawClusterSettings::default()).unwrap();
+    let cluster = toml::Value::try_from(raw::RawClusterFile::default()).unwrap();
+    let node = toml::Value::try_from(raw::RawNodeFile::default()).unwrap();
     let structs = [
-        ("RawClusterSettings", &cluster_settings),
-        ("RawSettings", &settings),
-        ("RawLimitSettings", &settings["limits"]),
-        ("RawHttpSettings", &settings["http"]),
-        ("RawWebhooks", &settings["webhooks"]),
-        ("RawTyo", &settings["tyo"]),
-        ("RawArchive", &settings["archive"]),
-        ("RawCluster", &cluster),
+        ("RawWebhooks", &node["webhooks"]),
+        ("RawTyo", &node["tyo"]),
+        ("RawArchive", &node["archive"]),
+        ("RawClusterFile", &cluster),
         ("RawClusterLimits", &cluster["limits"]),
         ("RawRaft", &cluster["raft"]),
-        ("RawNode", &node),
-        ("RawNodeLimits", &node["limits"]),
+        ("RawNodeFile", &node),
+        ("RawLimitSettings", &node["limits"]),
         ("RawStorage", &node["storage"]),
-        ("RawHttp", &node["http"]),
+        ("RawHttpSettings", &node["http"]),
     ];
     let mut keys = 0;
     for (name, values) in structs {
@@ -497,13 +493,13 @@ fn documented_defaults_are_the_defaults() {
 #[test]
 fn documented_ranges_are_the_ranges() {
     let files = [
-        ("RawCluster", "", true),
+        ("RawClusterFile", "", true),
         ("RawClusterLimits", "[limits]\n", true),
         ("RawRaft", "[raft]\n", true),
-        ("RawNode", "", false),
-        ("RawNodeLimits", "[limits]\n", false),
+        ("RawNodeFile", "", false),
+        ("RawLimitSettings", "[limits]\n", false),
         ("RawStorage", "[storage]\n", false),
-        ("RawHttp", "[http]\n", false),
+        ("RawHttpSettings", "[http]\n", false),
     ];
     let mut ranges = 0;
     for (name, table, in_cluster) in files {
@@ -538,9 +534,14 @@ fn number_after(text: &str, word: &str) -> Option<u64> {
     digits.parse().ok()
 }
 
-/// The keys of a struct of raw.rs with the units and defaults that their comments name.
+/// The keys of a struct of `raw` with the units and defaults that their comments name.
 fn documented(name: &str) -> Vec<(String, String, String)> {
-    let source = concat!(include_str!("raw.rs"), include_str!("settings.rs"));
+    let source = concat!(
+        include_str!("raw/cluster.rs"),
+        include_str!("raw/node.rs"),
+        include_str!("raw/http.rs"),
+        include_str!("raw/services.rs")
+    );
     let body = source
         .split_once(&format!(" struct {name} {{"))
         .unwrap()
@@ -575,8 +576,8 @@ fn attribute_prefix_is_compared_between_nodes_unless_it_is_the_default() {
         .unwrap();
         Setup::load(&file).map(|setup| {
             (
-                setup.node.attribute_prefix,
-                setup.config.node.peers.unwrap().fingerprint,
+                setup.node.settings.attribute_prefix,
+                setup.node.peers.unwrap().fingerprint,
             )
         })
     };
@@ -594,4 +595,32 @@ fn attribute_prefix_is_compared_between_nodes_unless_it_is_the_default() {
     for bad in ["", "a b"] {
         assert!(load(bad).unwrap_err().to_string().contains("attribute_prefix"));
     }
+}
+
+#[test]
+fn released_forms_keep_their_keys_and_never_drop_authentication() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    fs::write(dir.path().join("cluster.toml"), "").unwrap();
+    fs::write(dir.path().join("key"), "07".repeat(32)).unwrap();
+    let text = "master_key_file = 'key'\nlimits.commands_max = 7\n\
+        [http]\nconnections_max = 9\njwt_keys_url = 'http://127.0.0.1:1/keys'\n";
+    fs::write(&file, text).unwrap();
+    let node = parse_node(&file, text).unwrap();
+    let checked = Config::check(&RawCluster::default(), &file, &node, &file);
+    for (config, has_auth) in [(checked, false), (Config::load(&file), true)] {
+        let setup = Setup::from(config.unwrap());
+        assert_eq!(
+            (setup.node.limits.commands_max, setup.http.connections_max),
+            (7, 9)
+        );
+        assert!(setup.jwks.is_some());
+        assert_eq!(setup.http.auth.is_some(), has_auth);
+    }
+    fs::write(&file, format!("{text}api_keys = true")).unwrap();
+    let error = Config::load(&file).unwrap_err().to_string();
+    assert!(
+        error.contains("http.api_keys = true: it must be false"),
+        "{error}"
+    );
 }

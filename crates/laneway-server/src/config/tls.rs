@@ -5,7 +5,7 @@ use std::sync::Arc;
 use laneway_tls::{Acceptor, Certificates, Files, KeyFiles, PeerFiles, PeerMode, PeerName, PeerTls};
 
 use super::check::{Checker, quoted};
-use super::settings::RawTls;
+use super::raw::RawTls;
 use super::{ConfigError, Setup};
 use crate::peer_transport::TlsTransport;
 
@@ -67,13 +67,13 @@ impl Setup {
                 "tls.peers",
                 &raw.peers,
                 &PEER_MODES,
-                for_peers && self.config.node.peers.is_some(),
+                for_peers && self.node.peers.is_some(),
             )?,
         };
         if modes == TlsModes::OFF {
             return Ok(self);
         }
-        let files = files(raw, modes, self.config.node.node, checker)?;
+        let files = files(raw, modes, self.node.node, checker)?;
         let certificates = Certificates::load(files).map_err(|error| ConfigError::Read {
             path: error.path,
             reason: std::io::Error::other(error.problem),
@@ -91,7 +91,7 @@ impl Setup {
             .peer_mode()
             .and_then(|mode| PeerTls::new(Arc::clone(&certificates), mode))
         {
-            self.node.peer_transport = Some(Arc::new(TlsTransport(tls)));
+            self.node.settings.peer_transport = Some(Arc::new(TlsTransport(tls)));
         }
         self.http.certificates = Some(certificates);
         self.tls = modes;

@@ -8,7 +8,7 @@ use laneway_tyo::internal::BUFFERS_BYTES_MIN;
 use laneway_tyo::{ACK_TIMEOUT_RANGE, AuthSettings, Options};
 
 use super::check::{Checker, count, quoted};
-use super::settings::RawTyo;
+use super::raw::RawTyo;
 use super::{ConfigError, values};
 use crate::flags;
 use crate::run::absolute;

@@ -11,8 +11,9 @@ use laneway_node::internal::reserve_address;
 use laneway_node::{PARTITIONS_DEFAULT, Resident};
 
 use super::{DEV_NODES_MAX, DevNodes};
+use crate::config::raw::RawClusterFile;
 use crate::config::tyo::TyoSetup;
-use crate::config::{DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, RawCluster, own_key, parse_cluster};
+use crate::config::{DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, own_key, parse};
 use crate::run::{absolute, dev_webhook_ranges};
 
 /// From a node's HTTP port to its port for the other nodes.
@@ -238,7 +239,7 @@ struct Found {
     /// What their data was made with.
     partitions: Option<u16>,
     /// The cluster file of an earlier start.
-    cluster: Option<RawCluster>,
+    cluster: Option<RawClusterFile>,
 }
 
 impl Found {
@@ -257,7 +258,7 @@ impl Found {
             one: Resident::of(data),
             partitions: residents.find_map(|resident| resident.partitions),
             nodes,
-            cluster: cluster.and_then(|text| parse_cluster(&cluster_file, &text).ok()),
+            cluster: cluster.and_then(|text| parse::cluster_file(&cluster_file, &text).ok()),
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) struct Deliveries {
 impl Deliveries {
     /// Starts them, and gives the gateway the same address policy, response budget and topics.
     pub(super) fn start(setup: &mut Setup, node: &Node, http: SocketAddr, requests_max: usize) -> Self {
-        let peers = setup.config.node.peers.as_ref();
+        let peers = setup.node.peers.as_ref();
         let peer = peers.and_then(|peers| listen_address(&peers.listen).ok());
         let tyo = setup.tyo.as_ref().map(|tyo| tyo.listen);
         for listen in [Some(http), peer, tyo].into_iter().flatten() {
@@ -29,7 +29,7 @@ impl Deliveries {
         let budget = ResponseBudget::new(setup.http.responses_bytes_max as u64);
         setup.http.shared_responses = Some(budget.clone());
         let budget = budget.charged_to(node.memory(), MemoryKind::Deliveries);
-        let shutdown_timeout = setup.config.http.shutdown_timeout;
+        let shutdown_timeout = setup.http.shutdown_timeout;
         let options = laneway_webhook::internal::Options {
             policy: setup.http.webhook_addresses.clone(),
             requests_max,

@@ -1,7 +1,7 @@
 //! Layers among the top-level modules of a crate: imports point downwards, and form no cycle. In the node,
 //! the files of one module form none either. Tests are exempt.
 
-mod imports;
+pub(super) mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -40,6 +40,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["access"],
             &["encryption"],
             &["lanes", "messages"],
+            &["transactions"],
             &["state"],
             &["dead_letters", "schedules"],
             &["controls", "inspect"],
@@ -97,7 +98,8 @@ fn graph(source: &Path, owner: Option<&str>) -> Result<Graph> {
         for name in imports::from_owner(&repo::read(&path)?, owner, modules.len()) {
             let is_module = repo::root().join(folder).join(format!("{name}.rs")).exists();
             let module = reexports.get(name).filter(|_| !is_module).unwrap_or(&name);
-            if *module != modules[0] {
+            // Old paths re-export `released`. Its own rule forbids every other use.
+            if *module != modules[0] && *module != "released" {
                 uses.entry((*module).to_owned()).or_insert_with(|| path.clone());
             }
         }

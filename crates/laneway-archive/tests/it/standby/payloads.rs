@@ -42,7 +42,7 @@ fn base_loads_if_messages_were_deleted_while_it_was_taken() {
     process(async {
         let (store, export) = (MemoryStore::default(), Arc::<SlowExport>::default());
         let mut busy = target(&SimVfs::new());
-        busy.settings.pipeline_faults = Some(export.clone());
+        busy.config.settings.pipeline_faults = Some(export.clone());
         let fill = async |node: &Node| {
             push(node, "q", 0..1).await;
             push(node, "deleted", 0..1).await;

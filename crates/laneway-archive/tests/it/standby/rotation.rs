@@ -26,7 +26,7 @@ const KEEP_SECONDS: u32 = 60;
 
 fn with_keys(disk: &SimVfs, keys: &[EncryptionKey]) -> Target {
     let mut target = target(disk);
-    target.options.encryption_keys = keys.to_vec();
+    target.config.encryption_keys = keys.to_vec();
     target
 }
 
@@ -120,7 +120,7 @@ fn archive_key_rotates_with_a_new_prefix() {
         let mut serving = with_keys(&SimVfs::new(), &[NEW]);
         let mut settings = ArchiveSettings::new("file:///unused");
         settings.interval = INTERVAL;
-        serving.settings.archive_hold_bytes_max = Some(settings.hold_bytes_max);
+        serving.config.settings.archive_hold_bytes_max = Some(settings.hold_bytes_max);
         let node = serve(serving).await;
         create_queue(&node).await;
         let prefixes = [MemoryStore::default(), MemoryStore::default()];

@@ -12,7 +12,7 @@ use laneway_core::ids::Offset;
 use laneway_core::time::WallTime;
 use laneway_node::internal::follower::Target;
 use laneway_node::internal::test_util::{eventually, simulated, small};
-use laneway_node::{Clock, FetchRead, FetchRequest, Node, NodeSettings, PushItem, PushRequest};
+use laneway_node::{Clock, FetchRead, FetchRequest, Node, PushItem, PushRequest};
 use laneway_storage::vfs::SimVfs;
 use laneway_wire::archive::PromoteRequest;
 use tokio::task::JoinHandle;
@@ -32,9 +32,9 @@ pub(super) fn process<T>(work: impl Future<Output = T>) -> T {
 
 /// A node with two partitions on `disk`.
 pub(super) fn target(disk: &SimVfs) -> Target {
-    let mut target = Target::new(small(Path::new("/data")), NodeSettings::default());
-    target.options.partitions = 2;
-    target.options.storage.wal_segment_bytes = 64 << 10;
+    let mut target = Target::new(small(Path::new("/data")).into());
+    target.config.partitions = 2;
+    target.config.storage.wal_segment_bytes = 64 << 10;
     target.seams = simulated(disk, Instant::now());
     target
 }
@@ -44,7 +44,7 @@ pub(super) fn chain(store: &MemoryStore) -> Chain {
 }
 
 pub(super) async fn serve(target: Target) -> Node {
-    let started = Node::start_on_with(target.options, target.settings, target.seams);
+    let started = Node::open(target.config, target.seams);
     started.await.unwrap().0
 }
 
@@ -70,9 +70,9 @@ impl Source {
     ) -> Self {
         let mut settings = ArchiveSettings::new("file:///unused");
         settings.interval = INTERVAL;
-        target.settings.archive_hold_bytes_max = Some(settings.hold_bytes_max);
+        target.config.settings.archive_hold_bytes_max = Some(settings.hold_bytes_max);
         let (clock, chain) = (Arc::clone(&target.seams.clock), chain(store));
-        let is_authenticated = target.settings.master_key.is_some();
+        let is_authenticated = target.config.settings.master_key.is_some();
         let node = serve(target).await;
         before(&node).await;
         let archiver = Archiver::start(node.clone(), chain.clone(), &settings, is_authenticated).await;

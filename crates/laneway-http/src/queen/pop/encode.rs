@@ -156,7 +156,7 @@ impl Writer {
         }
         self.text(",\"data\":");
         self.payload(&message.payload);
-        let annotations = crate::queen::headers::annotations(message);
+        let annotations = message.annotations();
         if let Some(headers) = annotations.headers {
             self.text(",\"headers\":");
             self.text(headers);

@@ -20,8 +20,6 @@ use laneway_node::{Conflation, PoppedLane, PoppedMessage};
 
 use super::encode::{INLINE_BYTES_MAX, own_keys};
 
-use crate::queen::headers::annotations;
-
 /// `Content-Type` of the answer.
 pub(super) const CONTENT_TYPE: &str = "application/x-queen-pop";
 
@@ -105,7 +103,7 @@ impl Writer {
 
     fn message(&mut self, message: &PoppedMessage) {
         let has_trace_id = message.trace_id.map_or(0, |_| HAS_TRACE_ID);
-        let producer = annotations(message).producer;
+        let producer = message.annotations().producer;
         let has_producer = producer.map_or(0, |_| HAS_PRODUCER);
         self.bytes.put_u32_le(length(size(message)));
         self.bytes.put_u8(has_trace_id | has_producer);
@@ -129,7 +127,8 @@ impl Writer {
 /// Bytes of a message behind its length.
 fn size(message: &PoppedMessage) -> usize {
     let trace_id = message.trace_id.map_or(0, |_| size_of::<u128>());
-    let producer = annotations(message)
+    let producer = message
+        .annotations()
         .producer
         .map_or(0, |name| size_of::<u16>() + name.len());
     let ids = size_of::<u128>() + size_of::<u16>() + message.transaction_id.len();

@@ -38,7 +38,7 @@ async fn ack_and_pop(
     let pop = parse(
         source(parts.uri.path())?,
         query,
-        gateway.options.group_start_default,
+        gateway.config.group_start_default,
     )?;
     if pop.wait.is_some() || pop.auto_ack || Query::parse(query)?.flag("frames") {
         return Err(ApiError::bad_request(

@@ -91,7 +91,7 @@ impl Riders {
                 laneway_node::QUEUE_MODE_GROUP => GroupStart::Beginning,
                 _ => subscription_mode(
                     position.subscription_mode.as_deref(),
-                    gateway.options.group_start_default,
+                    gateway.config.group_start_default,
                 ),
             };
             match gateway

@@ -11,7 +11,6 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_core::ids::MessageId;
 use laneway_core::internal::state::{Action, Key, Kind, Value, Verdict};
 use laneway_node::access::{Permission, Principal};
-use laneway_node::internal::Annotations;
 use laneway_node::internal::state::{Fetch, Found, StateOp, StateResult};
 use laneway_wire::state::{Results, TIMER_OPERATIONS_MAX, TimerPeek, TimerResult, TimerRow};
 
@@ -179,7 +178,7 @@ fn key_in(path: &str) -> Result<Key, ApiError> {
 
 fn row(gateway: &Gateway, found: &Found) -> Result<TimerRow, ApiError> {
     let (message, record) = (gateway.node.state().timer_message(found)?, &found.record);
-    let annotations = Annotations::read(message.producer.as_deref());
+    let annotations = message.annotations();
     let (due, attempts, last_error) = match &record.value {
         Value::Postponed(postponed) => (
             Some(postponed.due),

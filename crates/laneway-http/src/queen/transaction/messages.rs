@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use laneway_node::PushItem;
 use laneway_node::access::{Denied, Principal};
 use laneway_node::internal::state::{MessageOp, MessageOpAction, MessageRollback};
-use laneway_node::internal::{Accepted, Annotations, Controls};
+use laneway_node::internal::{Accepted, Controls};
 use laneway_node::messages::{Attribute, DEFAULT_PROJECT, ErrorCode, NewMessage, Queue, QueueKey, QueueRef};
 use laneway_wire::limits::LANE_DEFAULT;
 use laneway_wire::state::{
@@ -162,7 +162,7 @@ fn send_of(queue: &Queue, item: PushItem) -> Result<MessageOp, ApiError> {
             quoted(&queue.name)
         )));
     }
-    let headers = Annotations::read(item.producer.as_deref()).headers;
+    let headers = item.annotations().headers;
     let headers: BTreeMap<String, String> =
         headers.map_or_else(|| Ok(BTreeMap::new()), |text| json::parse(text.as_bytes()))?;
     let message = NewMessage {

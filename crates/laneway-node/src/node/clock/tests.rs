@@ -15,7 +15,6 @@ use crate::cluster::clock_guard::{CLOCK_FILE, ClockGuard};
 use crate::internal::test_util::{TestCluster, eventually, one_partition};
 use crate::messages::outgoing::Outgoing;
 use crate::messages::{MessageId, NewQueue, QueueRef, ReceiveRequest, WallTime};
-use crate::node::start::start_node;
 use crate::{ConfigureRequest, Node, NodeOptions, NodeSettings, PushItem, PushRequest};
 
 const DAY_US: u64 = 86_400_000_000;
@@ -55,7 +54,7 @@ async fn start_with(options: NodeOptions, settings: NodeSettings, clock: Arc<Cal
         clock,
         ..Seams::machine()
     };
-    start_node(options, settings, seams).await.unwrap().0
+    Node::start_on_with(options, settings, seams).await.unwrap().0
 }
 
 fn partition(node: &Node) -> &PartitionHandle {

@@ -17,14 +17,14 @@ use super::{blocking, feed};
 use crate::backup::OfflineError;
 use crate::backup::offline::DataDir;
 use crate::backup::restore::{check_header, unpack_group};
-use crate::options::NodeOptions;
+use crate::options::NodeConfig;
 
 /// The right to unpack one base. It borrows nothing, so the current state can be used meanwhile.
 #[derive(Clone, Debug)]
 pub struct Unpacker {
     pub(super) vfs: Arc<dyn Vfs>,
     /// Its `data_dir` is the new state's folder.
-    pub(super) options: NodeOptions,
+    pub(super) config: NodeConfig,
     pub(super) level_max: FeatureLevel,
     pub(super) if_authenticated: Option<String>,
     pub(super) state: u64,
@@ -87,11 +87,11 @@ impl Unpacker {
 
     fn write(self, record: u64, input: Input) -> Result<Unpacked, OfflineError> {
         let (mut reader, header) = BackupReader::open(input)?;
-        check_header(&header, &self.options, || {
+        check_header(&header, &self.config, || {
             super::refuse(self.if_authenticated.as_ref())
         })?;
-        self.vfs.remove_dir_all(&self.options.data_dir)?;
-        let data = DataDir::open(Arc::clone(&self.vfs), &self.options)?;
+        self.vfs.remove_dir_all(&self.config.data_dir)?;
+        let data = DataDir::open(Arc::clone(&self.vfs), &self.config)?;
         let mut keys = BTreeSet::new();
         for group in header.groups() {
             unpack_group(&mut reader, &data, group, |entry| {

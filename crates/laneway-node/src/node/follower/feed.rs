@@ -27,7 +27,7 @@ use crate::messages::jobs::packs::packed_values;
 use crate::messages::sealed_part;
 use crate::node::close_wal;
 use crate::node::start::{StartError, aside, open_wal, replica_error};
-use crate::options::{NodeOptions, NodeSettings};
+use crate::options::NodeConfig;
 use crate::waiting::Feed as ReadyFeed;
 
 const POLL: Duration = Duration::from_millis(2);
@@ -51,9 +51,10 @@ impl Feed {
     pub(super) async fn open(
         dir: PathBuf,
         last_indexes: Vec<(PartitionId, u64)>,
-        (options, settings, seams): (&NodeOptions, &NodeSettings, &Seams),
+        config: &NodeConfig,
+        seams: &Seams,
     ) -> Result<Self, OfflineError> {
-        let (given, storage, path) = (seams.clone(), options.storage.clone(), dir.clone());
+        let (given, storage, path) = (seams.clone(), config.storage.clone(), dir.clone());
         let (wal, rows) = blocking(&*seams.vfs, move || {
             let (wal, _) =
                 open_wal(&given, path.join("wal"), &storage).map_err(|error| start_error(&error.into()))?;
@@ -63,28 +64,28 @@ impl Feed {
             Ok((wal, rows))
         })
         .await?;
-        let mut settings = settings.clone();
+        let mut settings = config.settings.clone();
         // Nothing archives this log, so nothing may hold it.
         settings.archive_hold_bytes_max = None;
         let setup = Setup {
             // A new id is in no membership, so these replicas never campaign, and only a leader proposes.
-            raft_id: node_id(options.node, rand::random::<u64>() & GENERATION_MAX),
-            partitions: options.partitions,
+            raft_id: node_id(config.node, rand::random::<u64>() & GENERATION_MAX),
+            partitions: config.partitions,
             data_dir: dir,
             seams: seams.clone(),
             wal: wal.clone(),
             rows,
             peers: None,
             ready: Arc::new(ReadyFeed::default()),
-            limits: options.limits.clone(),
+            limits: config.limits.clone(),
             settings,
-            storage: options.storage.clone(),
-            raft: options.raft.clone(),
+            storage: config.storage.clone(),
+            raft: config.raft.clone(),
         };
         match Replicas::start(setup).await {
             Ok(replicas) => Ok(Self {
                 replicas,
-                segments_max: options.storage.wal_segments_max as usize,
+                segments_max: config.storage.wal_segments_max as usize,
             }),
             Err(error) => {
                 close_wal(&*seams.vfs, &wal).await;

@@ -31,7 +31,7 @@ impl Follower {
     /// Opens the state again as a start would, and reads every file in use. The time grows with the data.
     pub async fn verify(&mut self) -> Result<Defects, OfflineError> {
         self.close().await;
-        let has_keys = !self.target.options.encryption_keys.is_empty();
+        let has_keys = !self.target.config.encryption_keys.is_empty();
         let read = async {
             let replicas = Arc::clone(&self.opened().await?.0.replicas);
             let vfs = Arc::clone(&replicas.vfs);

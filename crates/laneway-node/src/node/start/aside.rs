@@ -17,7 +17,7 @@ use super::StartError;
 use super::upgrade::OLD_VOTERS_FILE;
 use crate::cluster::{VOTERS_FILE, VOTERS_MIN};
 use crate::identity::LOCK_FILE;
-use crate::options::NodeOptions;
+use crate::options::NodeConfig;
 
 /// Beginning of the name of the folder that it is moved into.
 pub(super) const FOLDER_PREFIX: &str = "damaged-";
@@ -43,13 +43,13 @@ pub(super) const DATA: [&str; 13] = [
 
 /// Whether the others can give this node its data back: they can if they were enough when it last ran. The
 /// cluster file does not tell, as nodes may stand in it before they are added. Blocking.
-pub(super) fn can_be_replaced(vfs: &dyn Vfs, options: &NodeOptions, error: &StartError) -> bool {
-    if options.peers.is_none() || !is_damage(error) {
+pub(super) fn can_be_replaced(vfs: &dyn Vfs, config: &NodeConfig, error: &StartError) -> bool {
+    if config.peers.is_none() || !is_damage(error) {
         return false;
     }
     let noted = [OLD_VOTERS_FILE, VOTERS_FILE]
         .iter()
-        .find_map(|name| vfs.read(&options.data_dir.join(name)).ok());
+        .find_map(|name| vfs.read(&config.data_dir.join(name)).ok());
     let voters = noted.and_then(|text| String::from_utf8(text.to_vec()).ok()?.trim().parse().ok());
     voters.is_some_and(|voters: usize| voters >= VOTERS_MIN)
 }

@@ -8,9 +8,9 @@ use laneway_replica::partition::{PushAsk, PushAskItem};
 use laneway_storage::codec::push_frame;
 
 use super::*;
+use crate::NodeOptions;
 use crate::api::{ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
 use crate::lanes::pop::{Claim, Delivered};
-use crate::options::NodeOptions;
 use crate::routing::wire::*;
 
 fn push() -> PushAsk {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::config::Config;
+use crate::config::{Config, parse_cluster};
 use crate::logging::LogFormat;
 
 fn options(data: &Path, nodes: u16) -> DevNodes {

@@ -62,7 +62,7 @@ fn first_segments<'a>(group: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// Words and single punctuation marks, without comments and the test module.
-fn tokens(source: &str) -> Vec<&str> {
+pub(in crate::tidy) fn tokens(source: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     for line in source.lines().take_while(|line| !line.ends_with("mod tests {")) {
         let mut rest = line.split("//").next().unwrap_or_default().trim();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use laneway_archive::Chain;
 use laneway_core::time::WallTime;
 use laneway_node::internal::follower::Target;
-use laneway_node::{Node, NodeSettings, PushReply, PushRequest, TransactOutcome, TransactRequest};
+use laneway_node::{Node, PushReply, PushRequest, TransactOutcome, TransactRequest};
 
 use super::super::{Shared, convert, now_us};
 use super::{Client, until};
@@ -122,8 +122,7 @@ impl Ledger {
         let mut options = machine.options();
         options.peers = None;
         let target = Target {
-            options: options.clone(),
-            settings: NodeSettings::default(),
+            config: options.clone().into(),
             seams: machine.seams(),
             if_authenticated: None,
         };

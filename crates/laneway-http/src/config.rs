@@ -1,4 +1,4 @@
-//! Options of the gateway. Every bound has a documented default.
+//! The gateway's configuration. Every bound has a documented default.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::browser::Origin;
 
 /// What the gateway is started with.
 #[derive(Clone, Debug)]
-pub struct HttpOptions {
+pub struct HttpConfig {
     /// Bytes of one request body; a larger one is refused with 413. Default 64 MiB.
     pub body_bytes_max: usize,
     /// Bytes of all request bodies held at one time; beyond it requests are refused with 429. Default 512
@@ -38,34 +38,11 @@ pub struct HttpOptions {
     pub group_start_default: GroupStart,
     /// Tokens that requests must carry. Default: none, and whoever reaches the address may do everything.
     pub auth: Option<Auth>,
-}
-
-impl Default for HttpOptions {
-    fn default() -> Self {
-        Self {
-            body_bytes_max: 64 * 1024 * 1024,
-            bodies_bytes_max: 512 * 1024 * 1024,
-            connections_max: 10_000,
-            head_read_timeout: Duration::from_secs(120),
-            body_read_timeout: Duration::from_secs(30),
-            shutdown_timeout: Duration::from_secs(10),
-            group_start_default: GroupStart::Registration,
-            auth: None,
-        }
-    }
-}
-
-/// Further settings of the gateway, for [`crate::serve_with`]. Start from the default and set fields.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct HttpSettings {
     /// Bytes of all responses that are being built or sent at one time. Default 256 MiB.
     pub responses_bytes_max: usize,
     /// A budget that is shared with webhooks. It replaces `responses_bytes_max`.
-    #[doc(hidden)]
     pub shared_responses: Option<ResponseBudget>,
     /// Sockets beyond `connections_max`, for probes and for requests that wait. Default 64.
-    #[doc(hidden)]
     pub overflow_connections_max: usize,
     /// Origins whose pages may call the node from a browser. Default: none.
     pub allowed_origins: Vec<Origin>,
@@ -78,10 +55,8 @@ pub struct HttpSettings {
     /// The certificates whose expiry the metrics report.
     pub certificates: Option<Arc<Certificates>>,
     /// Counts the log lines that the process could not write, for the metrics.
-    #[doc(hidden)]
     pub dropped_log_lines: fn() -> u64,
     /// `/readyz` fails while this file exists, which is while `laneway dev --apply` is at work.
-    #[doc(hidden)]
     pub not_ready_while: Option<PathBuf>,
     /// What `/api/v1/security` reports.
     pub security_warnings: Vec<SecurityWarning>,
@@ -89,13 +64,27 @@ pub struct HttpSettings {
     pub webhook_addresses: AddressPolicy,
     pub sqs: SqsSettings,
     /// Serves `/v1/topics` and the SNS API. Default: those are refused.
-    #[doc(hidden)]
     pub topics: Option<Topics>,
 }
 
-impl Default for HttpSettings {
+impl HttpConfig {
+    /// Whether JWTs or API keys are on.
+    pub fn requires_credentials(&self) -> bool {
+        self.api_keys || self.auth.is_some()
+    }
+}
+
+impl Default for HttpConfig {
     fn default() -> Self {
         Self {
+            body_bytes_max: 64 * 1024 * 1024,
+            bodies_bytes_max: 512 * 1024 * 1024,
+            connections_max: 10_000,
+            head_read_timeout: Duration::from_secs(120),
+            body_read_timeout: Duration::from_secs(30),
+            shutdown_timeout: Duration::from_secs(10),
+            group_start_default: GroupStart::Registration,
+            auth: None,
             responses_bytes_max: 256 * 1024 * 1024,
             shared_responses: None,
             overflow_connections_max: 64,
