@@ -1,6 +1,6 @@
 //! How much a random search, a crash loop or a flood does.
 
-/// The environment variable that selects the full sizes. `cargo xtask ci` and `mutants` set it.
+/// The environment variable that selects the full sizes. The release check sets it.
 pub const FULL_TESTS: &str = "FULL_TESTS";
 
 /// Returns `few` in a plain `cargo test`, whose build is not optimized, and `full` with [`FULL_TESTS`].
