@@ -224,7 +224,8 @@ impl Tables {
         }
     }
 
-    /// Keys of all rows beyond `after`, ascending.
+    /// Keys of all rows beyond `after`, ascending. The chain must list every table, in the order of
+    /// [`RowKey`]'s variants. The compiler checks neither.
     pub(super) fn keys_after(&self, after: Option<RowKey>) -> impl Iterator<Item = RowKey> + '_ {
         let group = |(queue, number)| RowKey::Group(queue, number);
         (after.is_none().then_some(RowKey::Meta).into_iter())
@@ -304,7 +305,7 @@ impl Tables {
         })
     }
 
-    /// The same for rows that extend a transaction, a queue or a lane.
+    /// The part of [`Self::keys_after`] for `NackContexts`, `OffsetFloor` and `LaneStart`.
     fn side_keys_after(&self, after: Option<RowKey>) -> impl Iterator<Item = RowKey> + '_ {
         let floor = |(queue, slot)| RowKey::OffsetFloor(queue, slot);
         beyond(&self.nack_contexts, after, RowKey::NackContexts, |key| {
@@ -339,6 +340,7 @@ pub(super) fn beyond<'a, K: Copy + Ord, V>(
     own: impl Fn(RowKey) -> Option<K>,
 ) -> impl Iterator<Item = RowKey> + 'a {
     let from = after.and_then(own).map_or(Bound::Unbounded, Bound::Excluded);
+    // If `after` belongs to a later table, all of this table's keys come before it.
     let passed = matches!(from, Bound::Unbounded)
         && table
             .first_key_value()

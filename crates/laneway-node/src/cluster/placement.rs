@@ -78,6 +78,7 @@ impl Cluster {
         });
     }
 
+    /// Keeps the peer addresses, the snapshot rate limit and the clock's peers up to date with the layout.
     async fn follow_layout(&self, peers: &Peers) {
         let us = self.router.local.identity().node;
         let mut known = self.router.known_layout.subscribe();
@@ -101,11 +102,13 @@ impl Cluster {
                 .await
                 .is_err()
             {
+                // The grace period is over. The next iteration adds back only the current members.
                 connected.clear();
             }
         }
     }
 
+    /// The cluster file's address takes precedence over the layout's, unless an operator set the latter.
     pub(super) fn address_of(&self, layout: Option<&Layout>, node: u16) -> Option<String> {
         let in_file = self.addresses.get(&node);
         let entry = layout.and_then(|layout| layout.nodes.get(&node));

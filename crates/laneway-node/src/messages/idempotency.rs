@@ -3,8 +3,8 @@
 //! One partition, chosen by the key, binds it to a hash of its request. Each partition that the request
 //! reaches records its own result under the key.
 //!
-//! A sticky key of a send, such as `laneway-slot-17.abc`, names one of the queue's slots by its index. The
-//! slot is part of the key, so no retry can have the one without the other.
+//! A send's key can be *sticky*: `laneway-slot-17.abc` selects the queue's slot with index 17, so every retry
+//! reaches the same slot. See `docs/adr/2026-12-31-sticky-sends.md`.
 
 use laneway_core::ids::Slot;
 use laneway_core::messages::{Idempotency, MessageReply, Operation, SendBatch};
@@ -49,8 +49,8 @@ pub(super) fn sticky_prefix(index: u8) -> String {
     format!("{STICKY_MARK}{index}.")
 }
 
-/// The index that a sticky key names. It wraps around, so each is valid in every queue. Retries can span an
-/// upgrade, so this rule never changes.
+/// The slot index in a sticky key. `Queue::hashed_slot` reduces it modulo the queue's slot count, so any `u8`
+/// is valid. Retries can span an upgrade, so the parsing must never change.
 pub(super) fn index_in_key(key: &str) -> Option<u8> {
     key.strip_prefix(STICKY_MARK)?.split_once('.')?.0.parse().ok()
 }
@@ -63,6 +63,7 @@ impl Messages {
         idempotency: Option<Idempotency>,
     ) -> Result<Option<u128>, Error> {
         let Some(given) = idempotency else { return Ok(None) };
+        // A send without messages only binds the key.
         let bind = Operation::Send(SendBatch {
             version: queue.version,
             idempotency,

@@ -33,6 +33,8 @@ impl From<(NewMessage, Controls)> for Outgoing {
 }
 
 /// The job controls of a message to send. All need feature level 3.
+///
+/// `send::hash_request` hashes the serialized form. Changing it breaks retries that span an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Controls {
     pub due: Option<Due>,
@@ -46,7 +48,7 @@ pub struct Controls {
     /// Attributes of the broker's own, which may have the reserved prefix and do not count towards the limit.
     pub reserved: Vec<Attribute>,
     /// Stores the message as a dead letter of another queue. Needs feature level 4, which the caller checks.
-    /// With the time 0 it failed when it is appended, so that each lane stays in the order of failures.
+    /// If its `at` is 0, the append time is used as the failure time, which keeps each lane in failure order.
     #[serde(skip)]
     pub dead_letter: Option<Box<DeadLetterInfo>>,
 }
@@ -57,7 +59,7 @@ pub struct Unique {
     pub replaces: bool,
 }
 
-/// What a sender asks of a job beside `keep`.
+/// A job's options other than [`Outgoing::keep_seconds`]. Like [`Controls`], it is hashed when serialized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct JobRequest {
     /// A UUID, which is the job's id and makes a repeat a duplicate.
@@ -86,7 +88,8 @@ impl Accepted {
         self.job.map(|id| JobRef::new(id, self.chosen_id))
     }
 
-    /// Whether its first message may have been no job.
+    /// Whether this is a duplicate whose job id may name no job. The id is derived from the original
+    /// message, which may have been sent as a plain message. `Messages::confirm_duplicates` checks that.
     pub(crate) fn is_duplicate_job(&self) -> bool {
         self.sent.duplicate && self.job.is_some() && self.chosen_id.is_none()
     }

@@ -1,4 +1,10 @@
 //! Indexes and counts derived from the rows.
+//!
+//! - A *page* is the row with the [`Delivery`] records of `PAGE_OFFSETS` consecutive offsets of a lane.
+//! - An *unread* message is visible and has no record yet.
+//! - A *moved* message was copied from another lane, and its record keeps its [`Age`].
+//! - A *parked* lane is a FIFO group whose head has used up its attempts and waits for an operator.
+//! - A *scheduled* lane holds a slot's messages that are not due yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +26,9 @@ pub(super) struct Index {
     pub(super) dead: BTreeMap<(QueueId, u64), BTreeSet<LaneId>>,
     /// The earliest deadline of each queue.
     pub(super) deadlines: BTreeSet<(LeaseTime, QueueId)>,
-    /// When each queue next has a message to release or expire.
+    /// When each queue next has a scheduled message that becomes due, or a message that may expire.
     pub(super) due: BTreeSet<(WallTime, QueueId)>,
+    /// When each per-key rate limit next refills.
     pub(super) key_deadlines: BTreeSet<(LeaseTime, SlotKey)>,
     pub(super) jobs: JobIndex,
     pub(super) steps: StepIndex,
@@ -36,6 +43,7 @@ pub(super) struct QueueIndex {
     pub(super) ready: BTreeSet<(u64, LaneId)>,
     /// Lanes with a message to dead-letter. In a queue that parks, the parked lanes.
     pub(super) movable: BTreeSet<LaneId>,
+    /// Lanes that are empty, or whose `head` can advance to free settled payloads.
     pub(super) trimmable: BTreeSet<LaneId>,
     /// Pages by their earliest deadline.
     pub(super) deadlines: BTreeSet<(LeaseTime, Position)>,

@@ -21,7 +21,8 @@ pub(super) enum Source {
     Dispatcher(Duration),
 }
 
-/// Messages leased in one partition. Those still in it when it is dropped are released.
+/// Messages leased in one partition. Dropping the batch releases those still in it, unless the receive has a
+/// `replay_key`: then they stay leased, so that a retry gets the same messages.
 pub(super) struct Batch {
     pub(super) owner: Messages,
     pub(super) queue: Arc<Queue>,
@@ -30,6 +31,8 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// Leases messages from `source` and decrypts them. Returns the batch, if any, and the dispatcher's
+    /// outcome, if it was the source.
     pub(super) async fn fill(
         mut self,
         source: Source,
@@ -82,7 +85,10 @@ impl Batch {
         error
     }
 
-    /// This does not ask the job's record, which forgets a pending start as soon as the lease ends.
+    /// Marks the jobs on their last attempt, whose start the worker must confirm before it runs them.
+    ///
+    /// Uses the receive count, because the job's record clears its pending start when the lease expires.
+    /// Reading that could let an attempt run unconfirmed. See `docs/adr/2026-12-31-confirmed-starts.md`.
     fn mark_last_attempts(&mut self) {
         for Delivered { received, job } in &mut self.messages {
             if let Some(job) = job {
@@ -92,8 +98,10 @@ impl Batch {
         }
     }
 
-    /// Decrypts the messages. From one that this node cannot decrypt on, they are released, which costs them
-    /// no attempt.
+    /// Removes the broker's header from each message, and decrypts its body and job progress.
+    ///
+    /// At the first failure, drops that message and all later ones as a [`Batch`] of their own. A release
+    /// costs them no attempt. Returns an error only if no message is left.
     fn open(&mut self) -> Result<(), Error> {
         for at in 0..self.messages.len() {
             let Delivered { received, job } = &mut self.messages[at];

@@ -88,7 +88,8 @@ impl Messages {
         }
     }
 
-    /// Repeats the command while its outcome is unknown, which is safe for all of them.
+    /// Retries after an unknown outcome or `KeyPending`, until the deadline. Every workflow command is
+    /// idempotent. An earlier unknown outcome is returned in place of a later error or rejection.
     pub(super) async fn change_workflow(&self, change: ChangeWorkflow) -> Result<MessageReply, RequestError> {
         let mut backoff = RetryDeadline::new(&self.replicas.limits);
         let mut unknown = None;
@@ -100,7 +101,8 @@ impl Messages {
                     true
                 }
                 Ok(MessageReply::Rejected(rejection)) => *rejection == Rejection::KeyPending,
-                // An earlier attempt may have added the jobs before the receipt expired.
+                // A refused receipt does not prove that `Add` failed: an attempt with an unknown outcome may
+                // have added the jobs before the receipt expired.
                 Err(_) | Ok(MessageReply::Workflow(WorkflowReply::Refused(WorkflowRefusal::Receipt(_)))) => {
                     false
                 }

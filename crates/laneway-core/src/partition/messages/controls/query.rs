@@ -46,7 +46,7 @@ impl MessageTables {
         self.control_states.get(&queue).copied().unwrap_or_default()
     }
 
-    /// Finds a message that is scheduled or has a [`Controls`] row.
+    /// Finds a message by the `id_tag` of its id, if it is scheduled or has a [`Controls`] row.
     pub fn find_tag(&self, queue: QueueId, tag: u64) -> Option<Position> {
         let (found, position) = self
             .index
@@ -93,6 +93,7 @@ impl MessageTables {
             .into_iter()
             .flat_map(|index| &index.controls.due_pages);
         for &(first, page) in pages.take_while(|(first, _)| *first <= now) {
+            // Pages are sorted by their earliest due time, so no later page can improve a full result.
             if found.len() == limit && found.last() < Some(&(first, page)) {
                 break;
             }
@@ -137,8 +138,8 @@ impl MessageTables {
             .then(|| self.lanes[lane].name.priority_and_key().0)
     }
 
-    /// Whether the per-key rate, and the per-key limit of messages in flight, hold back the given lane or
-    /// any.
+    /// Returns `[by rate, by messages in flight]`: whether each per-key limit holds back `lane`, or any lane
+    /// if it is `None`.
     pub fn held_by_key(&self, queue: QueueId, lane: Option<LaneId>) -> [bool; 2] {
         let Some(keys) = self
             .index
