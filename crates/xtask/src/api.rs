@@ -112,7 +112,7 @@ fn growing_enums(manual: &str) -> Result<BTreeSet<String>> {
 
 fn compare(old: &Listing, new: &Listing, is_for_users: bool) -> Vec<String> {
     let mut problems = Vec::new();
-    for item in old.items.difference(&new.items) {
+    for item in missing(&old.items, &new.items) {
         problems.push(format!("removed or changed: {item}"));
     }
     for (item, members) in &old.exhaustive {
@@ -126,10 +126,17 @@ fn compare(old: &Listing, new: &Listing, is_for_users: bool) -> Vec<String> {
         let added = new.exhaustive.keys().filter(|item| !old.items.contains(*item));
         problems.extend(added.map(|item| format!("new, so it must be #[non_exhaustive]: {item}")));
     } else {
-        let added = new.named.difference(&old.items);
+        let added = missing(&new.named, &old.items);
         problems.extend(added.map(|item| format!("new, so it must be #[doc(hidden)]: {item}")));
     }
     problems
+}
+
+/// The `items` that `others` lacks. A method is the same in `impl<'a> T<'a>` and in `impl T<'_>`.
+fn missing<'a>(items: &'a BTreeSet<String>, others: &BTreeSet<String>) -> impl Iterator<Item = &'a String> {
+    let elided = |item: &String| item.replacen("<'a>::", "<'_>::", 1);
+    let others: BTreeSet<_> = others.iter().map(elided).collect();
+    items.iter().filter(move |item| !others.contains(&elided(item)))
 }
 
 #[cfg(test)]
@@ -144,6 +151,8 @@ mod tests {
         pub struct Plain { pub a: u8 }
         #[non_exhaustive] pub struct Open { pub b: u8 }
         pub struct Opaque(u16);
+        pub struct View<'a>(&'a u8);
+        impl<'a> View<'a> { pub fn get(&self) -> i8 { 0 } }
         pub enum Mode { On { level: u8 } }
         pub enum Command { Push }
         pub trait Sink { fn put(&self); }
@@ -154,7 +163,7 @@ mod tests {
         let suffixes = Vec::from_iter((0..versions.len()).map(|at| format!("V{at}V")));
         let (mut source, mut manual) = (String::new(), GROWING_ENUMS_START.to_owned());
         for (version, suffix) in versions.iter().zip(&suffixes) {
-            let names = "inner moved Id Plain Open Opaque Mode Command Sink New find new".split(' ');
+            let names = "inner moved Id Plain Open Opaque View Mode Command Sink New find new".split(' ');
             source += &names.fold(version.clone(), |text, name| {
                 text.replace(name, &format!("{name}{suffix}"))
             });
@@ -227,6 +236,8 @@ mod tests {
             ("pub b: u8", "pub b: u8, pub c: u8", false, ""),
             ("Push", "Push, Pop", false, ""),
             ("inner", "moved", false, ""),
+            ("impl<'a> View<'a>", "impl View<'_>", false, ""),
+            ("impl<'a> View<'a>", "impl View<'static>", false, "removed"),
             ("Opaque(u16);", "Opaque { d: u16 }", true, ""),
             ("Id(pub u8)", "Id(u8)", true, "removed or changed"),
         ];
