@@ -18,6 +18,8 @@ pub(crate) const CI: &[Step] = &[
     Step::new("chaos", Light, Xtask("chaos --smoke")),
     Step::new("walkthrough", Light, Xtask("walkthrough")),
     Step::new("deploy", Light, Xtask("deploy-check")),
+    Step::new("clients", Light, Xtask("clients --nodes 1")),
+    Step::new("console", Light, Xtask("console")),
     // Fixed seeds, so that a failure comes from the change and not from the draw. The step `test` simulates
     // topics and the archive.
     simulation(
@@ -29,7 +31,7 @@ pub(crate) const CI: &[Step] = &[
     Step::new("api", Background, Inspect("api")),
     Step::new("docs", Background, Inspect("docs")),
     // Last, because it can use every core once the other series have ended. Four seeds cover every workload.
-    simulation("sim", "sim 4 --seed 1 --seconds 20 --skip-regressions"),
+    simulation("sim", "sim 4 --seed 1 --seconds 20"),
 ];
 
 /// What a release must pass besides: checks that take long, and seldom find a fault.
@@ -42,7 +44,6 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("celery", Heavy, Xtask("celery")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
-    Step::new("console", Light, Xtask("console")),
     Step::new("ageing", Light, Xtask("chaos ageing")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
     Step::new(
