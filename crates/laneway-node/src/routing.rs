@@ -45,7 +45,7 @@ use crate::api::RequestError;
 use crate::local_node::LocalNode;
 use crate::routing::liveness::Liveness;
 
-pub(crate) use errors::{refused, unexpected, unreadable};
+pub(crate) use errors::{advises_retry, refused, retry_message, unexpected, unreadable};
 pub(crate) use leader::group_name;
 pub(crate) use retry::{RetryDeadline, after_another_attempt};
 pub(crate) use route::{Route, RouteError, RouteTable, Target};

@@ -30,7 +30,9 @@ use crate::api::{
 };
 use crate::hash::content_hash;
 use crate::routing::features::feature_level;
-use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
+use crate::routing::{
+    AtLeader, RetryDeadline, Route, RouteError, RouteTable, advises_retry, refused, unexpected,
+};
 
 /// Replaces a lease id that does not parse. It is never live, so the state machine rejects it like an expired
 /// lease.
@@ -436,10 +438,13 @@ fn merge_replies(
 
 /// Tells the client what to do about a failed item of a request whose other items succeeded.
 fn with_retry_advice(mut error: RequestError) -> RequestError {
+    let is_advised = advises_retry(&error);
     error.message.push_str(match error.class {
+        ErrorClass::OutcomeUnknown if is_advised => "; the ack may have been applied",
         ErrorClass::OutcomeUnknown => ", or retry the ack: it may have been applied",
         ErrorClass::Conflict => "; this ack was not applied: retry it with a new request id",
         ErrorClass::Internal => "; the ack may have been applied and is safe to retry",
+        _ if is_advised => "; this ack was not applied",
         ErrorClass::Invalid
         | ErrorClass::NotFound
         | ErrorClass::TooLarge
@@ -529,6 +534,15 @@ mod tests {
         assert!(message(4).contains("may have been applied"), "{}", message(4));
         assert!(message(5).contains("new request id"), "{}", message(5));
         assert!(replies.iter().skip(3).all(|reply| !reply.lease_released));
+        let advised = |class| with_retry_advice(RequestError::of(class, ErrorCode::Retry, "why; retry"));
+        assert_eq!(
+            advised(ErrorClass::Overloaded).message,
+            "why; retry; this ack was not applied"
+        );
+        assert_eq!(
+            advised(ErrorClass::OutcomeUnknown).message,
+            "why; retry; the ack may have been applied"
+        );
     }
 
     #[test]

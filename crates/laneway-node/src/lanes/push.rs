@@ -30,7 +30,7 @@ use crate::api::{
 };
 use crate::encryption::Keyring;
 use crate::hash::content_hash;
-use crate::routing::{AtLeader, RetryDeadline, after_another_attempt, refused, unexpected};
+use crate::routing::{AtLeader, RetryDeadline, after_another_attempt, refused, retry_message, unexpected};
 
 /// The largest command. A log entry holds a batch of commands plus one more, and must fit into one frame
 /// between nodes.
@@ -230,8 +230,9 @@ impl Lanes {
         if !is_safe_to_retry || errors.count() == outcomes.len() {
             return None;
         }
-        let message = format!(
-            "some of the messages are stored and others are not ({error}); retry the same request: stored messages count as duplicates"
+        let message = retry_message(
+            "some of the messages are stored and others are not (stored messages count as duplicates if the same request is sent again)",
+            error,
         );
         Some(RequestError::of(
             ErrorClass::OutcomeUnknown,

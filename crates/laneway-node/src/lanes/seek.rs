@@ -20,7 +20,7 @@ use super::names::check_request_id;
 use super::whole::error_if_all_failed;
 use crate::api::{ErrorClass, ErrorCode, QUEUE_MODE_GROUP, RequestError, SeekReply, SeekRequest, SeekTarget};
 use crate::hash::content_hash;
-use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, unexpected};
+use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, retry_message, unexpected};
 
 impl Lanes {
     /// Moves a group's cursors forwards or backwards. Leases on those lanes end without counting as a retry,
@@ -159,7 +159,7 @@ fn merge_counts(outcomes: Vec<Result<Option<u32>, RequestError>>) -> Result<Opti
     let mut lanes = Some(0);
     for outcome in outcomes {
         let part = outcome.map_err(|error| {
-            let message = format!("the seek was applied to only some lanes: {error}; retry it");
+            let message = retry_message("the seek was applied to only some lanes", &error);
             RequestError::of(ErrorClass::OutcomeUnknown, ErrorCode::OutcomeUnknown, message)
         })?;
         lanes = lanes.zip(part).map(|(lanes, part)| lanes + part);
@@ -248,5 +248,16 @@ mod tests {
         );
         let partly = merge_counts(vec![Ok(Some(2)), Err(no_leader())]).unwrap_err();
         assert_eq!(partly.code, "outcome_unknown");
+        let outcome = "the seek was applied to only some lanes";
+        assert_eq!(partly.message, format!("{outcome}: no leader; retry it"));
+        for cause in [
+            "no leader; retry after a moment",
+            "split: retry",
+            "start it, then retry",
+        ] {
+            let error = RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, cause);
+            let partly = merge_counts(vec![Ok(Some(2)), Err(error)]).unwrap_err();
+            assert_eq!(partly.message, format!("{outcome}: {cause}"));
+        }
     }
 }

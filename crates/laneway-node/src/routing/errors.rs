@@ -72,6 +72,19 @@ pub(crate) fn refused(refusal: Refusal) -> RequestError {
     RequestError::of(class, code, message)
 }
 
+/// Whether the error's message already tells the client to retry.
+pub(crate) fn advises_retry(error: &RequestError) -> bool {
+    ["; retry", ": retry", "then retry"]
+        .into_iter()
+        .any(|advice| error.message.contains(advice))
+}
+
+/// Joins a request's outcome and its cause, and advises a retry unless the cause does.
+pub(crate) fn retry_message(outcome: &str, cause: &RequestError) -> String {
+    let advice = if advises_retry(cause) { "" } else { "; retry it" };
+    format!("{outcome}: {cause}{advice}")
+}
+
 pub(crate) fn unreadable(error: &impl std::fmt::Display) -> RequestError {
     tracing::error!(%error, "stored messages cannot be read");
     RequestError::of(

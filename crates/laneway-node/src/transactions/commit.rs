@@ -28,7 +28,7 @@ use super::request::Aborted;
 use super::{AttemptError, Transactions};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::lanes::plain::PlainCommand;
-use crate::routing::{Route, RouteError, Router, refused, unexpected};
+use crate::routing::{Route, RouteError, Router, refused, retry_message, unexpected};
 
 /// The pause before a commit is retried to learn its outcome.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -322,7 +322,7 @@ fn not_committed(error: RequestError) -> RequestError {
             RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
         }
         ErrorClass::Unavailable => {
-            let message = format!("the transaction was not committed: {error}; retry it");
+            let message = retry_message("the transaction was not committed", &error);
             RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
         }
         _ => error,
