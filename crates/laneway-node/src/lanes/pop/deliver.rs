@@ -267,7 +267,8 @@ impl Claim {
                 Ok(stored) => corrections.apply(lane.lane, stored),
                 // One damaged lane must not keep the others of its claim from being read.
                 Err(error) => {
-                    read_error = Some(unreadable(&error));
+                    // Logs only the first error, because one damaged file can fail every lane.
+                    read_error.get_or_insert_with(|| unreadable(&error));
                     Vec::new()
                 }
             };
