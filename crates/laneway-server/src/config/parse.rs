@@ -18,6 +18,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Parses a node file.
 pub(crate) fn node_file(path: &Path, text: &str) -> Result<RawNodeFile, ConfigError> {
     let text = &normalize(path, text)?;
+    reject_arrays_as_tables(path, text)?;
     toml::from_str(text).map_err(|error| match toml::from_str::<RawClusterFile>(text) {
         Ok(_) => ConfigError::OtherFile {
             path: path.to_path_buf(),
@@ -30,6 +31,23 @@ pub(crate) fn node_file(path: &Path, text: &str) -> Result<RawNodeFile, ConfigEr
                 .or_else(|| locate::<RawClusterFile>(key).map(|_| "in the cluster file".to_owned()))
         }),
     })
+}
+
+/// Rejects an array in place of a table of the node file. Serde would assign its items to keys by position.
+fn reject_arrays_as_tables(path: &Path, text: &str) -> Result<(), ConfigError> {
+    // The caller reports syntax errors.
+    let Ok(file) = DeTable::parse(text) else {
+        return Ok(());
+    };
+    let defaults = defaults::<RawNodeFile>();
+    for (key, value) in file.get_ref() {
+        let key: &str = key.get_ref();
+        if value.get_ref().is_array() && defaults.get(key).is_some_and(toml::Value::is_table) {
+            let message = format!("expected a table, not an array: write its keys under [{key}]");
+            return Err(error_after(path, &text[..value.span().start], message));
+        }
+    }
+    Ok(())
 }
 
 /// Parses a cluster file.
@@ -115,9 +133,13 @@ fn find_quantities(table: &DeTable<'_>, found: &mut Vec<(Range<usize>, Result<u6
     }
 }
 
+fn defaults<T: Default + Serialize>() -> toml::Table {
+    toml::Table::try_from(T::default()).expect("the defaults are valid TOML")
+}
+
 /// Where `key` belongs in a file of type `T`, if anywhere.
 fn locate<T: Default + Serialize>(key: &str) -> Option<String> {
-    let defaults = toml::Table::try_from(T::default()).expect("the defaults are valid TOML");
+    let defaults = defaults::<T>();
     if defaults.contains_key(key) {
         return Some("above the first [table] of the file".to_owned());
     }

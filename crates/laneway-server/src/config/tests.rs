@@ -114,6 +114,16 @@ fn wrong_types_are_refused() {
     check("", "node = ", Err("x.toml:1: node: "));
     check("", "listen = 6632", Err("x.toml:1: listen: invalid type"));
     check("", "limits = 1", Err("x.toml:1: limits: invalid type"));
+    check(
+        "",
+        "node = 1\nlimits = [500]",
+        Err("x.toml:2: limits: expected a table, not an array: write its keys under [limits];"),
+    );
+    check(
+        "",
+        "[[http]]\napi_keys = true",
+        Err("x.toml:1: expected a table, not an array: write its keys under [http];"),
+    );
 }
 
 #[test]
