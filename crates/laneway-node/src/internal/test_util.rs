@@ -181,10 +181,10 @@ impl TestCluster {
         let mut options = small(self.dir(at));
         options.node = u16::try_from(at + 1).expect("few nodes");
         options.partitions = 4;
-        // Other tests and builds share the machine.
         options.raft.heartbeat_ms = 100;
-        options.raft.election_ms_min = 600;
-        options.raft.election_ms_max = 1_200;
+        // In real time, a busy machine must not cause an election, which fails the writes in flight.
+        options.raft.election_ms_min = if self.dirs.is_empty() { 600 } else { 3_000 };
+        options.raft.election_ms_max = options.raft.election_ms_min + 600;
         options.peers = (self.nodes.len() > 1).then(|| PeerNetOptions {
             listen: self.addresses[&options.node].clone(),
             addresses: self.addresses.clone(),

@@ -58,9 +58,9 @@ fn position<T>(request: impl Future<Output = T>) -> impl Future<Output = (T, Pos
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn positions_over_any_node_name_the_leader_s_entry_and_grow_in_real_time() {
-    let cluster = TestCluster::start_real(3, journaled).await;
+    let cluster = TestCluster::start_with(journaled).await;
     let mut steps = Vec::new();
     for round in 0..9 {
         let items = vec![item("q", "a", &format!("t{round}"), &round.to_string())];

@@ -13,7 +13,6 @@ use crate::broker::eventually;
 const ARCHIVE: &str = "/admin/v1/archive";
 const VERIFY: &str = "archive verify --config 1.toml";
 
-/// With this, a standby that starts later gets the messages in a backlog file.
 const FREQUENT_BASES: &str = "archive.base_every = '2s'\n";
 
 /// Changes four bytes in the middle of a file.
@@ -43,6 +42,24 @@ async fn promote_with_twenty_messages(new: &Site) {
     );
 }
 
+async fn push_twenty(node: &Node) {
+    for payload in 0..20 {
+        push(node, payload).await;
+    }
+}
+
+/// Turns the archive on only after `write`, so that every base has those messages in a backlog file.
+/// Frequent bases share the first one's snapshot, and have later messages only as log entries.
+async fn archive_after(site: &Site, write: impl AsyncFnOnce(&Node)) -> Node {
+    let path = site.path("1.toml");
+    let settings = fs::read_to_string(&path).unwrap();
+    let others = Vec::from_iter(settings.lines().filter(|line| !line.starts_with("archive.")));
+    fs::write(&path, others.join("\n")).unwrap();
+    write(&site.serve(1).await[0]).await;
+    fs::write(&path, settings).unwrap();
+    site.serve(1).await.remove(0)
+}
+
 async fn next_base(node: &Node) {
     node.reaches(ARCHIVE, "ok", "newestBaseAt", SystemTime::now())
         .await;
@@ -52,10 +69,7 @@ async fn next_base(node: &Node) {
 async fn standby_with_a_damaged_backlog_file_reloads_before_it_is_promoted() {
     let bucket = Bucket::directory();
     let (old, new) = (Site::new(1, &bucket, FREQUENT_BASES), Site::new(1, &bucket, ""));
-    let node = old.serve(1).await.remove(0);
-    for payload in 0..20 {
-        push(&node, payload).await;
-    }
+    let node = archive_after(&old, push_twenty).await;
     next_base(&node).await;
     let standby = new.start("standby", 1);
     standby.applied().await;
@@ -82,10 +96,7 @@ async fn standby_with_a_damaged_backlog_file_reloads_before_it_is_promoted() {
 async fn damaged_standby_reloads_through_an_older_base_if_the_newest_is_damaged_too() {
     let bucket = Bucket::directory();
     let (old, new) = (Site::new(1, &bucket, FREQUENT_BASES), Site::new(1, &bucket, ""));
-    let node = old.serve(1).await.remove(0);
-    for payload in 0..20 {
-        push(&node, payload).await;
-    }
+    let node = archive_after(&old, push_twenty).await;
     next_base(&node).await;
     let first_bases = objects_in(&bucket, "bases");
     next_base(&node).await;
@@ -113,10 +124,12 @@ async fn standby_without_the_key_of_a_base_is_promoted_only_by_force() {
         fs::write(site.path("data.key"), digits.repeat(32)).unwrap();
         site
     });
-    let node = old.serve(1).await.remove(0);
     let encrypt = r#"POST /api/v1/configure {"queue":"q","options":{"encryptionEnabled":true}}"#;
-    node.http.until(200, "", encrypt).await;
-    push(&node, 1).await;
+    let push_encrypted = async |node: &Node| {
+        node.http.until(200, "", encrypt).await;
+        push(node, 1).await;
+    };
+    let node = archive_after(&old, push_encrypted).await;
     next_base(&node).await;
     next_base(&node).await;
     old.ctl(&node, "archive hand-over", 0, "Handed over");
