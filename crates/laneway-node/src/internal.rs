@@ -3,7 +3,7 @@
 mod ports;
 
 pub use laneway_core::internal::controls::{Due, Flag, Limit, Once, Rate, Setting, Unchanged};
-pub use laneway_raft::internal::{rare_event, requeue};
+pub use laneway_raft::internal::{offload_rest, rare_event, requeue};
 pub use laneway_replica::internal::PipelineFaults;
 pub use laneway_replica::seams::Seams;
 pub use laneway_storage::release_free_pages;

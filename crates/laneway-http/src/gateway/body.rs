@@ -11,7 +11,7 @@ use flate2::bufread::MultiGzDecoder;
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use laneway_node::budget::REQUEST_COPIES;
-use laneway_node::internal::requeue;
+use laneway_node::internal::{offload_rest, requeue};
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::error::Elapsed;
@@ -171,6 +171,7 @@ impl BodyReader {
         }
         received.length = decoded.len();
         received.bytes = decoded.into();
+        offload_rest(received.length).await;
         Ok(())
     }
 
@@ -212,6 +213,8 @@ impl BodyReader {
             }
         }
         let bytes = if all.is_empty() { first } else { all.freeze() };
+        // Parsing a large body would delay Raft heartbeats.
+        offload_rest(length).await;
         Ok(Received { bytes, length, held })
     }
 

@@ -160,12 +160,9 @@ async fn handle_audited(
 /// An SQS or SNS request has no route: its action and signature depend on its body, so the adapter authorizes
 /// and audits it.
 async fn run_aws(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -> Response {
-    let (bytes, started) = (expected_body_bytes(&request), Instant::now());
+    let started = Instant::now();
     let mut handler = Box::pin(aws::respond(gateway, protocol, request));
-    let ((label, response), charge) = gateway
-        .responses
-        .scope(offload_future(bytes, handler.as_mut()))
-        .await;
+    let ((label, response), charge) = gateway.responses.scope(offload_future(0, handler.as_mut())).await;
     // These labels are those of the actions that neither send nor receive. Only their reads have large
     // responses.
     let service = Service::ALL.into_iter().find(|service| service.name() == label);
@@ -182,14 +179,14 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
         Err(error) => return reject(error, request).await,
     };
     let span = debug_span!("request", verb = route.label, request_id);
-    let bytes = expected_body_bytes(&request);
     let start = |request| super::worker::start_handler(route, gateway.clone(), request);
     let mut handler = match failover::receive_ids(route, request.headers()) {
         Ok(None) => start(request),
         Ok(Some(ids)) => Box::pin(with_receive_ids(ids, start(request))),
         Err(error) => return reject(error, request).await,
     };
-    let handled = pin!(offload_future(bytes, handler.as_mut()).instrument(span));
+    // The body's reader reports the size, once it has all of it.
+    let handled = pin!(offload_future(0, handler.as_mut()).instrument(span));
     let collected = pin!(warning::collect(handled));
     let response = pin!(async {
         let ((result, warning), charge) = gateway.responses.scope(collected).await;
@@ -215,7 +212,7 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     }
 }
 
-/// Parsing a large body would delay Raft heartbeats. A chunked or compressed body may be of any size.
+/// A chunked or compressed body may be of any size.
 fn expected_body_bytes(request: &Request) -> usize {
     let compressed = request.headers().contains_key(header::CONTENT_ENCODING);
     let exact = request.body().size_hint().exact().filter(|_| !compressed);

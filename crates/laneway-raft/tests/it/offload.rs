@@ -1,15 +1,20 @@
 //! Work on a large request leaves the runtime free for heartbeats.
 
+use std::pin::pin;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use laneway_raft::{PeerCallError, PeerService, Peers, TcpTransport};
+use laneway_raft::internal::offload_rest;
+use laneway_raft::{PeerCallError, PeerService, Peers, TcpTransport, offload_future};
+use tokio::sync::{Barrier, Semaphore};
+use tokio::task::JoinSet;
 
 use crate::cluster::{free_ports, options, start_peers};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+const LARGE: usize = 3 << 20;
 
 /// Holds its thread, as a parser would, until another task has run.
 struct Busy;
@@ -37,7 +42,7 @@ async fn other_tasks_run_during_a_large_request() {
     let _server = Peers::start(Arc::new(TcpTransport), options(2, &ports), Arc::new(Busy))
         .await
         .unwrap();
-    let body = Bytes::from(vec![0; 3 << 20]);
+    let body = Bytes::from(vec![0; LARGE]);
     let response = loop {
         match caller.call(2, TIMEOUT, vec![body.clone()]).await {
             Err(PeerCallError::NotConnected { .. }) => tokio::task::yield_now().await,
@@ -45,4 +50,39 @@ async fn other_tasks_run_during_a_large_request() {
         }
     };
     assert_eq!(response.unwrap(), "ran");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn other_tasks_run_once_a_request_turns_out_to_be_large() {
+    let request = tokio::spawn(async {
+        let handler = pin!(async {
+            offload_rest(LARGE).await;
+            Busy.call(1, Bytes::new()).await
+        });
+        offload_future(0, handler).await
+    });
+    assert_eq!(request.await.unwrap().unwrap(), ["ran"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn large_requests_all_wait_at_once_but_only_one_for_each_core_runs() {
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let shared = Arc::new((Barrier::new(8 * cores), Semaphore::new(cores)));
+    let mut requests = JoinSet::new();
+    for _ in 0..8 * cores {
+        let shared = Arc::clone(&shared);
+        requests.spawn(async move {
+            let (all_waiting, free_cores) = &*shared;
+            let handler = pin!(async {
+                all_waiting.wait().await;
+                let core = free_cores.try_acquire();
+                Busy.call(1, Bytes::new()).await.unwrap();
+                core.is_ok()
+            });
+            // The inner call must not wait for a second permit.
+            offload_future(LARGE, pin!(offload_future(LARGE, handler))).await
+        });
+    }
+    let had_core = tokio::time::timeout(TIMEOUT, requests.join_all()).await;
+    assert_eq!(had_core.unwrap(), vec![true; 8 * cores]);
 }
