@@ -6,7 +6,7 @@ use std::process::{Child, ChildStderr, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::broker::{WAIT_MAX, eventually, laneway, temp_dir, wait};
+use crate::broker::{WAIT_MAX, laneway, temp_dir, wait};
 
 struct Node {
     child: Child,
@@ -62,7 +62,7 @@ impl Node {
 
     /// Each rejected request logs a line. Returns the number of dropped lines.
     fn overflow_log(&self) -> u64 {
-        eventually(|| {
+        let dropped = (0..100).find_map(|_| {
             for _ in 0..10 {
                 assert_eq!(self.get("/nowhere", 200).matches("404 Not Found").count(), 200);
             }
@@ -71,7 +71,8 @@ impl Node {
                 .lines()
                 .find_map(|line| line.strip_prefix("laneway_log_lines_dropped_total "));
             Some(dropped.unwrap().parse().unwrap()).filter(|dropped| *dropped > 0)
-        })
+        });
+        dropped.expect("200,000 lines overflow the log")
     }
 }
 

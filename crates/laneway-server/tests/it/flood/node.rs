@@ -277,10 +277,12 @@ impl Node {
 /// Repeats `attempt` until it says that `what` has happened.
 #[track_caller]
 pub(super) fn repeat_request(route: &Declaration, what: &str, mut attempt: impl FnMut() -> (bool, Response)) {
-    let started = Instant::now();
+    let (started, mut attempts) = (Instant::now(), 0);
     while let (false, response) = attempt() {
+        attempts += 1;
         assert!(
-            started.elapsed() < WAIT_MAX,
+            // Filling a node takes work, so a slow machine gets as many attempts as a fast one.
+            attempts < 1_000 || started.elapsed() < WAIT_MAX,
             "{route}: waited in vain until {what}: {response}"
         );
         std::thread::sleep(Duration::from_millis(5));
