@@ -4,9 +4,11 @@ import json
 import re
 import sys
 import threading
+from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 
 from celery import chord, group
+from celery.exceptions import TimeoutError as ResultTimeout
 from rig import WAIT, get, wait_until
 from scenario import MANUAL, Site, differs, same
 
@@ -115,6 +117,9 @@ def callback_runs_while_another_result_is_awaited(site: Site) -> object:
     site.worker("a", "--pool", "solo")
     site.await_started(1)
     site.note.delay(2).get(WAIT)
+    # A result that is already there is not awaited, so this one never comes.
+    with suppress(ResultTimeout):
+        site.note.AsyncResult("never").get(2)
     return called.is_set()
 
 

@@ -34,9 +34,11 @@ const RUN_ALONE: [&str; 2] = [
 ];
 
 const UV: &str = "uv==0.14.0";
-const AIRFLOW: [&str; 4] = [
+const AIRFLOW: [&str; 5] = [
     "apache-airflow==3.3.2",
     "apache-airflow-providers-celery==3.26.0",
+    // The provider allows Celery 5.7, but imports a name that 5.7 has removed.
+    "celery==5.6.3",
     "asyncpg==0.32.0",
     "psycopg2-binary==2.9.13",
 ];
