@@ -79,6 +79,10 @@ async fn sends_and_long_polls_leave_a_frozen_node_which_then_gets_only_probes() 
     ];
     sender.first.set_rule(|_, _| Action::Hold);
     relay.first.set_rule(|_, _| Action::Hold);
+    // The relay has 2 s to fail over, which takes four times as long as this probe.
+    relay
+        .second
+        .set_rule(only("/livez", Action::Respond(200, String::new())));
     receiver.first.set_rule(only("/receive", Action::Hold));
     let job = sender.cluster.message_queue("q").job::<u8, u8>("echo");
     let worker = receiver.cluster.message_queue("q").worker();

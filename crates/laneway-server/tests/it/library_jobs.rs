@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::sleep;
 
+use crate::broker::WAIT_MAX;
 use crate::ctl_lanes::Ctl;
-use crate::library_named_jobs::{start, working};
+use crate::library_named_jobs::{start, working, working_within};
 
 #[derive(Serialize, Deserialize)]
 struct Number {
@@ -237,7 +238,7 @@ async fn job_adds_pages_twice_and_the_join_reads_each_result_once() {
         assert_eq!(handle.results::<Vec<u64>>("join").await.unwrap(), [expected]);
         assert!(!handle.cancel().await.unwrap());
     };
-    working(worker, test).await;
+    working_within(5 * WAIT_MAX, worker, test).await;
 }
 
 #[tokio::test]

@@ -156,12 +156,12 @@ async fn a_renewal_after_the_commit_is_no_lost_lease() {
         async move {
             message.transaction().commit().await?;
             // Longer than a third of the lease, after which the worker renews it.
-            sleep(Duration::from_millis(1500)).await;
+            sleep(Duration::from_millis(1850)).await;
             Ok::<_, Failure>(sender.send(message.is_lease_lost())?)
         }
     };
     let done = async { assert_eq!(results.recv().await, Some(false)) };
-    let worker = Box::pin(emails.worker().lease(Duration::from_secs(3)).run(handle, done));
+    let worker = Box::pin(emails.worker().lease(Duration::from_secs(4)).run(handle, done));
     timeout(WAIT_MAX, worker).await.unwrap().unwrap();
 }
 

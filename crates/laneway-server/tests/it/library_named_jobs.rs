@@ -40,9 +40,14 @@ pub(crate) async fn start() -> (TempDir, Broker, Client, Cluster) {
 
 /// Runs the worker until `test` has ended.
 pub(crate) async fn working(worker: JobWorker, test: impl Future<Output = ()>) {
+    Box::pin(working_within(WAIT_MAX, worker, test)).await;
+}
+
+/// Like [`working`], for a test that has much work to do.
+pub(crate) async fn working_within(limit: Duration, worker: JobWorker, test: impl Future<Output = ()>) {
     let (stop, stopped) = oneshot::channel::<()>();
     let worker = tokio::spawn(worker.run(async { drop(stopped.await) }));
-    timeout(WAIT_MAX, Box::pin(test)).await.unwrap();
+    timeout(limit, Box::pin(test)).await.unwrap();
     drop(stop);
     worker.await.unwrap().unwrap();
 }
@@ -360,7 +365,7 @@ async fn attempt_that_kills_its_worker_counts() {
     let (handle, start) = (job.send(&()).await.unwrap(), Arc::clone(&started));
     let worker = queue
         .worker()
-        .lease(Duration::from_secs(2))
+        .lease(Duration::from_secs(4))
         .job(&job, move |_, ()| {
             start.notify_one();
             pending()

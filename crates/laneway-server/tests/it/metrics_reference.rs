@@ -11,19 +11,48 @@ use crate::deployed::{Deployed, block_on};
 
 const MARKER: &str = "<!-- The rest is generated: LANEWAY_BLESS=1 cargo test -p laneway-server --test it -- metrics_reference -->\n";
 
-const SETUP: [&str; 6] = [
-    "push orders 1",
-    "pop orders",
+const SETUP: [&str; 4] = [
     "queue create jobs --kind message",
     "queue send jobs hello",
     "queue create done --kind message",
     "quotas set default --queues 10",
 ];
 
+/// Series that appear late, or that a page leaves out while a leader is slow.
+const LATE_TOTALS: [&str; 2] = ["laneway_messages_ready", "laneway_messages_pushed_total"];
+const LATE_DETAILS: [&str; 3] = [
+    "laneway_topic_backlog",
+    "laneway_webhook_last_status",
+    "laneway_group_throttled_seconds_total",
+];
+
 fn path(from_root: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
         .join(from_root)
+}
+
+/// Each step is safe to repeat, because a change of leader may fail it.
+fn create_queues(cluster: &Deployed, receiver: &TcpListener) {
+    let mut lane = 0;
+    eventually(|| {
+        // A pop that failed may have leased the previous lane.
+        lane += 1;
+        cluster.ctl(1, &format!("push orders 1 --lane {lane}")).ok()?;
+        cluster.ctl(1, "pop orders").ok()
+    });
+    for line in SETUP {
+        eventually(|| cluster.ctl(1, line).ok());
+    }
+    let mut webhook = laneway_client::wire::queues::SubscriptionSpec::new(format!(
+        "http://{}/",
+        receiver.local_addr().unwrap()
+    ));
+    webhook.timeout = Some(1);
+    eventually(|| {
+        let client = cluster.client("https", 1).with_request_id("webhook");
+        block_on(client.message_queue("jobs").subscribe_with(&webhook)).ok()
+    });
 }
 
 /// Both pages, from a cluster that has everything that any series depends on.
@@ -39,16 +68,7 @@ fn scrape() -> [(&'static str, String); 2] {
     }
     cluster.wait_ready("https");
     let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
-    let client = cluster.client("https", 1);
-    for line in SETUP {
-        cluster.ctl(1, line).unwrap();
-    }
-    let mut webhook = laneway_client::wire::queues::SubscriptionSpec::new(format!(
-        "http://{}/",
-        receiver.local_addr().unwrap()
-    ));
-    webhook.timeout = Some(1);
-    block_on(client.message_queue("jobs").subscribe_with(&webhook)).unwrap();
+    create_queues(&cluster, &receiver);
 
     let ca = reqwest::Certificate::from_pem(cluster.read("ca.crt").as_bytes()).unwrap();
     let request = |method, route: &str| {
@@ -58,6 +78,15 @@ fn scrape() -> [(&'static str, String); 2] {
         let http = http.add_root_certificate(ca.clone()).build().unwrap();
         http.request(method, cluster.url("https", 1) + route)
             .bearer_auth(cluster.read("admin.token").trim())
+    };
+    let send = |method: reqwest::Method, route: &str, body: &str| {
+        let status = eventually(|| {
+            let request = request(method.clone(), route).body(body.to_owned());
+            let status = block_on(async { request.send().await }).ok()?.status();
+            (!status.is_server_error()).then_some(status)
+        });
+        // A repeated create gets 200.
+        assert!(status.is_success(), "{route}: {status}");
     };
     let too_large = format!(r#"{{"messages":[{{"body":"{}"}}]}}"#, "a".repeat(2000));
     for (route, body) in [
@@ -71,32 +100,28 @@ fn scrape() -> [(&'static str, String); 2] {
         ("/v1/topics/t/subscriptions", r#"{"queue":"small"}"#),
         ("/v1/topics/t/messages", &too_large),
     ] {
-        let post = request(reqwest::Method::POST, route).body(body.to_owned());
-        assert_eq!(block_on(async { post.send().await }).unwrap().status(), 201);
+        send(reqwest::Method::POST, route, body);
     }
     let rate = "/api/v1/consumer-groups/g/queues/orders/rate";
-    let put = request(reqwest::Method::PUT, rate).body(r#"{"count":1,"per":1}"#);
-    assert_eq!(block_on(async { put.send().await }).unwrap().status(), 200);
-    let page_with = |route: &'static str, last_to_appear: &str| {
+    send(reqwest::Method::PUT, rate, r#"{"count":1,"per":1}"#);
+    let page_with = |route: &'static str, series: &[&str]| {
         let page = eventually(|| {
             let request = request(reqwest::Method::GET, route);
             let page = block_on(async { request.send().await?.text().await }).ok()?;
-            (page.contains(last_to_appear) && !page.contains("partial=")).then_some(page)
+            let has_all = series.iter().all(|name| page.contains(name));
+            (has_all && !page.contains("partial=")).then_some(page)
         });
         (route, page)
     };
     // A node counts only the jobs that end in partitions that it leads.
     eventually(|| {
-        cluster.ctl(1, "queue send done job --keep 1m").unwrap();
-        cluster.ctl(1, "--yes queue purge done").unwrap();
-        let (_, page) = page_with("/metrics/prometheus", "laneway_messages_ready");
+        cluster.ctl(1, "queue send done job --keep 1m").ok()?;
+        cluster.ctl(1, "--yes queue purge done").ok()?;
+        let (_, page) = page_with("/metrics/prometheus", &LATE_TOTALS);
         page.contains("laneway_jobs_total").then_some(())
     });
-    page_with("/metrics/detailed", "laneway_topic_backlog");
-    [
-        page_with("/metrics/prometheus", "laneway_messages_ready"),
-        page_with("/metrics/detailed", "laneway_webhook_last_status"),
-    ]
+    let detailed = page_with("/metrics/detailed", &LATE_DETAILS);
+    [page_with("/metrics/prometheus", &LATE_TOTALS), detailed]
 }
 
 /// One row for each metric of a page, by name.

@@ -12,7 +12,10 @@ const GROUP_RATE: &str = "/api/v1/consumer-groups/g/queues/lanes/rate";
 
 /// Creates one of everything whose settings a response repeats.
 async fn fill(url: &str) -> Http {
-    let (http, rate) = (Http::new(url, ""), json!({"count": 10, "per": 1, "burst": 0}));
+    let (http, rate) = (
+        Http::ready(url, "").await,
+        json!({"count": 10, "per": 1, "burst": 0}),
+    );
     let queue = json!({
         "name": "q",
         "retry": {"delay": 2},

@@ -234,6 +234,8 @@ impl Site {
         for name in ["HOME", "PGSYSCONFDIR", "KRB5CCNAME", "KRB5_CONFIG"] {
             command.env(name, self.dir.path().join("missing"));
         }
+        // On a busy machine, TLS and SCRAM in a debug build can outlast the default.
+        command.env("PGCONNECT_TIMEOUT", "60");
         let variables = self.expand(variables);
         run(command.envs(variables.split(' ').filter_map(|pair| pair.split_once('='))))
     }

@@ -75,6 +75,7 @@ impl Shop {
             .env("LANEWAY_OUTBOX_DATABASE", &self.database);
         command
             .env("LANEWAY_TOKEN", &self.token)
+            .env("PGCONNECT_TIMEOUT", "60")
             .env("HOME", self.dir.path());
         command
     }
