@@ -3,10 +3,23 @@
 use laneway_rig::DevCluster;
 use serde_json::json;
 
-use crate::broker::{eventually, laneway, temp_dir};
+use crate::broker::{eventually, laneway, temp_dir, until};
 use crate::http::{Http, ctl};
 use crate::tyo::socket::Socket;
 use crate::tyo::{message, subscription};
+
+/// An advance expires no queue if a node takes over a second to respond. An advance by zero tries again.
+async fn assert_expired(http: &Http, queue: &str) {
+    let line = format!("GET /v1/queues/{queue}");
+    until(async || {
+        let is_gone = http.send(&line).await.0 == 404;
+        if !is_gone {
+            ctl(http, "dev advance 0", 0, "ahead");
+        }
+        is_gone
+    })
+    .await;
+}
 
 #[tokio::test]
 async fn killed_node_returns_with_the_faults_and_the_moved_clock() {
@@ -17,16 +30,16 @@ async fn killed_node_returns_with_the_faults_and_the_moved_clock() {
     let first = Http::new(&cluster.nodes[&1].url, "");
     for name in ["unused", "used"] {
         let queue = json!({"name": name, "expiresAfter": "1h"});
-        first.expect(201, &format!("POST /v1/queues {queue}")).await;
+        first.until(201, "", &format!("POST /v1/queues {queue}")).await;
     }
     ctl(&first, "dev advance 40m", 0, "ahead");
     let second = Http::new(&cluster.nodes[&2].url, "");
-    second.expect(200, "POST /v1/queues/used/receive {}").await;
+    second.until(200, "", "POST /v1/queues/used/receive {}").await;
     ctl(&first, "dev advance 40m", 0, "ahead");
-    first.expect(404, "GET /v1/queues/unused").await;
-    first.expect(200, "GET /v1/queues/used").await;
+    assert_expired(&first, "unused").await;
+    first.until(200, "", "GET /v1/queues/used").await;
     ctl(&first, "dev advance 43120m", 0, "the clock is 30d ahead");
-    first.expect(404, "GET /v1/queues/used").await;
+    assert_expired(&first, "used").await;
     ctl(&first, "dev faults kill=1", 0, "--faults kill=1 --seed 7");
     // The node may be killed before it responds.
     first.ctl("kv get space key").output().unwrap();

@@ -1,6 +1,7 @@
 //! Raw JSON requests and `ctl` commands to a running node.
 
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -36,6 +37,14 @@ pub(crate) async fn total(nodes: &[Http], page: &str, name: &str) -> u64 {
         sum += node.metric(page, name).await.unwrap_or(0);
     }
     sum
+}
+
+/// A new idempotency key, if repeating the request without one could store messages or an API key twice.
+fn key_for_retries(line: &str) -> Option<String> {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let path = line.strip_prefix("POST /v1/")?.split(' ').next()?;
+    (path == "keys" || path.ends_with("/messages"))
+        .then(|| format!("retry-{}", NEXT.fetch_add(1, Ordering::Relaxed)))
 }
 
 #[derive(Clone)]
@@ -94,12 +103,16 @@ impl Http {
 
     /// Sends `METHOD /path`, or `METHOD /path body`.
     pub(crate) async fn send(&self, line: &str) -> (u16, Value) {
+        self.send_with_key(line, None).await
+    }
+
+    async fn send_with_key(&self, line: &str, key: Option<&str>) -> (u16, Value) {
         let (method, rest) = line.split_once(' ').unwrap();
         let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
         let mut request = self
             .client
             .request(method.parse().unwrap(), format!("{}{path}", self.url));
-        if let Some(key) = self.idempotency_key {
+        if let Some(key) = self.idempotency_key.or(key) {
             request = request.header("idempotency-key", key);
         }
         let response = request
@@ -114,13 +127,23 @@ impl Http {
         )
     }
 
+    /// The request must get `status`. It is repeated only after `no_leader`, because then nothing was done.
     pub(crate) async fn expect(&self, status: u16, line: &str) -> Value {
-        let (found, body) = self.send(line).await;
-        assert_eq!(found, status, "{line}: {body}");
-        body
+        let started = Instant::now();
+        loop {
+            let (found, body) = self.send(line).await;
+            let lacks_leader = body["code"] == "no_leader" || body["error"]["code"] == "no_leader";
+            if found == status || !lacks_leader || started.elapsed() > WAIT_MAX {
+                assert_eq!(found, status, "{line}: {body}");
+                return body;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// Repeats a request until it gets `status` and a body that contains `text`.
+    ///
+    /// A write that got 503 may have been applied. After that, 200 counts as 201, and 404 as a deletion.
     pub(crate) async fn until(&self, status: u16, text: &str, line: &str) -> Value {
         self.poll(status, line, |body| body.to_string().contains(text))
             .await
@@ -133,11 +156,21 @@ impl Http {
 
     async fn poll(&self, status: u16, line: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let started = Instant::now();
+        let status_of_repeat = match status {
+            201 => 200,
+            200 | 204 if line.starts_with("DELETE ") => 404,
+            _ => status,
+        };
+        let (mut key, mut may_be_applied) = (None::<String>, false);
         loop {
-            let (found, body) = self.send(line).await;
-            if found == status && condition(&body) {
+            if status == 201 && !may_be_applied {
+                key = key_for_retries(line);
+            }
+            let (found, body) = self.send_with_key(line, key.as_deref()).await;
+            if (found == status || (may_be_applied && found == status_of_repeat)) && condition(&body) {
                 return body;
             }
+            may_be_applied |= found == 503;
             assert!(started.elapsed() < 2 * WAIT_MAX, "{line}: {found} {body}");
             // A short wait ends promptly, and a long one costs little CPU.
             let pause = (started.elapsed() / 8).clamp(Duration::from_millis(20), Duration::from_millis(500));

@@ -129,7 +129,8 @@ async fn backup_that_waits_for_a_partition_is_not_retried() {
     let file = site.path("backup");
     let creating = spawn(&one, &format!("backup create {}", file.display()));
     assert_eq!(waits_for(&two, "the snapshot of partition").await["node"], 1);
-    ctl(&two, "cluster cancel backup").unwrap();
+    // Node 2 lists the backup only if node 1 responds within two seconds.
+    eventually(|| ctl(&two, "cluster cancel backup").ok());
     assert!(failure(creating).contains("was cancelled"));
     assert!(!file.exists());
     idle(&one).await;

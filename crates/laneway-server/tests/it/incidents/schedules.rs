@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::dev_nodes::Parent;
 use crate::http::Http;
+
+/// `None` during an election.
+fn catalog_leader(cluster: &Value) -> Option<u64> {
+    cluster["groups"].as_array()?.last()?["leader"].as_u64()
+}
 
 #[tokio::test]
 async fn schedule_that_gets_another_queue_while_its_leader_hangs_repeats_no_run() {
@@ -27,9 +32,10 @@ async fn schedule_that_gets_another_queue_while_its_leader_hangs_repeats_no_run(
         node(1)
             .until(200, "scheduledAt", &format!("GET /v1/queues/{old}/messages"))
             .await;
-        let cluster = node(1).expect(200, "GET /admin/v1/cluster").await;
-        let catalog = cluster["groups"].as_array().unwrap().last().unwrap();
-        let leader = catalog["leader"].as_u64().unwrap();
+        let cluster = node(1)
+            .get_until("/admin/v1/cluster", |cluster| catalog_leader(cluster).is_some())
+            .await;
+        let leader = catalog_leader(&cluster).unwrap();
         parent.freeze(leader);
         tokio::time::sleep(Duration::from_secs(3)).await;
         let other = node(leader % 3 + 1);
