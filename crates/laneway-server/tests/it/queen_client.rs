@@ -11,7 +11,7 @@ use queen_mq::{
 };
 use serde_json::json;
 
-use crate::broker::{Broker, temp_dir};
+use crate::broker::{Broker, WAIT_MAX, temp_dir};
 
 /// A broker and a client of it.
 struct Fixture {
@@ -43,11 +43,11 @@ impl Fixture {
     }
 }
 
-/// A consumer that ends when the queue is dry.
+/// A consumer that ends at the limit that its caller sets.
 fn consumer(queue: QueueBuilder) -> QueueBuilder {
     queue
         .wait(false)
-        .idle(Duration::from_millis(300))
+        .idle(WAIT_MAX)
         .subscription_mode(SubscriptionMode::All)
 }
 
@@ -104,6 +104,7 @@ async fn failing_handler_ends_in_the_dead_letter_store_and_replays() {
 
     let fail = |_message: Message| async { Err::<(), _>("card declined") };
     let summary = consumer(queue.clone().group("billing"))
+        .limit(3)
         .consume(fail)
         .await
         .unwrap();
@@ -148,10 +149,12 @@ async fn batch_handler_settles_and_fails_whole_claims() {
     };
     let summary = consumer(queue.group("g"))
         .batch(6)
+        .limit(12)
         .consume_batch(handler)
         .await
         .unwrap();
     assert_eq!((summary.acked, summary.nacked), (6, 6));
+    assert!(fixture.pop("batches", "g").await.is_empty());
     assert!(
         fixture.dead_letters("batches").await.messages.is_empty(),
         "one failed call charges once"
@@ -274,8 +277,8 @@ async fn lapsed_lease_gives_the_batch_back() {
     let fixture = Fixture::start();
     let queue = fixture.queen.queue("lapsing");
     queue.push(json!({ "n": 1 })).await.unwrap();
-    let short = queue.clone().lease_seconds(1).wait(false).pop().await.unwrap();
-    assert!(fixture.queen.renew(&short[0], Some(2)).await.unwrap());
+    let short = queue.clone().lease_seconds(3).wait(false).pop().await.unwrap();
+    assert!(fixture.queen.renew(&short[0], Some(3)).await.unwrap());
     let waiting = queue
         .clone()
         .wait(true)

@@ -1,6 +1,6 @@
 //! Recovering from a lost quorum on real processes, under load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -14,6 +14,7 @@ use tokio::task::{JoinHandle, block_in_place};
 use crate::broker::WAIT_MAX;
 use crate::http::{Http, items};
 use crate::site::Site;
+use crate::stuck_lanes::ack;
 
 const LANES: usize = 24;
 
@@ -120,21 +121,34 @@ async fn fully_replicated(http: &Http) -> Vec<u16> {
     serde_json::from_value(catalog["voters"].clone()).unwrap()
 }
 
-/// Pops until each lane has delivered its last acknowledged message.
+/// Pops until each lane has delivered its last acknowledged message. Leaders still move, and with `autoAck`
+/// a failed pop would lose its messages.
 async fn consume(http: &Http, acknowledged: &[u64]) -> Vec<Vec<u64>> {
-    let mut lanes = vec![Vec::new(); LANES];
+    let (mut lanes, mut seen) = (vec![Vec::new(); LANES], BTreeSet::new());
     while lanes
         .iter()
         .zip(acknowledged)
         .any(|(lane, count)| lane.last() < Some(&(count - 1)))
     {
         let popped = http
-            .until(200, "\"data\"", "GET /api/v1/pop/queue/q?batch=1000&autoAck=true")
+            .until(
+                200,
+                "\"data\"",
+                "GET /api/v1/pop/queue/q?batch=1000&leaseSeconds=10",
+            )
             .await;
+        let mut acks = Vec::new();
         for message in popped["messages"].as_array().unwrap() {
             let (lane, number): (usize, u64) = serde_json::from_value(message["data"].clone()).unwrap();
-            lanes[lane].push(number);
+            // A redelivery keeps its id, unlike a message that was stored twice.
+            if seen.insert((lane, number, message["id"].as_str().unwrap().to_owned())) {
+                lanes[lane].push(number);
+            }
+            acks.push(ack(message, "completed", ""));
         }
+        let body = json!({"acknowledgments": acks});
+        http.until(200, "", &format!("POST /api/v1/ack/batch {body}"))
+            .await;
     }
     lanes
 }
@@ -193,7 +207,7 @@ async fn two_of_four_nodes_are_lost_for_good_while_the_other_partitions_serve() 
         [voters[1], voters[2]],
     );
     let key = http
-        .expect(201, r#"POST /v1/keys {"name":"load","roles":["admin"]}"#)
+        .until(201, "", r#"POST /v1/keys {"name":"load","roles":["admin"]}"#)
         .await;
     let load = Load::start(&Http::new(&http.url, key["token"].as_str().unwrap()));
     load.advance(LANES, 3).await;

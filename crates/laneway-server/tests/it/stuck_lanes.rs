@@ -47,7 +47,7 @@ fn pop(lane: &str, group: &str, batch: u32) -> String {
     )
 }
 
-fn ack(message: &Value, status: &str, error: &str) -> Value {
+pub(crate) fn ack(message: &Value, status: &str, error: &str) -> Value {
     json!({
         "partitionId": message["partitionId"], "transactionId": message["transactionId"],
         "leaseId": message["leaseId"], "status": status, "error": error,

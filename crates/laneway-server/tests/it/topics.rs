@@ -53,7 +53,9 @@ impl Cluster {
                 "standard"
             };
             let queue = json!({"name": name, "type": kind});
-            admins[0].expect(201, &format!("POST /v1/queues {queue}")).await;
+            admins[0]
+                .until(201, "", &format!("POST /v1/queues {queue}"))
+                .await;
         }
         Self { brokers, admins, dir }
     }
@@ -61,7 +63,9 @@ impl Cluster {
     /// Returns the subscription's path.
     async fn subscribe(&self, topic: &str, spec: Value) -> String {
         let path = format!("/v1/topics/{topic}/subscriptions");
-        let created = self.admins[0].expect(201, &format!("POST {path} {spec}")).await;
+        let created = self.admins[0]
+            .until(201, "", &format!("POST {path} {spec}"))
+            .await;
         format!("{path}/{}", created["id"].as_str().unwrap())
     }
 

@@ -42,7 +42,7 @@ impl Cluster {
     /// Returns the subscription's path.
     async fn subscribe(&self, spec: Value) -> String {
         let created = self.admins[0]
-            .expect(201, &format!("POST /v1/queues/q/subscriptions {spec}"))
+            .until(201, "", &format!("POST /v1/queues/q/subscriptions {spec}"))
             .await;
         format!("/v1/queues/q/subscriptions/{}", created["id"].as_str().unwrap())
     }
@@ -97,8 +97,10 @@ fn respond(mut stream: TcpStream, status: u16) {
 
 #[tokio::test]
 async fn failing_subscription_shows_on_every_node_in_metrics_and_in_one_log_line() {
-    let (cluster, receiver) = (Cluster::start(3, "", Broker::node).await, Receiver::start());
+    let (mut cluster, receiver) = (Cluster::start(3, "", Broker::node).await, Receiver::start());
+    cluster.admins[0].idempotency_key = Some("one subscription");
     let path = cluster.subscribe(json!({"url": receiver.url()})).await;
+    cluster.admins[0].idempotency_key = None;
     // Leadership, which the subscription follows, is balanced shortly after the start. So this repeats until
     // it holds still.
     cluster.send("a!", 5).await;
@@ -110,7 +112,7 @@ async fn failing_subscription_shows_on_every_node_in_metrics_and_in_one_log_line
         }
         let mut seen = Vec::new();
         for admin in &cluster.admins {
-            let details = admin.expect(200, &format!("GET {path}")).await;
+            let details = admin.until(200, "", &format!("GET {path}")).await;
             let has_error = details["lastErrorAt"].is_string()
                 && details["lastError"] == "webhook responded with status 401";
             seen.push(details["state"] == "failing" && details["lastStatus"] == 401 && has_error);
@@ -140,10 +142,18 @@ async fn failing_subscription_shows_on_every_node_in_metrics_and_in_one_log_line
     for _ in 0..5 {
         respond(receiver.next().1, 204);
     }
-    let details = cluster.admins[1]
-        .until(200, r#""state":"active""#, &format!("GET {path}"))
-        .await;
-    assert_eq!(details["consecutiveFailures"], 0);
+    until(async || {
+        let details = cluster.admins[1].until(200, "", &format!("GET {path}")).await;
+        if details["state"] == "active" {
+            assert_eq!(details["consecutiveFailures"], 0);
+            return true;
+        }
+        // A node that has taken over since knows nothing of those successes.
+        cluster.send("a!", 1).await;
+        respond(receiver.next().1, 204);
+        false
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -285,7 +295,9 @@ async fn shutdown_waits_for_a_slow_delivery() {
         std::thread::sleep(Duration::from_secs(12));
         respond(stream, 200);
     });
-    cluster.brokers.remove(0).stop();
+    // A stall of one second looks like this.
+    let slow_disk = "the disk syncs slowly: leadership moves to nodes with faster disks";
+    cluster.brokers.remove(0).stop_allowing(&[slow_disk]);
     slow.join().unwrap();
 
     let broker = Broker::node(cluster.dir.path(), 1);

@@ -8,7 +8,7 @@ use super::delivery::{answer, numbered};
 use super::lanes::{create_lane_queue, pop};
 use super::{Cluster, column};
 use crate::broker::occurrences;
-use crate::http::Http;
+use crate::http::{Http, items};
 
 /// Waits until the queue holds exactly `count` dead letters.
 async fn letters(admin: &Http, queue: &str, count: usize) -> Vec<Value> {
@@ -17,8 +17,10 @@ async fn letters(admin: &Http, queue: &str, count: usize) -> Vec<Value> {
     admin
         .until(200, &total, &format!("GET /v1/dead-letters?{scope}"))
         .await;
+    // A listing leaves out a partition whose nodes have stalled.
+    let is_listed = |page: &Value| items(&page["messages"]).len() >= count.min(1);
     let page = admin
-        .expect(200, &format!("GET /v1/dead-letters/messages?{scope}"))
+        .get_until(&format!("/v1/dead-letters/messages?{scope}"), is_listed)
         .await;
     page["messages"].as_array().unwrap().clone()
 }
@@ -35,7 +37,7 @@ async fn dead_letter_has_a_reason_and_returns_only_to_its_subscription() {
     let cluster = Cluster::start(3, "t", &["ok", "dead"]).await;
     let admin = &cluster.admins[0];
     let small = r#"POST /v1/queues {"name":"small","maxMessageBytes":1024,"encryptionEnabled":true}"#;
-    admin.expect(201, small).await;
+    admin.until(201, "", small).await;
     cluster
         .subscribe("t", json!({"queue": "ok", "deadLetterQueue": "dead"}))
         .await;
@@ -68,7 +70,7 @@ async fn dead_letter_has_a_reason_and_returns_only_to_its_subscription() {
     let again = letters(admin, "dead", 1).await.remove(0);
     assert_eq!(again["payloadBytes"], letter["payloadBytes"]);
     admin
-        .expect(200, r#"PATCH /v1/queues/small {"maxMessageBytes":4096}"#)
+        .until(200, "", r#"PATCH /v1/queues/small {"maxMessageBytes":4096}"#)
         .await;
     replay(admin, "dead", &again, json!({})).await;
     let received = cluster.receive("small", 1).await;
