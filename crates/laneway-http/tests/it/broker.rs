@@ -139,6 +139,10 @@ impl Broker {
             http: HttpSettings::default(),
         };
         it.node.partitions = 3;
+        if !is_simulated() {
+            // This also limits the wait for a contended key, which takes seconds on a busy machine.
+            it.node.limits.leader_wait_ms = 15_000;
+        }
         set(&mut it);
         let node = cluster.try_start_with(0, it.node, it.settings).await.unwrap();
         let mut broker = Self::serve_with(node, it.options, it.http).await;

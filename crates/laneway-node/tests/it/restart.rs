@@ -85,9 +85,9 @@ async fn file_that_went_before_a_checkpoint_said_so_is_not_missed() {
         }
         tokio::task::yield_now().await;
     }
-    assert!(node.delete_queue("q").await.unwrap());
     let partitions = dir.path().join("partitions");
     assert!(backlog_file(&RealVfs, &partitions).is_some());
+    assert!(node.delete_queue("q").await.unwrap());
     // The messages are gone at once, their files as soon as maintenance comes by.
     while backlog_file(&RealVfs, &partitions).is_some() {
         tokio::task::yield_now().await;

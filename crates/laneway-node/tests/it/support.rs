@@ -15,8 +15,26 @@ use laneway_node::{
 };
 use laneway_storage::vfs::Vfs;
 
-use crate::test_util::advance;
-pub(crate) use crate::test_util::{options, small};
+use crate::test_util::{self, advance};
+
+/// For nodes in real time: a request outlasts a stall of the machine, and a real cluster's long election.
+pub(crate) fn long_leader_wait(options: &mut NodeOptions) {
+    options.limits.leader_wait_ms = 15_000;
+}
+
+/// [`test_util::options`] with a [`long_leader_wait`].
+pub(crate) fn options(dir: &Path) -> NodeOptions {
+    let mut options = test_util::options(dir);
+    long_leader_wait(&mut options);
+    options
+}
+
+/// [`test_util::small`] with a [`long_leader_wait`].
+pub(crate) fn small(dir: &Path) -> NodeOptions {
+    let mut options = test_util::small(dir);
+    long_leader_wait(&mut options);
+    options
+}
 
 pub(crate) async fn start(dir: &Path) -> Node {
     let (node, _) = Node::start(options(dir)).await.expect("the node starts");

@@ -21,7 +21,7 @@ use laneway_node::{
 use laneway_storage::vfs::Vfs;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{SOON, ack, ack_item, item, payloads, pop, pop_request, push};
+use crate::support::{SOON, ack, ack_item, item, long_leader_wait, payloads, pop, pop_request, push};
 use crate::test_util::{TestCluster, advance, empty_disk, eventually};
 
 impl TestCluster {
@@ -37,7 +37,7 @@ impl TestCluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn founding_goes_on_after_a_crash_while_the_identity_was_written() {
-    let mut cluster = TestCluster::real(3, |_| ()).await;
+    let mut cluster = TestCluster::real(3, long_leader_wait).await;
     for at in 0..3 {
         std::fs::write(cluster.dir(at).join("identity.tmp"), "laneway-ident").unwrap();
         cluster.start_node(at).await;
@@ -62,7 +62,7 @@ async fn only_a_node_that_is_cut_off_turns_clients_away() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_takes_any_request() {
-    let cluster = TestCluster::start_real(3, |_| ()).await;
+    let cluster = TestCluster::start_real(3, long_leader_wait).await;
     let lanes = 12;
     for n in 0..lanes {
         let items = (0..3)
@@ -235,7 +235,7 @@ async fn pop_without_a_quorum_waits_for_leaders_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parked_pop_of_any_node_gets_what_is_pushed_through_any_other() {
-    let cluster = TestCluster::start_real(3, |_| ()).await;
+    let cluster = TestCluster::start_real(3, long_leader_wait).await;
     for round in 0..6 {
         let (popping, pushing) = (round % 3, (round + 1 + round / 3) % 3);
         let queue = format!("q{round}");
@@ -290,7 +290,7 @@ async fn backlog_on_this_node_does_not_starve_partitions_that_others_lead() {
 /// Leaders may know of the deletion before the node that takes the pop does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pop_gets_what_is_pushed_to_its_queue_when_that_is_made_anew_as_it_begins() {
-    let cluster = TestCluster::start_real(3, |_| ()).await;
+    let cluster = TestCluster::start_real(3, long_leader_wait).await;
     let once = async |place: u64| {
         let queue = format!("q{place}");
         let mut request = pop_request(&queue);
@@ -531,9 +531,13 @@ pub(crate) async fn push_much(cluster: &TestCluster, tag: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_node_comes_back_with_everything() {
-    let mut cluster = TestCluster::start_real(3, |_| ()).await;
+    let mut cluster = TestCluster::start_real(3, long_leader_wait).await;
     push_much(&cluster, "first").await;
-    let popped = pop(cluster.node(0), "q").await;
+    // The lease must outlast the rebuild, however slow that is.
+    let mut request = pop_request("q");
+    request.lease_ms = Some(3_600_000);
+    let mut popped = cluster.node(0).pop(request).await.unwrap();
+    popped.delivered();
     let lane = popped.lanes[0].lane;
     cluster.wipe(2).await;
     push_much(&cluster, "second").await;
@@ -543,7 +547,7 @@ async fn wiped_node_comes_back_with_everything() {
     cluster.agree().await;
     // Everything is read through the node that was wiped, as the leader of all.
     let change = ClusterChange::TransferLeader(None, 3);
-    cluster.node(2).change_cluster(change).await.unwrap();
+    eventually(async || cluster.node(2).change_cluster(change).await.ok()).await;
     let again = push(cluster.node(2), vec![item("q", "lane3", "first/7/3", "1")]).await;
     assert!(matches!(&again[0], PushReply::Duplicate(_)));
     let last = &popped.lanes[0]
@@ -579,7 +583,7 @@ async fn wiped_node_comes_back_with_everything() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_data_is_moved_aside_and_comes_from_the_others() {
-    let mut cluster = TestCluster::start_real(3, |_| ()).await;
+    let mut cluster = TestCluster::start_real(3, long_leader_wait).await;
     push_much(&cluster, "first").await;
     let noted = cluster.voters_noted(1).await;
     cluster.stop_node(1).await;

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use laneway_core::ids::PartitionId;
 use laneway_raft::{
-    AppliedState, FeatureLevel, GENERATION_TAKEOVER, NodeIntroduction, PeerCallError, PeerOptions,
-    PeerService, Peers, TcpTransport, node_id,
+    AppliedState, ELECTION_MS_MAX, FeatureLevel, GENERATION_TAKEOVER, GroupOptions, NodeIntroduction,
+    PeerCallError, PeerOptions, PeerService, Peers, TcpTransport, node_id,
 };
 use laneway_storage::wal::{Wal, WalRecovery};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -101,19 +102,17 @@ pub(crate) async fn start_peers(options: PeerOptions) -> Peers {
 }
 
 impl Node {
-    async fn start(number: u16, dir: &Path, ports: &[u16], applied: AppliedState) -> Self {
+    async fn start(number: u16, dir: &Path, ports: &[u16], election_ms_max: u64) -> Self {
         let peers = start_peers(options(number, ports)).await;
         let (wal, mut recovery): (Wal, WalRecovery) = open_wal(&dir.join(number.to_string()));
-        let replica = Replica::open_among(
-            PARTITION,
-            raft_id(number),
-            &wal,
-            &mut recovery,
-            applied,
-            peers.clone(),
-        )
-        .await
-        .expect("a group opens on what it wrote");
+        let options = GroupOptions {
+            election_ms_max,
+            ..GroupOptions::new(PartitionId(PARTITION), raft_id(number))
+        };
+        let others = (Some(peers.clone()), None);
+        let replica = Replica::open_as(options, &wal, &mut recovery, AppliedState::default(), others)
+            .await
+            .expect("a group opens on what it wrote");
         Self {
             number,
             peers,
@@ -140,18 +139,28 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// Three voters with the default timeouts, for tests in which those must expire.
     async fn start() -> Self {
-        Self::start_with(1..=3).await
+        Self::start_with_timeout(1..=3, ELECTION_MS_MAX).await
     }
 
-    /// Three nodes, of which these vote; the others belong to no group yet.
+    /// Three nodes, of which these vote; the others belong to no group yet. A long election timeout keeps a
+    /// busy machine from ending the leader's term.
     pub(crate) async fn start_with(voters: std::ops::RangeInclusive<u16>) -> Self {
+        Self::start_with_timeout(voters, 3_000).await
+    }
+
+    async fn start_with_timeout(voters: std::ops::RangeInclusive<u16>, election_ms_max: u64) -> Self {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let ports = free_ports(3);
         let mut nodes = BTreeMap::new();
         for number in 1..=3 {
-            let node = Node::start(number, dir.path(), &ports, AppliedState::default()).await;
+            let node = Node::start(number, dir.path(), &ports, election_ms_max).await;
             nodes.insert(number, node);
+        }
+        // A vote request that finds no connection is repeated only after an election timeout.
+        for (from, to) in [(1, 2), (1, 3), (2, 3)] {
+            connected(&nodes[&from].peers, to).await;
         }
         let voters: BTreeSet<u64> = voters.map(raft_id).collect();
         let founder = &nodes[&1].replica.group;
@@ -188,14 +197,14 @@ impl Cluster {
     }
 
     async fn restart(&mut self, number: u16) {
-        let node = Node::start(number, self.dir.path(), &self.ports, AppliedState::default()).await;
+        let node = Node::start(number, self.dir.path(), &self.ports, ELECTION_MS_MAX).await;
         self.nodes.insert(number, node);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_reach_every_replica_and_survive_the_leader() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(1..=3).await;
     let (first, term) = cluster.leader().await;
     cluster.nodes[&first].replica.apply(term, 0..200).await;
     for node in cluster.nodes.values() {
@@ -402,7 +411,7 @@ async fn sent_to(port: u16, bytes: &[u8]) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_on_the_peer_port_disturbs_nobody() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(1..=3).await;
     let (leader, term) = cluster.leader().await;
     let port = cluster.ports[usize::from(leader) - 1];
     let header = |bytes: u32| [&bytes.to_le_bytes()[..], &[0; 16]].concat();

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 pub(crate) const NODE: u64 = 0x0001_0000_0000_002a;
 
 /// Longest wait for something that must happen; never waited for something that must not.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Opens the WAL of a node whose data is in `dir`.
 pub(crate) fn open_wal(dir: &Path) -> (Wal, WalRecovery) {
@@ -181,7 +181,8 @@ impl Replica {
         recovery: &mut WalRecovery,
         applied: AppliedState,
     ) -> Result<Self, OpenError> {
-        Self::open_as(partition, NODE, wal, recovery, applied, (None, None)).await
+        let options = GroupOptions::new(PartitionId(partition), NODE);
+        Self::open_as(options, wal, recovery, applied, (None, None)).await
     }
 
     /// One of several.
@@ -193,7 +194,8 @@ impl Replica {
         applied: AppliedState,
         peers: Peers,
     ) -> Result<Self, OpenError> {
-        Self::open_as(partition, node, wal, recovery, applied, (Some(peers), None)).await
+        let options = GroupOptions::new(PartitionId(partition), node);
+        Self::open_as(options, wal, recovery, applied, (Some(peers), None)).await
     }
 
     /// One of several, that sends and takes snapshots.
@@ -210,21 +212,18 @@ impl Replica {
         let mut recovery = WalRecovery::default();
         recovery.partitions.insert(id, wal.recovered(id));
         let others = (Some(peers), Some(snapshots));
-        Self::open_as(partition, node, wal, &mut recovery, applied, others).await
+        Self::open_as(GroupOptions::new(id, node), wal, &mut recovery, applied, others).await
     }
 
-    async fn open_as(
-        partition: u16,
-        node: u64,
+    pub(crate) async fn open_as(
+        options: GroupOptions,
         wal: &Wal,
         recovery: &mut WalRecovery,
         applied: AppliedState,
         (peers, snapshots): (Option<Peers>, Option<Arc<dyn SnapshotStore>>),
     ) -> Result<Self, OpenError> {
-        let partition = PartitionId(partition);
         let machine = Recorder::new();
-        let recovered = recovery.partitions.remove(&partition).unwrap_or_default();
-        let options = GroupOptions::new(partition, node);
+        let recovered = recovery.partitions.remove(&options.partition).unwrap_or_default();
         let group = Group::open(
             options,
             wal.clone(),

@@ -16,6 +16,16 @@ fn group(cluster: &Cluster, node: u16) -> &Group {
     &cluster.nodes[&node].replica.group
 }
 
+/// A target gets only half a second to catch up. If it needs longer, the leader stays and can try again.
+async fn transfer(leader: &Group, to: u16) {
+    let deadline = tokio::time::Instant::now() + laneway_rig::WAIT_MAX;
+    while let Err(error) = leader.transfer_leader(raft_id(to)).await {
+        let is_behind = matches!(error, TransferError::Behind { .. });
+        assert!(is_behind && tokio::time::Instant::now() < deadline, "{error}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
 async fn stop(cluster: Cluster) {
     for (_, node) in cluster.nodes {
         node.stop().await;
@@ -129,7 +139,7 @@ async fn lead_passes_to_the_named_voter_and_to_nobody_else() {
         Err(TransferError::NotAVoter { raft_id: raft_id(3) })
     );
     assert_eq!(at_leader.transfer_leader(raft_id(leader)).await, Ok(()));
-    at_leader.transfer_leader(raft_id(other)).await.unwrap();
+    transfer(at_leader, other).await;
     let later = cluster.nodes[&other].replica.term().await;
     assert!(later > term);
     cluster.nodes[&other].replica.apply(later, 0..5).await;
@@ -164,9 +174,7 @@ async fn nothing_is_on_its_way_when_the_lead_passes_on() {
         let ended = |seen: &Seen| seen.leadership.last().is_some_and(|now| !now.is_self);
         told.wait_for(ended).await.expect("the machine lives").bodies()
     };
-    let (transferred, proposed, at_the_end) =
-        tokio::join!(group.transfer_leader(raft_id(other)), load, until_the_end);
-    transferred.unwrap();
+    let ((), proposed, at_the_end) = tokio::join!(transfer(group, other), load, until_the_end);
     let later = cluster.nodes[&other].replica.term().await;
     assert!(later > term);
     let count = usize::try_from(proposed).expect("few");

@@ -1,7 +1,5 @@
 //! A replica that was deleted and is opened again, empty, under the same Raft id.
 
-use laneway_core::ids::PartitionId;
-
 use super::*;
 
 async fn start_emptied(cluster: &mut Cluster, number: u16) {
