@@ -190,25 +190,30 @@ async fn check_listings(http: &Http, missing: &[&str], lanes: usize) {
 
 /// Both views name the replica that each lost group still has, whether or not the asked node holds it.
 async fn check_cluster_view(http: &Http, cluster: &Cluster, dead: [u16; 2]) {
-    let view = http.expect(200, "GET /api/v1/raft/status").await;
-    let placement = http.expect(200, "GET /api/v1/cluster/placement").await;
-    for name in cluster.lost_with(dead) {
-        let find = |groups: &Value| {
-            items(groups)
-                .iter()
-                .find(|group| group["partition"] == name)
-                .cloned()
-        };
-        let (group, voters) = (find(&view["groups"]).unwrap(), &cluster.voters[name]);
-        for node in voters {
-            let member = items(&group["members"])
-                .iter()
-                .find(|member| member["node"] == *node);
-            let member = member.unwrap_or_else(|| panic!("no node {node} in {group}"));
-            assert_eq!(member["matched"].is_u64(), !dead.contains(node), "{group}");
-        }
-        assert_eq!(find(&placement["partitions"]).unwrap()["voters"], json!(voters));
-    }
+    let lost = cluster.lost_with(dead);
+    let find = |list: &Value, field: &str, value: Value| {
+        items(list).iter().find(|item| item[field] == value).cloned()
+    };
+    let has_members = |view: &Value, name: &str| {
+        let group = find(&view["groups"], "partition", json!(name)).unwrap();
+        cluster.voters[name].iter().all(|node| {
+            find(&group["members"], "node", json!(node))
+                .is_some_and(|member| member["matched"].is_u64() != dead.contains(node))
+        })
+    };
+    let has_voters = |view: &Value, name: &str| {
+        let group = find(&view["partitions"], "partition", json!(name)).unwrap();
+        group["voters"] == json!(cluster.voters[name])
+    };
+    // A view leaves out a peer that takes half a second to respond.
+    http.get_until("/api/v1/raft/status", |view| {
+        lost.iter().all(|name| has_members(view, name))
+    })
+    .await;
+    http.get_until("/api/v1/cluster/placement", |view| {
+        lost.iter().all(|name| has_voters(view, name))
+    })
+    .await;
 }
 
 /// Kills two nodes, and checks what each survivor shows. Returns how many lanes of `orders` are left.
@@ -236,7 +241,7 @@ async fn kill_and_check(cluster: &mut Cluster, dead: [u16; 2]) -> usize {
         check_cluster_view(&cluster.http(*node), cluster, dead).await;
     }
 
-    let ctl = output(&["ctl", "--url", &http.url, "queue", "list"]);
+    let ctl = output(&["ctl", "--timeout", "60", "--url", &http.url, "queue", "list"]);
     let (printed, error) = (
         String::from_utf8_lossy(&ctl.stdout),
         String::from_utf8_lossy(&ctl.stderr),

@@ -10,7 +10,8 @@ use crate::http::Http;
 use crate::site::Site;
 
 fn site(nodes: &[u16], replicas: u16) -> Site {
-    Site::new(nodes, &format!("partitions = 2\nreplicas = {replicas}\n"), "")
+    let cluster_lines = format!("partitions = 2\nreplicas = {replicas}\n");
+    Site::new(nodes, &cluster_lines, "limits.leader_wait_ms = '30s'\n")
 }
 
 async fn ready(broker: &Broker) -> Http {

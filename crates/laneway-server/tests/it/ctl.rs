@@ -7,7 +7,7 @@ use crate::broker::{Broker, output, temp_dir};
 
 #[track_caller]
 fn ctl(broker: &Broker, args: &[&str]) -> String {
-    let output = output(&[&["ctl", "--url", &broker.url], args].concat());
+    let output = output(&[&["ctl", "--timeout", "60", "--url", &broker.url], args].concat());
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{args:?}: {stderr}");
     String::from_utf8(output.stdout).unwrap()

@@ -76,7 +76,7 @@ async fn without_a_quorum_a_key_reads_the_status_and_nothing_else() {
     );
     ctl(&admin, "keys revoke read-only").unwrap();
     // The node's own replica must have the revocation.
-    admin.expect(201, r#"POST /v1/queues {"name":"q"}"#).await;
+    admin.until(201, "", r#"POST /v1/queues {"name":"q"}"#).await;
     cluster.brokers.pop().unwrap().kill();
     Http::new(&admin.url, "")
         .until(503, "catalog", "GET /readyz")

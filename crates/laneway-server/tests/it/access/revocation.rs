@@ -66,9 +66,12 @@ async fn long_polls_end_with_their_key_on_another_node_and_cost_no_attempt() {
         assert_eq!(status, 401, "{body}");
     }
     assert_eq!(survivor.await.unwrap().1["messages"][0]["body"], "a");
-    let received = kept.expect(200, "POST /v1/queues/name:q/receive {}").await;
+    // A message that an ended poll had leased may not be released yet.
+    let received = kept
+        .until(200, "receipt", "POST /v1/queues/name:q/receive {}")
+        .await;
     assert_eq!(received["messages"][0]["receiveCount"], 1);
-    let popped = kept.expect(200, "GET /api/v1/pop/queue/lanes").await;
+    let popped = kept.until(200, "", "GET /api/v1/pop/queue/lanes").await;
     assert_eq!(popped["messages"][0]["deliveryAttempt"], 1, "{popped}");
 }
 

@@ -73,7 +73,7 @@ async fn standby_with_a_damaged_backlog_file_reloads_before_it_is_promoted() {
     next_base(&node).await;
     let standby = new.start("standby", 1);
     standby.applied().await;
-    old.ctl(&node, "archive hand-over", 0, "Handed over");
+    old.hand_over(&node);
     let corrupt_backlog = || {
         let mut files = files_under(&new.path("1"));
         files.retain(|file| file.extension().is_some_and(|ending| ending == "backlog"));
@@ -103,7 +103,7 @@ async fn damaged_standby_reloads_through_an_older_base_if_the_newest_is_damaged_
     next_base(&node).await;
     let standby = new.start("standby", 1);
     standby.applied().await;
-    old.ctl(&node, "archive hand-over", 0, "Handed over");
+    old.hand_over(&node);
     drop((node, standby));
 
     let mut files = files_under(&new.path("1"));
@@ -132,7 +132,7 @@ async fn standby_without_the_key_of_a_base_is_promoted_only_by_force() {
     let node = archive_after(&old, push_encrypted).await;
     next_base(&node).await;
     next_base(&node).await;
-    old.ctl(&node, "archive hand-over", 0, "Handed over");
+    old.hand_over(&node);
 
     let standby = new.start("standby", 1);
     standby
@@ -156,7 +156,7 @@ async fn forced_promotion_after_a_hand_over_with_a_missing_point_names_its_time(
     let known = objects_in(&bucket, "points");
     push(&node, 2).await;
     let pushed = SystemTime::now();
-    old.ctl(&node, "archive hand-over", 0, "Handed over");
+    old.hand_over(&node);
     let lacking = objects_in(&bucket, "points")
         .into_iter()
         .filter(|object| !known.contains(object));
@@ -204,7 +204,7 @@ async fn standby_goes_on_after_records_that_it_applied_are_deleted() {
         standby = new.start("standby", 1);
     }
     standby.applied().await;
-    old.ctl(&node, "archive hand-over", 0, "Handed over");
+    old.hand_over(&node);
     new.ctl(&standby, "standby promote --yes", 0, "nothing is lost");
     assert_eq!(lane_payloads(&standby.http, "q", "Default").await, [1, 2]);
 }

@@ -62,7 +62,7 @@ async fn promotion_after_losing_a_site_keeps_all_before_the_last_point() {
         node.http.until(200, "superseded", "GET /admin/v1/archive").await;
         node.assert_refuses("superseded").await;
     }
-    old.ctl(&stale[0], "--timeout 60 backup create rescued", 0, "2 partitions");
+    old.ctl(&stale[0], "backup create rescued", 0, "2 partitions");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -76,11 +76,11 @@ async fn hand_over_loses_nothing_and_one_of_two_promotions_wins() {
         standby.applied().await;
     }
     old.ctl(&nodes[0], "standby promote --yes", 1, "not_standby");
-    old.ctl(&nodes[1], "archive hand-over", 0, "Handed over");
+    old.hand_over(&nodes[1]);
     nodes[1].assert_refuses("superseded").await;
     old.ctl(&nodes[0], "archive resume", 0, "serves");
     load.progress();
-    old.ctl(&nodes[0], "archive hand-over", 0, "Handed over");
+    old.hand_over(&nodes[0]);
     first.ctl(&standbys[0], "standby promote --dry-run", 0, "nothing is lost");
     first.ctl(&standbys[0], "standby promote", 2, "--yes");
     standbys[0].assert_refuses("standby").await;

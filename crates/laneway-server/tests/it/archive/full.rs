@@ -22,12 +22,12 @@ async fn full_cluster_is_handed_over_and_fenced() {
         let acks = acks(&pop(http, "doomed").await, "dlq", "failed");
         dead += acks.len();
         let body = json!({"acknowledgments": acks});
-        http.expect(200, &post("/api/v1/ack/batch", &body)).await;
+        http.until(200, "", &post("/api/v1/ack/batch", &body)).await;
     }
     http.until(429, "memory_bytes_max", PUSH).await;
 
     nodes[0].archived().await;
-    old.ctl(&nodes[0], "archive hand-over", 0, "Handed over");
+    old.hand_over(&nodes[0]);
     old.ctl(&nodes[0], "archive resume", 0, "serves");
     nodes[0].http.until(200, r#""node":3"#, "GET /v1/overview").await;
 

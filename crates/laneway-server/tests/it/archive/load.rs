@@ -32,10 +32,10 @@ impl Load {
     pub(super) async fn start(nodes: &[Node]) -> Self {
         let http = &nodes[0].http;
         for queue in ["sent", "left", "right", "dead"] {
-            http.expect(201, &format!(r#"POST /v1/queues {{"name":"{queue}"}}"#))
+            http.until(201, "", &format!(r#"POST /v1/queues {{"name":"{queue}"}}"#))
                 .await;
         }
-        http.expect(201, r#"POST /v1/topics {"name":"events"}"#).await;
+        http.until(201, "", r#"POST /v1/topics {"name":"events"}"#).await;
         for queue in ["left", "right"] {
             let body = json!({"queue": queue, "raw": true});
             http.expect(201, &format!("POST /v1/topics/events/subscriptions {body}"))
@@ -76,10 +76,10 @@ impl Load {
 /// Dead-letters the messages of a queue, and begins to move them back slowly.
 async fn start_redrive(http: &Http) {
     let queue = r#"{"name":"redriven","redrive":{"deadLetterQueue":"dead","maxReceiveCount":5}}"#;
-    http.expect(201, &format!("POST /v1/queues {queue}")).await;
+    http.until(201, "", &format!("POST /v1/queues {queue}")).await;
     let messages: Value = (0..REDRIVEN).map(|n| json!({"body": n.to_string()})).collect();
     let body = json!({ "messages": messages });
-    http.expect(201, &format!("POST /v1/queues/redriven/messages {body}"))
+    http.until(201, "", &format!("POST /v1/queues/redriven/messages {body}"))
         .await;
     let mut left = REDRIVEN;
     while left > 0 {

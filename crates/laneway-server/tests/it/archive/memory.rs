@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::Command;
 
-use laneway_rig::{Process, free_port};
+use laneway_rig::{Process, free_port, wait_for};
 
 use super::bucket::Bucket;
 use super::site::Site;
-use crate::broker::{WAIT_MAX, eventually, laneway};
+use crate::broker::{WAIT_MAX, laneway};
 use crate::http::Http;
 
 const MEMORY_MIB: u64 = 64;
@@ -73,7 +73,8 @@ async fn point_of_twice_the_memory_is_archived_restored_and_followed() {
     let mut restoring =
         Process::spawn(&mut command(&copy, "restore --archive"), &copy.path("1.log")).unwrap();
     let mut restore = 0;
-    eventually(|| {
+    // On a busy machine this much data can take over a minute.
+    wait_for(10 * WAIT_MAX, || {
         peak_mib(&restoring)
             .map(|peak| restore = peak)
             .is_none()

@@ -123,6 +123,8 @@ async fn starting_over_is_refused_until_the_directory_can_be_read() {
     let site = Site::new(1, &bucket, "");
     let node = site.serve(1).await.remove(0);
     node.archived().await;
+    // The catalog notes the directory only in the round after the first record.
+    node.archived().await;
     fs::rename(bucket.path(), bucket.path().with_extension("away")).unwrap();
     node.http
         .until(200, "does not exist", "GET /admin/v1/archive")

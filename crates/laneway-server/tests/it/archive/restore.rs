@@ -151,7 +151,7 @@ async fn points_are_whole_around_a_split_and_a_recovery() {
     let mut nodes = site.serve(2).await;
     let load = Load::start(&nodes).await;
     let before = nodes[0].archived().await;
-    site.ctl(&nodes[0], "--yes --timeout 60 cluster grow --partitions 3", 0, "");
+    site.ctl(&nodes[0], "--yes cluster grow --partitions 3", 0, "");
     load.progress();
     nodes[0].archived().await;
     let acknowledged = load.stop().await;

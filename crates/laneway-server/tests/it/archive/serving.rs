@@ -96,7 +96,7 @@ async fn only_replica_that_moves_during_an_outage_leaves_no_gap() {
     let bucket = Bucket::directory();
     let site = Site::new(2, &bucket, SHORT_LOG);
     let nodes = site.serve(2).await;
-    let change = |line| site.ctl(&nodes[0], &format!("--yes --timeout 60 cluster {line}"), 0, "");
+    let change = |line| site.ctl(&nodes[0], &format!("--yes cluster {line}"), 0, "");
     change("configure --replicas 1");
     change("remove-node 2");
     // Once the start of each log is purged, a new replica begins with a snapshot.

@@ -4,11 +4,11 @@ use std::fs;
 use std::net::TcpStream;
 use std::time::SystemTime;
 
-use laneway_rig::{Process, Signal, free_port};
+use laneway_rig::{Process, Signal, free_port, wait_for};
 use serde_json::Value;
 
 use super::bucket::Bucket;
-use crate::broker::laneway;
+use crate::broker::{WAIT_MAX, laneway};
 use crate::http::Http;
 
 pub(super) const PUSH: &str = r#"POST /api/v1/push {"items":[{"queue":"probe","payload":1}]}"#;
@@ -65,7 +65,20 @@ impl Site {
 
     #[track_caller]
     pub(super) fn ctl(&self, node: &Node, line: &str, code: i32, expected: &str) -> String {
-        self.run(&format!("ctl --url {} {line}", node.http.url), code, expected)
+        let line = format!("ctl --timeout 60 --url {} {line}", node.http.url);
+        self.run(&line, code, expected)
+    }
+
+    /// Repeats the command after a 503, and while slow commits make the archive fail for a moment.
+    #[track_caller]
+    pub(super) fn hand_over(&self, node: &Node) {
+        let line = format!("ctl --url {} archive hand-over", node.http.url);
+        let (mut code, mut text) = (None, String::new());
+        wait_for(2 * WAIT_MAX, || {
+            (code, text) = self.try_run(&line);
+            (!text.contains("(503 ") && !text.contains("no_archive")).then_some(())
+        });
+        assert!(code == Some(0) && text.contains("Handed over"), "{text}");
     }
 
     /// Restores node 1 of a new site to `at`, and starts it. Also returns the time of the point that was

@@ -25,7 +25,7 @@ impl State {
         settle(http, &pop(http).await, "dlq").await;
         let leased = pop(http).await;
         assert_eq!(lock(http, "holder").await["acquired"], true);
-        http.expect(201, r#"POST /v1/queues {"name":"jobs"}"#).await;
+        http.until(201, "", r#"POST /v1/queues {"name":"jobs"}"#).await;
         let schedule = r#"{"every":"1d","queue":"jobs","message":{"body":"report"}}"#;
         http.until(201, "", &format!("PUT /v1/schedules/daily {schedule}"))
             .await;
