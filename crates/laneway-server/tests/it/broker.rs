@@ -229,7 +229,9 @@ impl Broker {
             Host::InProcess(node) => node.stop().unwrap(),
         }
         let log = self.events();
-        let warnings = [warnings, &[FILE_LIMIT_WARNING]].concat();
+        // A stall of one second looks like this.
+        let slow_disk = "the disk syncs slowly: leadership moves to nodes with faster disks";
+        let warnings = [warnings, &[FILE_LIMIT_WARNING, slow_disk]].concat();
         let loud = |event: &&Value| {
             event["level"] != "INFO" && !warnings.iter().any(|text| event["fields"]["message"] == *text)
         };

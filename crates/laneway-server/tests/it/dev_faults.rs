@@ -3,23 +3,10 @@
 use laneway_rig::DevCluster;
 use serde_json::json;
 
-use crate::broker::{eventually, laneway, temp_dir, until};
+use crate::broker::{eventually, laneway, temp_dir};
 use crate::http::{Http, ctl};
 use crate::tyo::socket::Socket;
 use crate::tyo::{message, subscription};
-
-/// An advance expires no queue if a node takes over a second to respond. An advance by zero tries again.
-async fn assert_expired(http: &Http, queue: &str) {
-    let line = format!("GET /v1/queues/{queue}");
-    until(async || {
-        let is_gone = http.send(&line).await.0 == 404;
-        if !is_gone {
-            ctl(http, "dev advance 0", 0, "ahead");
-        }
-        is_gone
-    })
-    .await;
-}
 
 #[tokio::test]
 async fn killed_node_returns_with_the_faults_and_the_moved_clock() {
@@ -36,10 +23,10 @@ async fn killed_node_returns_with_the_faults_and_the_moved_clock() {
     let second = Http::new(&cluster.nodes[&2].url, "");
     second.until(200, "", "POST /v1/queues/used/receive {}").await;
     ctl(&first, "dev advance 40m", 0, "ahead");
-    assert_expired(&first, "unused").await;
+    first.expect(404, "GET /v1/queues/unused").await;
     first.until(200, "", "GET /v1/queues/used").await;
     ctl(&first, "dev advance 43120m", 0, "the clock is 30d ahead");
-    assert_expired(&first, "used").await;
+    first.expect(404, "GET /v1/queues/used").await;
     ctl(&first, "dev faults kill=1", 0, "--faults kill=1 --seed 7");
     // The node may be killed before it responds.
     first.ctl("kv get space key").output().unwrap();

@@ -295,9 +295,7 @@ async fn shutdown_waits_for_a_slow_delivery() {
         std::thread::sleep(Duration::from_secs(12));
         respond(stream, 200);
     });
-    // A stall of one second looks like this.
-    let slow_disk = "the disk syncs slowly: leadership moves to nodes with faster disks";
-    cluster.brokers.remove(0).stop_allowing(&[slow_disk]);
+    cluster.brokers.remove(0).stop();
     slow.join().unwrap();
 
     let broker = Broker::node(cluster.dir.path(), 1);
