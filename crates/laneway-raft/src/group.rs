@@ -78,6 +78,8 @@ struct Inner {
     proposals: mpsc::UnboundedSender<ProposerMsg>,
     reads: mpsc::UnboundedSender<oneshot::Sender<Result<u64, ReadIndexError>>>,
     leadership: latest::Receiver<Leadership>,
+    /// The term that a transfer is ending right now.
+    ending_term: Mutex<Option<u64>>,
     watches: Watches,
     /// Set by a shutdown or the first failure. [`FsmMsg::Stopped`] is not sent after that.
     closing: Arc<AtomicBool>,
@@ -320,6 +322,7 @@ impl Group {
             proposals,
             reads,
             leadership,
+            ending_term: Mutex::new(None),
             watches,
             closing,
             snapshots,
@@ -387,6 +390,24 @@ impl Group {
                 definite: true,
             });
         }
+    }
+
+    /// Like [`Self::propose`], but returns `false` if it rejects the proposal because `term` is ending. Its
+    /// [`FsmMsg::ProposalFailed`] may come after the change of leadership, too late to be of use.
+    #[doc(hidden)]
+    pub fn try_propose(&self, term: u64, proposal: u64, body: Bytes) -> bool {
+        // A transfer clears its term after the change of leadership, so this is read first.
+        let is_ending = *self.inner.ending_term.lock() == Some(term);
+        let now = *self.inner.leadership.borrow();
+        if is_ending || !now.is_self || now.term != term {
+            self.inner.fsm.send(FsmMsg::ProposalFailed {
+                proposal,
+                definite: true,
+            });
+            return false;
+        }
+        self.propose(term, proposal, body);
+        true
     }
 
     /// Raft's ReadIndex: confirms leadership with a quorum, and waits until everything committed before the

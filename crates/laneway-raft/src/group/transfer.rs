@@ -68,6 +68,7 @@ impl Group {
             Ok(()) | Err(TransferError::Behind { .. }) => {}
             Err(error) => return Err(error),
         }
+        let _ending = EndingTerm::new(self, now.term);
         let trigger = self.inner.raft.trigger();
         let triggered = trigger.transfer_leader(to).await;
         triggered.map_err(|_| TransferError::Stopped)?;
@@ -122,6 +123,22 @@ impl Group {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         Lag::of(&metrics, to, end)
+    }
+}
+
+/// While this guard exists, [`Group::try_propose`] rejects the proposals of one term.
+struct EndingTerm<'a>(&'a Group);
+
+impl<'a> EndingTerm<'a> {
+    fn new(group: &'a Group, term: u64) -> Self {
+        *group.inner.ending_term.lock() = Some(term);
+        Self(group)
+    }
+}
+
+impl Drop for EndingTerm<'_> {
+    fn drop(&mut self) {
+        *self.0.inner.ending_term.lock() = None;
     }
 }
 

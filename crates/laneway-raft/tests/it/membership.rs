@@ -195,6 +195,29 @@ async fn nothing_is_on_its_way_when_the_lead_passes_on() {
     stop(cluster).await;
 }
 
+#[tokio::test]
+async fn proposal_at_the_end_of_a_transfer_is_rejected_at_once() {
+    let cluster = Cluster::start_with(1..=3).await;
+    let (leader, term) = cluster.leader().await;
+    let Replica { group, machine } = &cluster.nodes[&leader].replica;
+    let load = async {
+        let mut number = 0;
+        while group.try_propose(term, number, body(number)) {
+            number += 1;
+            let is_resolved = |seen: &Seen| (seen.failed.len() + seen.bodies().len()) as u64 == number;
+            machine.wait(is_resolved).await;
+        }
+        assert!(group.leadership().is_self, "rejected only after the change");
+        number
+    };
+    let ((), rejected) = tokio::join!(transfer(group, leader % 3 + 1), load);
+    assert!(!group.try_propose(term, rejected + 1, body(rejected + 1)));
+    for number in [rejected, rejected + 1] {
+        machine.wait(|seen| seen.failed.contains(&(number, true))).await;
+    }
+    stop(cluster).await;
+}
+
 /// A leader with its term, and a voter that is gone and lacks five entries.
 async fn one_voter_lags() -> (Cluster, u16, u64, u16) {
     let mut cluster = Cluster::start_with(1..=3).await;

@@ -22,6 +22,8 @@ pub(crate) struct Proposal<R: Replica> {
     /// One for each command of the entry.
     pub(crate) callers: Vec<Option<Caller<R>>>,
     pub(crate) proposed_at: Instant,
+    /// Raft never got it, and its failure is in the mailbox.
+    is_rejected: bool,
 }
 
 impl<R: Replica> Driver<R> {
@@ -103,14 +105,16 @@ impl<R: Replica> Driver<R> {
             proposal: number,
         };
         let (id, faults) = (self.handle.common().id, self.faults.as_ref());
+        let mut is_rejected = false;
         match faults.and_then(|faults| faults.reject(id, self.in_flight.len())) {
-            None => group.propose(term, number, encode(origin)),
+            None => is_rejected = !group.try_propose(term, number, encode(origin)),
             Some(noticed) => self.report_rejection(number, noticed),
         }
         self.in_flight.push(Proposal {
             number,
             callers,
             proposed_at: Instant::now(),
+            is_rejected,
         });
     }
 
@@ -135,9 +139,14 @@ impl<R: Replica> Driver<R> {
 
     pub(super) fn fail_in_flight(&mut self) {
         self.draining = false;
-        let error = self.unknown_outcome("leadership changed while it was in the log");
-        let callers = self.in_flight.drain(..).flat_map(|proposal| proposal.callers);
-        fail::<R>(callers, &error);
+        for proposal in std::mem::take(&mut self.in_flight) {
+            let error = if proposal.is_rejected {
+                self.leader_changed()
+            } else {
+                self.unknown_outcome("leadership changed while it was in the log")
+            };
+            fail::<R>(proposal.callers, &error);
+        }
     }
 
     pub(super) fn take_in_flight(&mut self, number: u64) -> Option<Proposal<R>> {

@@ -42,6 +42,7 @@ fn reject_arrays_as_tables(path: &Path, text: &str) -> Result<(), ConfigError> {
     let defaults = defaults::<RawNodeFile>();
     for (key, value) in file.get_ref() {
         let key: &str = key.get_ref();
+        // An empty array sets nothing, and earlier releases accept it.
         let has_items = value.get_ref().as_array().is_some_and(|items| !items.is_empty());
         if has_items && defaults.get(key).is_some_and(toml::Value::is_table) {
             let message = format!("expected a table, not an array: write its keys under [{key}]");
