@@ -85,8 +85,7 @@ impl Feeder {
     }
 }
 
-fn read_until(stop: &AtomicBool, store: &PayloadStore, bounds: &[Bounds]) -> u64 {
-    let mut read = 0;
+fn read_until(stop: &AtomicBool, store: &PayloadStore, bounds: &[Bounds], read: &AtomicU64) {
     while !stop.load(Ordering::SeqCst) {
         for (lane, bounds) in bounds.iter().enumerate() {
             let from = bounds.head.load(Ordering::SeqCst);
@@ -104,10 +103,9 @@ fn read_until(stop: &AtomicBool, store: &PayloadStore, bounds: &[Bounds]) -> u64
                 .filter(|o| *o >= head)
                 .collect();
             assert_eq!(alive, (head..tail).collect::<Vec<_>>(), "lane {lane}");
-            read += found.len() as u64;
+            read.fetch_add(found.len() as u64, Ordering::SeqCst);
         }
     }
-    read
 }
 
 fn race(options: PayloadOptions) {
@@ -135,7 +133,11 @@ fn race(options: PayloadOptions) {
     let readers: Vec<_> = (0..3)
         .map(|_| {
             let (stop, store, bounds) = (stop.clone(), store.clone(), bounds.clone());
-            std::thread::spawn(move || read_until(&stop, &store, &bounds))
+            let read = Arc::new(AtomicU64::new(0));
+            (
+                read.clone(),
+                std::thread::spawn(move || read_until(&stop, &store, &bounds, &read)),
+            )
         })
         .collect();
     for round in 0..400u64 {
@@ -149,6 +151,12 @@ fn race(options: PayloadOptions) {
                 store.head_moved(LaneId(lane), Offset(head));
             }
         }
+        // On a busy machine, all rounds could end before a reader has started.
+        for (read, reader) in &readers {
+            while read.load(Ordering::SeqCst) == 0 && !reader.is_finished() {
+                std::thread::yield_now();
+            }
+        }
         if round % 4 == 3 {
             feeder.recycle();
         }
@@ -157,8 +165,8 @@ fn race(options: PayloadOptions) {
         }
     }
     stop.store(true, Ordering::SeqCst);
-    for reader in readers {
-        assert!(reader.join().unwrap() > 0);
+    for (_, reader) in readers {
+        reader.join().unwrap();
     }
 }
 
