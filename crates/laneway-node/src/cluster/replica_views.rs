@@ -22,7 +22,10 @@ impl Cluster {
     /// Describes the groups that no leader serves by what their running replicas report.
     pub(super) async fn add_running_replicas(&self, groups: &mut [ClusterGroup]) {
         let is_leaderless = |group: &ClusterGroup| {
-            group.leader.is_none() || self.router.why_unavailable(group.partition).is_some()
+            // Only a leader's description has positions.
+            group.leader.is_none()
+                || group.members.iter().all(|member| member.matched.is_none())
+                || self.router.why_unavailable(group.partition).is_some()
         };
         let leaderless: Vec<_> = groups.iter_mut().filter(|group| is_leaderless(group)).collect();
         if !leaderless.is_empty() {
@@ -109,6 +112,10 @@ fn merge(group: &mut ClusterGroup, views: &[ReplicaView]) {
             voter: false,
             matched: Some(view.last_index),
         };
+        // A learner has no election timeout, so it does not notice that its leader has stepped down.
+        if group.leader == Some(running.node) {
+            group.leader = view.group.leader;
+        }
         let mut members = group.members.iter_mut();
         match members.find(|member| member.node == running.node && member.generation == running.generation) {
             Some(member) => member.matched = running.matched,

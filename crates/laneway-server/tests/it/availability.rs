@@ -10,7 +10,7 @@ use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, WAIT_MAX, output};
-use crate::http::{Http, items};
+use crate::http::{Http, ctl, items};
 use crate::site::Site;
 
 const LANES: usize = 40;
@@ -298,6 +298,10 @@ async fn listings_and_history_outlive_the_catalog_and_the_sampling_node() {
     }
     // The two lowest voters of the catalog. Node 1 samples, and is normally one of them.
     let catalog = Vec::from_iter(cluster.voters["catalog"].iter().copied());
+    // If the leader survives, the catalog's learner does not notice that it steps down.
+    let leader = catalog[laneway_rig::cases(0, 2)];
+    let pin = format!("cluster transfer-leader --partition catalog --to {leader} --pin");
+    ctl(&cluster.http(1), &pin, 0, "");
     let lanes = kill_and_check(&mut cluster, [catalog[0], catalog[1]]).await;
 
     let http = cluster.survivor();
