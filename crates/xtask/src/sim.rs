@@ -193,7 +193,11 @@ impl Runs<'_> {
                 true => self.twice(&seed),
                 false => self.once(&seed, self.args.trace.as_deref()),
             };
-            let outcome = outcome.unwrap_or_else(|error| Outcome::failed(format!("{error:#}")));
+            let mut outcome = outcome.unwrap_or_else(|error| Outcome::failed(format!("{error:#}")));
+            if self.kept.contains(&seed) {
+                // A regression seed may have another mode, whose faults the new seeds cannot meet.
+                outcome.forget_unmet_faults();
+            }
             self.sums().add(&seed, outcome);
         }
     }

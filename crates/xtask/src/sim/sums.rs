@@ -56,6 +56,12 @@ impl Outcome {
         }
     }
 
+    pub(super) fn forget_unmet_faults(&mut self) {
+        if let Some(report) = &mut self.report {
+            report.faults.retain(|_, count| *count > 0);
+        }
+    }
+
     pub(super) fn hash(&self) -> Option<&str> {
         self.report.as_ref().map(|report| report.trace_hash.as_str())
     }
