@@ -265,6 +265,10 @@ impl Leader {
             return Ok(self.end_series(series, "the partitions grew, or a quorum was recovered"));
         }
         let Some(data) = point::upload(&self.context, &self.head, &series.shipped, &indexes).await? else {
+            // A deposed leader may have shipped these entries since the head was read.
+            if self.context.chain.refresh(&mut self.head).await? {
+                return Ok(Outcome::Again);
+            }
             return Ok(self.end_series(series, "the log was purged before it was shipped"));
         };
         let point = Point {

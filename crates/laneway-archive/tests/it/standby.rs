@@ -4,6 +4,7 @@ mod payloads;
 mod restores;
 mod rotation;
 mod site;
+mod succession;
 
 use std::path::Path;
 use std::time::Duration;
