@@ -34,8 +34,11 @@ impl FeatureLevel {
     /// Every stored form and peer call that release 0.6 adds.
     #[doc(hidden)]
     pub const RELEASE_0_6: Self = Self(6);
+    /// Every stored form and peer call that release 0.7 adds.
+    #[doc(hidden)]
+    pub const RELEASE_0_7: Self = Self(7);
     /// The highest level of this build.
-    pub const LATEST: Self = Self::RELEASE_0_6;
+    pub const LATEST: Self = Self::RELEASE_0_7;
 }
 
 impl fmt::Display for FeatureLevel {
