@@ -1,5 +1,7 @@
 """Workers whose handlers use Django's database connections."""
 
+import subprocess
+import sys
 from contextlib import ExitStack
 
 import psycopg
@@ -63,3 +65,47 @@ def test_jobs_go_on_after_the_database_restarts(tmp_path, url, client, name):
     # Blocking handlers follow a CONN_MAX_AGE above 0. Async ones share connections, which stay.
     assert kept == [[True, True, False]] * 2 + [[True, True, True]] * 2
     assert not {pid for pids in second for pid in pids} & {pid for pids in restarted for pid in pids}
+
+
+SESSIONS = """
+from django.conf import settings
+from laneway._django import fresh_connections
+
+database = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": %d}
+database |= {"NAME": "postgres", "USER": "postgres", "TIME_ZONE": "Asia/Tokyo"}
+databases = {"default": database, "manual": {**database, "AUTOCOMMIT": False}}
+databases["file"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "file.db"}
+settings.configure(DATABASES=databases, USE_TZ=True)
+
+from django.db import connections
+from django.db.backends.signals import connection_created
+
+def set_up(connection, **_):
+    if connection.vendor == "postgresql":
+        connection.cursor().execute("SET lock_timeout = '77s'")
+connection_created.connect(set_up)
+
+def job(alias, last="SELECT 1"):
+    with fresh_connections(), connections[alias].cursor() as cursor:
+        names = ["search_path", "TimeZone", "lock_timeout", "role"]
+        found = [cursor.execute(f"SHOW {name}").fetchone()[0] for name in names]
+        assert found == ['"$user", public', "Asia/Tokyo", "77s", "none"], found
+        cursor.execute("CREATE TEMPORARY TABLE scratch (n int)")
+        cursor.execute("SET search_path = tenant; SET TimeZone = 'UTC'; SET lock_timeout = 0")
+        cursor.execute(f"SET ROLE pg_monitor; {last}")
+        return cursor.execute("SELECT pg_backend_pid()").fetchone()
+
+connections["default"].cursor().execute("SET search_path = at_import")
+assert job("default") == job("default", "SELECT pg_advisory_lock(1)")
+assert connections["manual"].cursor().execute("SELECT pg_try_advisory_lock(1)").fetchone()[0]
+assert job("default", "BEGIN") != job("default")
+assert job("manual") != job("manual")
+for _ in range(2):
+    with fresh_connections():
+        connections["file"].cursor().execute("CREATE TEMPORARY TABLE scratch (n int)")
+"""
+
+
+def test_each_handler_has_the_session_of_a_new_connection(tmp_path):
+    with postgres() as server:
+        subprocess.run([sys.executable, "-c", SESSIONS % server.port], cwd=tmp_path, check=True, timeout=WAIT)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+import weakref
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -21,6 +22,11 @@ T = TypeVar("T")
 # How long a handler's thread or process keeps its connections without work, if `CONN_MAX_AGE` is 0.
 IDLE_SECONDS = 5.0
 
+# Another package's backend may cache session state, as that of django-tenants does with the search path.
+_RESETTABLE_ENGINES = ("django.db.backends.postgresql", "django.contrib.gis.db.backends.postgis")
+# The driver's connections that no handler has had since their reset.
+_clean: weakref.WeakSet[Any] = weakref.WeakSet()
+
 
 @contextmanager
 def fresh_connections() -> Iterator[None]:
@@ -29,7 +35,7 @@ def fresh_connections() -> Iterator[None]:
     try:
         yield
     finally:
-        _for_each_connection(_close_if_obsolete)
+        _for_each_connection(_reset_or_close)
 
 
 def close_idle_connections() -> None:
@@ -118,14 +124,43 @@ def _for_each_connection(*checks: Callable[[Any], None]) -> None:
 
 
 def _close_if_obsolete(connection: Any) -> None:
-    settings, close_at = connection.settings_dict, connection.close_at
-    # The default age would cost a connection for each message. A pooled one is cheap, and others may need it.
-    if settings["CONN_MAX_AGE"] == 0 and not settings["OPTIONS"].get("pool"):
-        connection.close_at = None
-    try:
+    if connection.connection in _clean:
+        _clean.remove(connection.connection)
+    else:
         connection.close_if_unusable_or_obsolete()
-    finally:
-        connection.close_at = close_at
+
+
+def _reset_or_close(connection: Any) -> None:
+    """Django's default age asks for a new session for each message, and a reset is the cheaper way to one."""
+    if _can_reset(connection):
+        # It fails if the connection is broken, or if the handler has left a transaction open.
+        with suppress(Exception):
+            _reset(connection)
+            return
+    connection.close_if_unusable_or_obsolete()
+
+
+def _can_reset(connection: Any) -> bool:
+    settings = connection.settings_dict
+    return (
+        settings["CONN_MAX_AGE"] == 0
+        and settings["ENGINE"] in _RESETTABLE_ENGINES
+        and connection.get_autocommit() == settings["AUTOCOMMIT"]
+        # Other threads may need a pooled connection.
+        and not settings["OPTIONS"].get("pool")
+        # The driver could go on using the statements that it has prepared.
+        and settings["OPTIONS"].get("prepare_threshold") is None
+    )
+
+
+def _reset(connection: Any) -> None:
+    from django.db.backends.signals import connection_created
+
+    with connection.connection.cursor() as cursor:
+        cursor.execute("DISCARD ALL")
+    connection.init_connection_state()
+    connection_created.send(sender=type(connection), connection=connection)
+    _clean.add(connection.connection)
 
 
 def _close_if_broken(connection: Any) -> None:
