@@ -1,13 +1,18 @@
 """Celery's result backend, without workers."""
 
 import json
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from celery.app.task import Context
+from celery.app.trace import build_tracer
 from celery.exceptions import TimeoutError
 from celery_rig import Site
-from conftest import WAIT, wait_until
+from conftest import WAIT, Request, wait_until
+from kombu.exceptions import OperationalError
+
+from laneway import UnavailableError
 
 pytestmark = pytest.mark.each_celery
 
@@ -118,3 +123,73 @@ def test_options_of_the_redis_backend_are_honoured_or_named(site, proxy, tmp_pat
         assert staging.app.backend.session.transport.settings.delivery_timeout == 5
     ignored = [text.split()[2] for text in caplog.messages if text.startswith("Laneway ignores")]
     assert ignored == ["master_name", "redis_socket_timeout"]
+
+
+def test_on_message_gets_the_states_that_pass_while_it_runs(site, proxy, monkeypatch):
+    monkeypatch.setattr("laneway.celery._results._EARLIER_SECONDS", 0)
+    backend, seen = site.app.backend, []
+
+    def await_reads(count):
+        # Each wait names the version that its sender has read last.
+        wait_until(lambda: len({str(request.json["keys"]) for request in waits(proxy)}) > count)
+
+    def on_message(meta):
+        seen.append(meta["result"])
+        if seen == [0]:
+            for number in range(1, 20):
+                backend.store_result("task", number, "PROGRESS")
+                await_reads(number + 1)
+            backend.mark_as_done("task", 20)
+
+    backend.store_result("task", 0, "PROGRESS")
+    assert site.app.AsyncResult("task").get(WAIT, on_message=on_message) == 20
+    assert seen == list(range(21))
+    with pytest.raises(TimeoutError):
+        site.app.AsyncResult("other").get(0.01, on_message=on_message)
+
+
+def test_an_outage_does_not_turn_a_success_into_a_failure(proxy, tmp_path, caplog, monkeypatch):
+    options = {"retry_policy": {"timeout": 5}}
+    with Site(proxy.url, tmp_path, result_backend_transport_options=options) as site:
+
+        @site.app.task(bind=True, shared=False)
+        def succeed(self):
+            settings = self.backend.session.transport.settings
+            seconds = settings.delivery_timeout
+            # The outage lasts for longer than the retries.
+            monkeypatch.setattr(settings, "delivery_timeout", 0.01)
+            proxy.respond = (
+                lambda it: ("waits to store" in caplog.text or b"FAIL" in it.body) and it.forward()
+            )
+            return seconds
+
+        build_tracer(succeed.name, succeed, app=site.app)("task", (), {}, {"id": "task"})
+        assert site.app.AsyncResult("task").get(WAIT) == 60
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_calls_with_a_timeout_or_a_policy_end_in_an_outage(proxy, tmp_path, monkeypatch, is_silent):
+    patient = {"timeout": 300, "delivery_timeout": 300}
+    policy = {"timeout": 300, "retry_policy": {"max_retries": 0}}
+    over = threading.Event()
+    monkeypatch.setattr("laneway.celery._timeouts.GRACE_SECONDS", 0.1)
+    monkeypatch.setattr("laneway.celery._backend_options._RETRY_SECONDS_MIN", 0.1)
+    with (
+        Site(
+            proxy.url, tmp_path, broker_transport_options=patient, result_backend_transport_options=patient
+        ) as site,
+        Site(proxy.url, tmp_path, result_backend_transport_options=policy) as hasty,
+        ThreadPoolExecutor() as pool,
+    ):
+        chained = (site.task("echo").s(1) | site.task("echo").s()).delay()
+        proxy.respond = lambda _: is_silent and over.wait() and None
+        try:
+            for error, call in [
+                (TimeoutError, lambda: chained.get(timeout=0.1)),
+                (OperationalError, lambda: site.app.control.ping(timeout=0.1)),
+                (UnavailableError, hasty.app.AsyncResult("task").ready),
+            ]:
+                assert isinstance(pool.submit(call).exception(WAIT), error)
+        finally:
+            proxy.respond = Request.forward
+            over.set()

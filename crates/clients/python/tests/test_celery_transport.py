@@ -226,7 +226,9 @@ def test_a_backlog_runs_nearly_in_order_with_results_over_rpc(url, tmp_path, nam
         site.app.backend.result_consumer.stop()
 
 
-def test_a_worker_starts_on_a_full_node_and_takes_commands_once_there_is_room(proxy, tmp_path):
+def test_a_worker_starts_on_a_full_node_and_takes_commands_once_there_is_room(proxy, tmp_path, monkeypatch):
+    monkeypatch.setattr("laneway.celery._timeouts.GRACE_SECONDS", WAIT)
+
     def refuse_new_data(request):
         if request.path.endswith(("/v1/queues", "/messages")) or b'"put"' in request.body:
             return 429, json.dumps({"error": {"code": "limit_reached", "message": "full"}}).encode()
@@ -242,3 +244,13 @@ def test_a_worker_starts_on_a_full_node_and_takes_commands_once_there_is_room(pr
         assert site.notes("runs") == ["a@test"]
         proxy.respond = Request.forward
         wait_until(lambda: site.app.control.ping(limit=1))
+
+
+@pytest.mark.each_celery
+def test_declaring_a_queue_returns_its_length(site):
+    site.queue().create()
+    with site.app.connection() as connection:
+        for length in (1, 2):
+            site.queue().send("task")
+            declared = connection.default_channel.queue_declare("celery", durable=True, auto_delete=False)
+            assert declared.message_count == length

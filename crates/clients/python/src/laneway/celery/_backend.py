@@ -6,7 +6,8 @@ import contextlib
 import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from time import monotonic
+from dataclasses import replace
+from time import monotonic, sleep
 from typing import Any
 
 from celery import exceptions, signals, states
@@ -18,11 +19,13 @@ from kombu.utils.encoding import bytes_to_str, ensure_bytes
 from kombu.utils.url import maybe_sanitize_url
 
 from .._errors import LanewayError, UnavailableError
-from ._backend_options import connection_options
+from . import _timeouts, _urls
+from ._backend_options import check_tls, connection_options, retry_seconds
 from ._channel import sending_once
 from ._chords import Chord, Parts
 from ._options import warn_once
-from ._results import Record, Results, is_ready
+from ._read_ahead import ReadAhead, State
+from ._results import Results, is_in_task, is_ready
 from ._session import WAIT, Address, Session
 from ._waits import Waits
 
@@ -45,13 +48,22 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
         # An unpickled backend has no URL, because that could hold the token.
         super().__init__(app, url=url or app.conf.result_backend, **options)
-        self._address = Address.parse(self.url.split(";"), connection_options(app.conf, self.retry_policy))
+        given = connection_options(app.conf)
+        address = Address.parse(self.url.split(";"), given)
+        check_tls(app.conf, address)
+        if ";" in self.url:
+            _urls.warn_of_list()
+        self._has_delivery_timeout = "delivery_timeout" in given
+        self._retry_seconds = retry_seconds(app.conf, self.retry_policy)
+        self._address = replace(address, delivery_timeout=self._retry_seconds or address.delivery_timeout)
+        # A policy never shortens a task's retries, because Celery takes a backend's error for the task's own.
+        self._task_address = max(address, self._address, key=lambda each: each.delivery_timeout)
         # Celery has this setting and `chord_expires` from 5.7 on. Without them, `result_expires` applies.
         self._failure_expires = self.prepare_expires(app.conf.get("result_failure_expires"))
 
     @property
     def session(self) -> Session:
-        return Session.of(self._address)
+        return Session.of(self._task_address if is_in_task() else self._address)
 
     def as_uri(self, include_password: bool = False) -> str:
         urls = self.url.split(";")
@@ -71,7 +83,16 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return payload
 
     def get(self, key: bytes) -> bytes | None:
-        return self.session.part(Results).get(self._key(key))
+        deadline = _timeouts.result_deadline.get()
+        seconds = max(deadline - monotonic(), _timeouts.GRACE_SECONDS)
+        if self._retry_seconds and not is_in_task():
+            seconds = min(seconds, self._retry_seconds)
+        try:
+            return self.session.part(Results).get(self._key(key), seconds)
+        except UnavailableError as error:
+            if monotonic() < deadline:
+                raise
+            raise exceptions.TimeoutError("The operation timed out.") from error
 
     def mget(self, keys: Iterable[bytes]) -> list[bytes | None]:
         names, results = [self._key(key) for key in keys], self.session.part(Results)
@@ -97,6 +118,17 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         session.part(Results).put(key, self._payload(meta), seconds, state, watcher)
         return result
 
+    def mark_as_done(self, task_id: str, result: Any, request: Any = None, *args: Any, **options: Any) -> Any:
+        """A worker waits for the end of an outage, because Celery would store the error as a failure."""
+        while True:
+            try:
+                return super().mark_as_done(task_id, result, request, *args, **options)
+            except UnavailableError as error:
+                if self._has_delivery_timeout or not is_in_task() or getattr(request, "is_eager", True):
+                    raise
+                _log.warning("the task %r waits to store its result: %s", task_id, error)
+            sleep(_INTERVAL)
+
     def on_task_call(self, producer: object, task_id: str) -> None:
         self.session.part(Waits).expect(self._key(self.get_key_for_task(task_id)))
 
@@ -121,38 +153,25 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             yield from super().get_many(task_ids, timeout, on_message=on_message, **options)
             return
         ids = {self._key(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
-        pending, results = dict.fromkeys(ids, 0), self.session.part(Results)
-        # The number of the last state of each task that `on_message` has got.
-        numbers: dict[str, int] = {}
         tick = monotonic() + _INTERVAL
         deadline = monotonic() + (math.inf if timeout is None else timeout)
-        for records in self.session.part(Waits).follow(pending, deadline, _INTERVAL if on_interval else WAIT):
+        interval = _INTERVAL if on_interval else WAIT
+        batches = _read_states(self.session, ids, deadline, interval, bool(on_message))
+        for batch in ReadAhead(batches) if on_message else batches:
             if on_interval and monotonic() >= tick:
                 # Celery reads the state of every parent here, which for a large chord takes long.
                 called = monotonic()
                 on_interval()
                 tick = monotonic() + max(_INTERVAL, 10 * (monotonic() - called))
-            for key, record in records.items():
+            for state in batch:
+                meta = self.decode_result(state.payload)
                 if on_message:
-                    for meta in self._progress(record, numbers.get(key, 0)):
-                        on_message(meta)
-                    numbers[key] = record.get("number", 0)
-                if is_ready(record) and (payload := results.payload(record)):
-                    meta = self.decode_result(payload)
-                    if on_message:
-                        on_message(meta)
-                    if on_interval and record["state"] in states.PROPAGATE_STATES:
+                    on_message(meta)
+                if state.is_ready:
+                    if on_interval and meta["status"] in states.PROPAGATE_STATES:
                         # As with Redis, the error of a chord's member is raised instead of `ChordError`.
                         on_interval()
-                    del pending[key]
-                    yield ids[key], meta
-
-    def _progress(self, record: Record, after: int) -> Iterator[Meta]:
-        """The record's states that are not final, and whose number is above `after`."""
-        results = self.session.part(Results)
-        for each in (*record.get("earlier", ()), record):
-            if each.get("number", 0) > after and not is_ready(each) and (payload := results.payload(each)):
-                yield self.decode_result(payload)
+                    yield ids[state.key], meta
 
     def _chord(self, group_id: str) -> Chord:
         return Chord(self.session, str(group_id), getattr(self, "chord_expires", self.expires))
@@ -216,6 +235,29 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return values
 
 
+def _read_states(
+    session: Session, keys: Iterable[str], deadline: float, interval: float, with_progress: bool
+) -> Iterator[list[State]]:
+    """Yields one task's new states at a time, or none after `interval`, until all tasks are ready."""
+    pending = dict.fromkeys(keys, 0)
+    results = session.part(Results)
+    # The number of each task's last state that was read.
+    numbers: dict[str, int] = {}
+    for records in session.part(Waits).follow(pending, deadline, interval):
+        if not records:
+            yield []
+        for key, record in records.items():
+            batch = []
+            for each in (*record.get("earlier", ()), record):
+                is_new = with_progress and each.get("number", 0) > numbers.get(key, 0)
+                if (is_new or is_ready(each)) and (payload := results.payload(each)):
+                    batch.append(State(key, payload, is_ready(each)))
+            numbers[key] = record.get("number", 0)
+            if batch and batch[-1].is_ready:
+                del pending[key]
+            yield batch
+
+
 @signals.worker_init.connect  # type: ignore[misc]
 def _check_backend(sender: Any, **_: object) -> None:
     """Otherwise a wrong URL or token would show only after the first task has run."""
@@ -231,6 +273,9 @@ def _check_backend(sender: Any, **_: object) -> None:
 @signals.celeryd_after_setup.connect  # type: ignore[misc]
 def _repeat_warnings(instance: Any, **_: object) -> None:
     """A worker creates its backend before it opens its log."""
-    if isinstance(backend := instance.app.backend, Backend):
+    if isinstance(instance.app.backend, Backend):
         warn_once.cache_clear()
-        connection_options(instance.app.conf, backend.retry_policy)
+        connection_options(instance.app.conf)
+        _urls.warn_of_list.cache_clear()
+        if ";" in instance.app.backend.url:
+            _urls.warn_of_list()

@@ -6,9 +6,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from celery.app.defaults import DEFAULTS
+from celery.exceptions import ImproperlyConfigured
 
 from .._transport import DELIVERY_TIMEOUT_MAX
+from . import _urls
 from ._options import warn_once, with_numbers
+from ._session import Address
 
 _SETTING = "result_backend_transport_options"
 _OWN = ("timeout", "delivery_timeout", "ca_file")
@@ -17,7 +20,7 @@ _HONOURED = {*_OWN, "global_keyprefix", "retry_policy"}
 # It leaves each attempt enough time for a commit.
 _RETRY_SECONDS_MIN = 2.0
 
-_NODES = "list Laneway's nodes in result_backend, separated by semicolons"
+_NODES = "end result_backend with ?nodes=HOST:PORT,HOST:PORT"
 _TOKEN = "put a token in the URL or in LANEWAY_TOKEN"
 _TIMEOUT = "set timeout in result_backend_transport_options"
 _RETRIES = "failed requests are retried for delivery_timeout seconds"
@@ -31,7 +34,7 @@ _OPTIONS = {
     "sentinel_kwargs": _NODES,
 }
 _SETTINGS = {
-    "redis_backend_use_ssl": "use laneways://, and set ca_file in result_backend_transport_options",
+    "redis_backend_use_ssl": "nodes are always verified; set ca_file in result_backend_transport_options",
     "redis_host": _NODES,
     "redis_port": _NODES,
     "redis_db": "end the URL with /PREFIX",
@@ -48,7 +51,7 @@ _SETTINGS = {
 }
 
 
-def connection_options(conf: Any, default_policy: Mapping[str, Any]) -> dict[str, Any]:
+def connection_options(conf: Any) -> dict[str, Any]:
     """The options of the backend's address. Warns of each setting that has no effect."""
     given = with_numbers(conf.get(_SETTING) or {})
     for name, value in given.items():
@@ -57,17 +60,43 @@ def connection_options(conf: Any, default_policy: Mapping[str, Any]) -> dict[str
     for name, remedy in _SETTINGS.items():
         if conf.get(name) not in (None, DEFAULTS.get(name)):
             warn_once(name, "Celery's settings", remedy)
-    options = {name: given[name] for name in _OWN if name in given}
-    if policy := given.get("retry_policy"):
-        if "delivery_timeout" in options:
-            warn_once("retry_policy", _SETTING, _RETRIES)
-        else:
-            options["delivery_timeout"] = _retry_seconds({**default_policy, **policy})
-    return options
+    if given.get("retry_policy") and "delivery_timeout" in given:
+        warn_once("retry_policy", _SETTING, _RETRIES)
+    return {name: given[name] for name in _OWN if name in given}
 
 
-def _retry_seconds(policy: Mapping[str, Any]) -> float:
-    """About how long kombu retries under this policy."""
+def check_tls(conf: Any, address: Address) -> None:
+    """Refuses a backend without TLS if the application's settings ask for TLS."""
+    if conf.get("redis_backend_use_ssl"):
+        setting = "redis_backend_use_ssl"
+    elif conf.get("broker_use_ssl") and _is_also_broker(conf, address):
+        setting = "broker_use_ssl"
+    else:
+        return
+    if not all(url.startswith("https://") for url in address.settings().urls):
+        raise ImproperlyConfigured(
+            f"{setting} asks for TLS, but result_backend has none: use laneways://, or remove that setting"
+        )
+
+
+def _is_also_broker(conf: Any, address: Address) -> bool:
+    """Whether the broker has the backend's token, or one of its nodes."""
+    for given in (conf.broker_read_url, conf.broker_write_url):
+        urls = given.split(";") if isinstance(given, str) else given
+        if urls and _urls.is_laneway(urls[0]):
+            broker = Address.parse(urls, {})
+            nodes = {url.removeprefix("https://") for url in broker.urls}
+            if broker.token == address.token or nodes.intersection(address.urls):
+                return True
+    return False
+
+
+def retry_seconds(conf: Any, default_policy: Mapping[str, Any]) -> float | None:
+    """About how long kombu retries under the backend's `retry_policy`, if one applies."""
+    given = conf.get(_SETTING) or {}
+    if not given.get("retry_policy") or "delivery_timeout" in given:
+        return None
+    policy = {**default_policy, **given["retry_policy"]}
     seconds: float = min(policy.get("timeout") or DELIVERY_TIMEOUT_MAX, DELIVERY_TIMEOUT_MAX)
     if (retries := policy["max_retries"]) is not None:
         pauses = (

@@ -14,7 +14,6 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from time import monotonic, time
 from typing import Any
-from urllib.parse import quote
 
 import kombu
 from amqp.protocol import queue_declare_ok_t
@@ -27,7 +26,7 @@ from .._errors import LanewayError, OutcomeUnknownError, UnavailableError
 from .._message import Message
 from .._sources import Verb
 from .._transport import new_id
-from . import _envelope
+from . import _envelope, _urls
 from ._consumer import Consumer, Window, explain
 from ._exchanges import RETENTION_MAX, Exchanges, Queue, is_full
 from ._options import Options, warn_of_options, warn_of_queue_arguments, with_numbers
@@ -103,22 +102,26 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         queue = queue or f"amq.gen-{new_id()}"
         declared, arguments = self._queue(queue), options.get("arguments") or {}
         if passive:
-            if not (info := self._session.run(self._exchanges.describe(declared))):
+            if not self._session.run(self._exchanges.describe(declared)):
                 raise ChannelError(
                     f"NOT_FOUND - no queue {queue!r}", (50, 10), "Channel.queue_declare", "404"
                 )
-            return queue_declare_ok_t(queue, (info["approximate"] or {}).get("visible", 0), 0)
+            return queue_declare_ok_t(queue, declared.length, 0)
         warn_of_queue_arguments(arguments)
         if (ttl := arguments.get("x-message-ttl")) is not None:
             declared.task_ttl = _seconds(float(ttl), 1)
         declared.is_exclusive = bool(options.get("exclusive")) or queue.endswith(".pidbox")
-        if declared.is_exclusive or options.get("auto_delete") or "x-expires" in arguments:
+        is_temporary = declared.is_exclusive or options.get("auto_delete") or "x-expires" in arguments
+        if is_temporary:
             declared.expires_after = _seconds(arguments.get("x-expires", 0), EXPIRES_AFTER_MIN)
             declared.retention = _seconds(arguments.get("x-message-ttl", math.inf), _RETENTION_MIN)
         # A queue of this process alone may have expired since it was last used.
         if declared.is_exclusive or declared.name not in self._exchanges.queues:
             self._declare(declared, self._exchanges.declare(declared))
-        return queue_declare_ok_t(queue, 0, 0)
+        elif not is_temporary:
+            self._session.run(self._exchanges.describe(declared))
+        # kombu declares a temporary queue again for each send, which must not cost another request.
+        return queue_declare_ok_t(queue, 0 if is_temporary else declared.length, 0)
 
     def _declare(self, queue: Queue, declaration: Coroutine[Any, Any, None]) -> None:
         if self._transport.is_in_worker:
@@ -334,7 +337,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         super().__init__(client, **options)
         self.Channel = Channel
         given = with_numbers(client.transport_options)
-        self.unprefixed = Address.parse(client.alt or [_url_of(client)], given, client.ssl, client.password)
+        self.unprefixed = Address.parse(_urls.of_connection(client), given, client.ssl, client.password)
         self.address = self.unprefixed.with_key_prefix(given.get("global_keyprefix") or "")
         self.options = Options(**{name: given[name] for name in Options.__annotations__ if name in given})
         self._inbox: queues.SimpleQueue[tuple[Channel, Consumer, Message] | LanewayError]
@@ -356,6 +359,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def establish_connection(self) -> Any:
         warn_of_options(self.client.transport_options, self.client.ssl)
+        if len(self.client.alt) > 1:
+            _urls.warn_of_list()
         self.session.run(self.session.check())
         return super().establish_connection()
 
@@ -413,15 +418,6 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if isinstance(entry, LanewayError):
             raise entry
         return entry[0].dispatch(entry[1], entry[2])
-
-
-def _url_of(client: Any) -> str:
-    """The URL that kombu has taken apart, without its password."""
-    host = client.hostname or ""
-    host = f"[{host}]" if ":" in host else host
-    port = f":{client.port}" if client.port else ""
-    scheme = "laneways" if client.transport_cls == "laneways" else "laneway"
-    return f"{scheme}://{host}{port}/{quote(client.virtual_host or '')}"
 
 
 def _seconds(milliseconds: float, least: int) -> int:

@@ -60,6 +60,8 @@ class Queue:
     is_exclusive: bool = False
     task_ttl: int | None = None
     bindings: dict[str, dict[str, Any]] = field(default_factory=dict)
+    length: int = 0
+    """The messages that were waiting at the last `describe`."""
 
     @property
     def path(self) -> str:
@@ -121,9 +123,11 @@ class Exchanges:
 
     async def describe(self, queue: Queue) -> Any:
         try:
-            return await self._session.transport.call("GET", queue.path)
+            info = await self._session.transport.call("GET", queue.path)
         except NotFoundError:
-            return None
+            info = None
+        queue.length = (info["approximate"] or {}).get("visible", 0) if info else 0
+        return info
 
     async def delete(self, queue: Queue) -> None:
         await self.unbind(queue, list(queue.bindings))

@@ -52,7 +52,7 @@ _ALTERNATIVES = {
         ),
         "max_connections": "use broker_pool_limit to limit concurrent sends",
         "master_name min_other_sentinels sentinel_kwargs sentinel_fanout_compat": (
-            "list all nodes in the URL, separated by semicolons"
+            "end the URL with ?nodes=HOST:PORT,HOST:PORT"
         ),
         "credential_provider reauth_check_interval": "give a token in the URL or in LANEWAY_TOKEN",
         "client_name": "the console lists workers by host and process; use a key for each application",

@@ -79,13 +79,14 @@ class Results:
     def _chunks(self, record: Record) -> list[str]:
         return [self._session.key(f"chunk/{record['chunks']}/{at}") for at in range(record.get("count", 0))]
 
-    def get_record(self, key: str) -> Record:
-        return self._session.post(*commit_request([operation("get", key)]))["results"][0].get("value") or {}
+    def get_record(self, key: str, seconds: float = math.inf) -> Record:
+        response = self._session.post(*commit_request([operation("get", key)]), seconds=seconds)
+        return response["results"][0].get("value") or {}
 
-    def get(self, key: str) -> bytes | None:
+    def get(self, key: str, seconds: float = math.inf) -> bytes | None:
         """Reads again if a later state replaces the chunks meanwhile."""
         replaced = None
-        while (record := self.get_record(key)) != replaced:
+        while (record := self.get_record(key, seconds)) != replaced:
             if (payload := self.payload(record)) or "chunks" not in record:
                 return payload
             replaced = record
@@ -108,7 +109,7 @@ class Results:
             try:
                 response = self.commit([write]) if is_final else self._session.post(*commit_request([write]))
             except LanewayError as error:
-                if is_final or not state or not is_full(error) or not _is_in_task():
+                if is_final or not state or not is_full(error) or not is_in_task():
                     raise
                 self._warn("states such as STARTED are not stored", error)
                 self.discard([new])
@@ -145,7 +146,7 @@ class Results:
             try:
                 return write()
             except LanewayError as error:
-                if not is_full(error) or not _is_in_task():
+                if not is_full(error) or not is_in_task():
                     raise
                 self._warn("a task waits to store its result", error)
             failures += 1
@@ -178,7 +179,7 @@ def _successor(old: Record, new: Record, state: str) -> Record:
     return record
 
 
-def _is_in_task() -> bool:
+def is_in_task() -> bool:
     return bool(current_task) and not current_task.request.called_directly
 
 

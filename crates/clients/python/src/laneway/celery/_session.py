@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
+import math
 import os
 import re
 import threading
@@ -13,7 +14,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from time import monotonic
 from typing import Any, TypeVar
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote
 
 import msgspec
 from celery.exceptions import ImproperlyConfigured
@@ -26,6 +27,7 @@ from .._levels import at_level
 from .._nodes import Health, Node
 from .._threads import LoopThread
 from .._transport import Settings, in_halves, new_id
+from . import _urls
 from ._shortcut import ShortcutTransport
 
 T = TypeVar("T")
@@ -33,7 +35,6 @@ Operation = dict[str, Any]
 
 DAY = 86_400
 NAMESPACE = "celery"
-SCHEMES = ("laneway", "laneways")
 # The seconds of a long poll.
 WAIT = 10
 # The shortest life of an unused temporary queue. Celery asks for 10 s, which a failover could use up.
@@ -48,10 +49,7 @@ _NAME_MAX = 75
 _ID = re.compile("[0-9a-fA-F-]{32,36}")
 # How often a send that is to fail fast checks whether any node is left to try.
 _FAIL_FAST_POLL_SECONDS = 0.05
-_URL_REMEDY = (
-    "write Laneway's URL as laneway://[:TOKEN@]HOST[:PORT][/PREFIX], and separate the URLs of several nodes "
-    "with semicolons, not commas: laneway://a:6632;laneway://b:6632"
-)
+_LATE = "no node of Laneway responded in time"
 
 
 @dataclass(frozen=True)
@@ -64,6 +62,8 @@ class SendAttempt:
 
 
 send_attempt: ContextVar[SendAttempt | None] = ContextVar("send_attempt", default=None)
+# How long each step of a control command may take, if its caller has given a timeout.
+step_seconds: ContextVar[float | None] = ContextVar("step_seconds", default=None)
 
 
 @dataclass(frozen=True)
@@ -83,16 +83,8 @@ class Address:
         cls, texts: Sequence[str], options: Mapping[str, Any], tls: object = None, token: str | None = None
     ) -> Address:
         """`tls` is Celery's `broker_use_ssl`, and `token` applies unless a URL has one."""
-        try:
-            parts = [urlsplit(text.strip()) for text in texts if text.strip()]
-            ports = [part.port for part in parts]
-        except ValueError:
-            # The error is not shown, because it may quote the token.
-            parts = []
-        if not parts or any(
-            part.scheme not in SCHEMES or re.search("[,?#]", part.geturl()) for part in parts
-        ):
-            raise ImproperlyConfigured(_URL_REMEDY)
+        parts = _urls.split(texts)
+        ports = [part.port for part in parts]
         needs_tls = bool(tls) or any(part.scheme == "laneways" for part in parts)
         scheme = "https://" if needs_tls else ""
         hosts = [part.netloc.rpartition("@")[2] for part in parts]
@@ -189,8 +181,11 @@ class Session:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Blocks while the coroutine runs on the session's thread."""
-        attempt = send_attempt.get()
-        return self._thread.run(self._fail_fast(coroutine, attempt.deadline) if attempt else coroutine)
+        if attempt := send_attempt.get():
+            coroutine = self._fail_fast(coroutine, attempt.deadline)
+        elif seconds := step_seconds.get():
+            coroutine = _within(seconds, coroutine, OperationalError(_LATE))
+        return self._thread.run(coroutine)
 
     async def _fail_fast(self, coroutine: Coroutine[Any, Any, T], deadline: float) -> T:
         """Raises `OperationalError`, because kombu does not retry that by itself."""
@@ -283,12 +278,19 @@ class Session:
         """A blocking `apply`."""
         return self.run(self.apply(operations)) if operations else []
 
-    def post(self, path: str, body: object, headers: Mapping[str, str] | None = None) -> Any:
-        """Blocks for a request that is safe to repeat."""
+    def post(
+        self, path: str, body: object, headers: Mapping[str, str] | None = None, seconds: float = math.inf
+    ) -> Any:
+        """Blocks for a request that is safe to repeat. `seconds` can shorten the delivery timeout."""
+        deadline = monotonic() + seconds
+        content = msgspec.json.encode(body)
         with contextlib.suppress(UnavailableError):
-            if response := self.transport.post_here(path, msgspec.json.encode(body), headers or {}):
+            if response := self.transport.post_here(path, content, headers or {}, seconds_max=seconds):
                 return response
-        return self.run(self.transport.call("POST", path, body, headers=headers))
+        call = self.transport.call("POST", path, body, headers=headers)
+        if seconds < math.inf:
+            call = _within(deadline - monotonic(), call, UnavailableError(_LATE, "timeout", None, True))
+        return self.run(call)
 
     def attempt(
         self, path: str, body: object, wait: float = 0, headers: Mapping[str, str] | None = None
@@ -317,6 +319,13 @@ class Session:
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
         await self.transport.close()
+
+
+async def _within(seconds: float, call: Awaitable[T], error: Exception) -> T:
+    try:
+        return await asyncio.wait_for(call, seconds)
+    except asyncio.TimeoutError:
+        raise error from None
 
 
 def queue_reference(name: str) -> str:
