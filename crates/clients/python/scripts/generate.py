@@ -31,9 +31,10 @@ VIEWS = '''# mypy: disable-error-code="misc, overload-overlap, override"
 
 Programs use them both as `dict[str, Any]` and as the types of `laneway.api`, which only a subclass of `Any`
 allows. As in typeshed, `X | Any` is a value that may be `None`, and that needs no check for it.
+Each name is such a union too, so that a list of it passes for a list of either type.
 """
 
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeAlias, TypeVar, overload
 
 from . import _wire as wire
 
@@ -81,7 +82,7 @@ def views(wire: str) -> str:
                 kind = re.sub(r"^NotRequired\[(.*)]$", r"\1", ast.unparse(field.annotation))
                 kind = re.sub(r"'.*?'|\b[A-Z]\w*|list\[|dict\[str, ", rename, kind)
                 keys.setdefault(kind, []).append(ast.unparse(field.target))
-        text += f"class {name}(Dict[Any]):\n"
+        text += f"{name}: TypeAlias = _{name} | Any\nclass _{name}(Dict[Any]):\n"
         for key, kind in [*((f"Literal{each}", kind) for kind, each in keys.items()), ("str", "Any")]:
             text += f"    @overload\n    def __getitem__(self, key: {key}, /) -> {kind}: ...\n"
     return text

@@ -33,3 +33,13 @@ def with_typed_fields(client: laneway.Client) -> int:
     if counts := client.message_queue("q").info()["approximate"]:
         return counts["visible"]
     return client.job("id").status()["attempts"]
+
+
+def in_inferred_containers(
+    client: laneway.Client,
+) -> tuple[list[api.Job], list[dict[str, Any]], dict[str, api.Queue], list[api.JobAttempt]]:
+    jobs = list(client.jobs())
+    queues = {name: client.message_queue(name).info() for name in "ab"}
+    attempts = list(jobs[0]["timeline"])
+    print(jobs[0]["attempts"] + "text")  # type: ignore[operator]
+    return jobs, jobs, queues, attempts

@@ -4,9 +4,10 @@
 
 Programs use them both as `dict[str, Any]` and as the types of `laneway.api`, which only a subclass of `Any`
 allows. As in typeshed, `X | Any` is a value that may be `None`, and that needs no check for it.
+Each name is such a union too, so that a list of it passes for a list of either type.
 """
 
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeAlias, TypeVar, overload
 
 from . import _wire as wire
 
@@ -15,7 +16,9 @@ _T = TypeVar("_T")
 class List(list[_T], Any): ...
 class Dict(dict[str, _T], Any): ...
 
-class FoundMessage(Dict[Any]):
+FoundMessage: TypeAlias = _FoundMessage | Any
+
+class _FoundMessage(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["attempts", "offset", "priority"], /) -> int: ...
     @overload
@@ -41,7 +44,9 @@ class FoundMessage(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class Job(Dict[Any]):
+Job: TypeAlias = _Job | Any
+
+class _Job(Dict[Any]):
     @overload
     def __getitem__(
         self,
@@ -82,7 +87,9 @@ class Job(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class Queue(Dict[Any]):
+Queue: TypeAlias = _Queue | Any
+
+class _Queue(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["approximate"], /) -> QueueCounts | Any: ...
     @overload
@@ -120,7 +127,9 @@ class Queue(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class QueueDetailWithLaneCount(Dict[Any]):
+QueueDetailWithLaneCount: TypeAlias = _QueueDetailWithLaneCount | Any
+
+class _QueueDetailWithLaneCount(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["createdAt", "id", "name", "namespace", "task"], /) -> str: ...
     @overload
@@ -142,7 +151,9 @@ class QueueDetailWithLaneCount(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class Schedule(Dict[Any]):
+Schedule: TypeAlias = _Schedule | Any
+
+class _Schedule(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["createdAt", "name", "queue", "updatedAt"], /) -> str: ...
     @overload
@@ -164,7 +175,9 @@ class Schedule(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class Topic(Dict[Any]):
+Topic: TypeAlias = _Topic | Any
+
+class _Topic(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["contentBasedDeduplication"], /) -> bool: ...
     @overload
@@ -180,7 +193,9 @@ class Topic(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class TopicSubscription(Dict[Any]):
+TopicSubscription: TypeAlias = _TopicSubscription | Any
+
+class _TopicSubscription(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["backlog"], /) -> int | Any: ...
     @overload
@@ -202,7 +217,9 @@ class TopicSubscription(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class Workflow(Dict[Any]):
+Workflow: TypeAlias = _Workflow | Any
+
+class _Workflow(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["createdAt", "id"], /) -> str: ...
     @overload
@@ -222,7 +239,9 @@ class Workflow(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class MessageProgress(Dict[Any]):
+MessageProgress: TypeAlias = _MessageProgress | Any
+
+class _MessageProgress(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["attempts"], /) -> int: ...
     @overload
@@ -242,7 +261,9 @@ class MessageProgress(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class JobAttempt(Dict[Any]):
+JobAttempt: TypeAlias = _JobAttempt | Any
+
+class _JobAttempt(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["attempt"], /) -> int: ...
     @overload
@@ -254,7 +275,9 @@ class JobAttempt(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class QueueCounts(Dict[Any]):
+QueueCounts: TypeAlias = _QueueCounts | Any
+
+class _QueueCounts(Dict[Any]):
     @overload
     def __getitem__(
         self, key: Literal["deadLettered", "delayed", "inFlight", "oldestVisibleAgeMs", "visible"], /
@@ -262,7 +285,9 @@ class QueueCounts(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class JobCounts(Dict[Any]):
+JobCounts: TypeAlias = _JobCounts | Any
+
+class _JobCounts(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["expired", "scheduled"], /) -> int: ...
     @overload
@@ -272,7 +297,9 @@ class JobCounts(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class QueueLimits(Dict[Any]):
+QueueLimits: TypeAlias = _QueueLimits | Any
+
+class _QueueLimits(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["maxInFlight"], /) -> int | Any: ...
     @overload
@@ -282,7 +309,9 @@ class QueueLimits(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class RedrivePolicy(Dict[Any]):
+RedrivePolicy: TypeAlias = _RedrivePolicy | Any
+
+class _RedrivePolicy(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["deadLetterQueue"], /) -> str: ...
     @overload
@@ -290,7 +319,9 @@ class RedrivePolicy(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class RetryPolicy(Dict[Any]):
+RetryPolicy: TypeAlias = _RetryPolicy | Any
+
+class _RetryPolicy(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["backoff"], /) -> wire.Backoff | Any: ...
     @overload
@@ -298,7 +329,9 @@ class RetryPolicy(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class QueueOptions(Dict[Any]):
+QueueOptions: TypeAlias = _QueueOptions | Any
+
+class _QueueOptions(Dict[Any]):
     @overload
     def __getitem__(
         self,
@@ -331,7 +364,9 @@ class QueueOptions(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class LaneRow(Dict[Any]):
+LaneRow: TypeAlias = _LaneRow | Any
+
+class _LaneRow(Dict[Any]):
     @overload
     def __getitem__(
         self, key: Literal["createdAt", "lastActivity", "newestMessage", "oldestMessage"], /
@@ -347,13 +382,17 @@ class LaneRow(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class SegmentCounts(Dict[Any]):
+SegmentCounts: TypeAlias = _SegmentCounts | Any
+
+class _SegmentCounts(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["messages", "segments"], /) -> int: ...
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class MessageCounts(Dict[Any]):
+MessageCounts: TypeAlias = _MessageCounts | Any
+
+class _MessageCounts(Dict[Any]):
     @overload
     def __getitem__(
         self, key: Literal["completed", "deadLetter", "pending", "processing", "total"], /
@@ -361,7 +400,9 @@ class MessageCounts(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class ScheduleMessage(Dict[Any]):
+ScheduleMessage: TypeAlias = _ScheduleMessage | Any
+
+class _ScheduleMessage(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["attributes"], /) -> Dict[str]: ...
     @overload
@@ -375,13 +416,17 @@ class ScheduleMessage(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class TopicRetryPolicy(Dict[Any]):
+TopicRetryPolicy: TypeAlias = _TopicRetryPolicy | Any
+
+class _TopicRetryPolicy(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["delay", "maxDelay", "retries"], /) -> int | Any: ...
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class WorkflowStep(Dict[Any]):
+WorkflowStep: TypeAlias = _WorkflowStep | Any
+
+class _WorkflowStep(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["after", "queuesWithoutWorker"], /) -> List[str]: ...
     @overload
@@ -395,7 +440,9 @@ class WorkflowStep(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class Failure(Dict[Any]):
+Failure: TypeAlias = _Failure | Any
+
+class _Failure(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["at", "error"], /) -> str: ...
     @overload
@@ -407,13 +454,17 @@ class Failure(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class PriorityCounts(Dict[Any]):
+PriorityCounts: TypeAlias = _PriorityCounts | Any
+
+class _PriorityCounts(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["inFlight", "priority", "visible"], /) -> int: ...
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class KeyLimits(Dict[Any]):
+KeyLimits: TypeAlias = _KeyLimits | Any
+
+class _KeyLimits(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["maxInFlight"], /) -> int | Any: ...
     @overload
@@ -421,7 +472,9 @@ class KeyLimits(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class Rate(Dict[Any]):
+Rate: TypeAlias = _Rate | Any
+
+class _Rate(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["burst"], /) -> int | Any: ...
     @overload
@@ -429,13 +482,17 @@ class Rate(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class LaneCursor(Dict[Any]):
+LaneCursor: TypeAlias = _LaneCursor | Any
+
+class _LaneCursor(Dict[Any]):
     @overload
     def __getitem__(self, key: Literal["batchesConsumed", "totalConsumed"], /) -> int: ...
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class LaneStats(Dict[Any]):
+LaneStats: TypeAlias = _LaneStats | Any
+
+class _LaneStats(Dict[Any]):
     @overload
     def __getitem__(
         self, key: Literal["completed", "deadLetter", "pending", "processing", "total"], /
@@ -445,7 +502,9 @@ class LaneStats(Dict[Any]):
     @overload
     def __getitem__(self, key: str, /) -> Any: ...
 
-class StepCounts(Dict[Any]):
+StepCounts: TypeAlias = _StepCounts | Any
+
+class _StepCounts(Dict[Any]):
     @overload
     def __getitem__(
         self, key: Literal["cancelled", "failed", "ready", "running", "skipped", "succeeded", "waiting"], /
