@@ -1,3 +1,4 @@
+import asyncio
 import os
 import re
 import signal
@@ -12,10 +13,13 @@ import pytest
 from conftest import WAIT, Queue
 from opentelemetry import trace
 from postgres import postgres
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
 from test_job_functions import working
 
 import laneway
-from laneway import outbox_insert
+from laneway import outbox_execute, outbox_insert
 
 MANUAL = Path(__file__).parents[4] / "docs/outbox.md"
 LANEWAY = os.environ.get("LANEWAY_BINARY", "laneway")
@@ -116,3 +120,22 @@ def test_bad_arguments_fail_before_any_sql_runs():
         outbox_insert("q", 1, lane="a", priority=1)
     with pytest.raises(TypeError, match="JSON"):
         outbox_insert("q", object())
+
+
+def test_the_manuals_sqlalchemy_example_sends_its_message_on_asyncpg(port, client):
+    receipts, example = Queue(client, "standard", "receipts"), {}
+    exec(re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1], example)
+    engine = create_async_engine(f"postgresql+asyncpg://postgres@127.0.0.1:{port}", poolclass=NullPool)
+    asyncio.run(example["send_receipt"](AsyncSession(engine)))
+    assert [message.data for message in receipts.take(1)] == [{"order": 7}]
+
+
+def test_a_blocking_session_of_sqlalchemy_sends_only_what_it_commits(port, client, name):
+    queue = Queue(client, "lane", name)
+    engine = create_engine(f"postgresql+psycopg://postgres@127.0.0.1:{port}", poolclass=NullPool)
+    with Session(engine) as session:
+        outbox_execute(session, outbox_insert(name, "rolled back", lane="a"))
+        session.rollback()
+        outbox_execute(session, outbox_insert(name, "100%s :name", lane="a"))
+        session.commit()
+    assert [message.data for message in queue.take(1)] == ["100%s :name"]

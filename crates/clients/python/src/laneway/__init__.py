@@ -31,7 +31,7 @@ from ._kv import AsyncKv, Entry, Written
 from ._locks import AsyncLock, AsyncPermit
 from ._message import FailedMessage, Message, Sent
 from ._middleware import Outgoing
-from ._outbox import outbox_insert
+from ._outbox import outbox_execute, outbox_insert
 from ._retries import Backoff
 from ._schedules import AsyncSchedule
 from ._sync import Client, LaneQueue, MessageQueue, Transaction, Worker
@@ -105,6 +105,7 @@ __all__ = [
     "Workflow",
     "WorkflowHandle",
     "Written",
+    "outbox_execute",
     "outbox_insert",
     "verify_webhook",
 ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import re
 from typing import TYPE_CHECKING, Any, cast, overload
 
@@ -60,6 +61,18 @@ def outbox_insert(
         fields = _json.given(transactionId=options.get("dedup_id"), traceparent=_tracing.traceparent())
         return _statement(table, ("lane", queue, lane, _json.dumps(data)), fields)
     return _message_insert(table, {"queue": queue, **message_item(data, cast(MessageSendOptions, options))})
+
+
+def outbox_execute(session: Any, statement: Statement) -> Any:
+    """Runs what `outbox_insert` returns in a session or connection of SQLAlchemy, whatever its driver.
+
+    Await the result if the session is async. It commits nothing.
+    """
+    sql, values = statement
+    parameters = {f"value_{at}": value for at, value in enumerate(values)}
+    # SQLAlchemy does not see a parameter that a cast follows directly.
+    named = sql % tuple(f"(:{name})" for name in parameters)
+    return session.execute(importlib.import_module("sqlalchemy").text(named), parameters)
 
 
 def _job_insert(call: JobCall, table: str) -> JobStatement:
