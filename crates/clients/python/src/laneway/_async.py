@@ -269,6 +269,13 @@ class AsyncClient:
             await self._transport.close()
 
     async def __aenter__(self) -> AsyncClient:
+        """Opens a closed client again, with its jobs and middleware, also in another event loop."""
+        if self._transport.is_closed:
+            self._transport.reset()
+            self._buffer = Buffer()
+            self._producers.clear()
+            self._job_queues.clear()
+            self._job_supports.clear()
         return self
 
     async def __aexit__(

@@ -34,7 +34,7 @@ from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
 from ._sync_jobs import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Kv, Lock, Schedule, Timers, Topic
-from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler
+from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler, run_here
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed, run_test_jobs
 from ._worker import WorkerOptions
@@ -92,6 +92,10 @@ class Client:
         self._backends: dict[int, tuple[LoopThread, AsyncClient]] = {}
         self._locks: dict[int, threading.Lock] = {}
         self._is_closed = False
+        # For the calls of `atexit` functions that find no thread of the client. It is closed between them.
+        self._exit_client: AsyncClient | None = None
+        # Python does not call what an `atexit` function registers, so `submit` must then wait for its send.
+        self._closes_at_exit = True
         # By queue and name.
         self._jobs: dict[str, dict[str, Declared[...]]] = {}
         # The queue and name of each job that another service runs.
@@ -261,7 +265,8 @@ class Client:
 
     def close(self) -> None:
         """Stops the workers, waits for every send's result, and closes the connections. Also runs at exit."""
-        atexit.unregister(self.close)
+        atexit.unregister(self._close_at_exit)
+        self._exit_client = None
         pid = os.getpid()
         # Handlers that are still running may use the client meanwhile.
         if backend := self._backends.get(pid):
@@ -275,6 +280,8 @@ class Client:
             backend[0].close()
 
     def __enter__(self) -> Client:
+        """Opens a closed client again, with its jobs and middleware."""
+        self._is_closed = False
         return self
 
     def __exit__(
@@ -291,10 +298,16 @@ class Client:
                 raise closed()
             if pid not in self._backends:
                 self._backends[pid] = LoopThread(), AsyncClient._of(self._settings)
-                atexit.register(self.close)
+                atexit.register(self._close_at_exit)
+                self._closes_at_exit = not _is_at_exit()
                 if multiprocessing.parent_process():
                     threading.Thread(target=self._close_last, name=_CLOSER, daemon=False).start()
             return self._backends[pid]
+
+    def _close_at_exit(self) -> None:
+        backend = self._backends.get(os.getpid())
+        self.close()
+        self._exit_client = backend[1] if backend else AsyncClient._of(self._settings)
 
     def _close_last(self) -> None:
         """A child of `multiprocessing` skips `atexit`, but waits for its threads, and so for this one."""
@@ -304,10 +317,19 @@ class Client:
             if running := [each for each in threads if each.name != _CLOSER and each.is_alive()]:
                 running[0].join(1)
             else:
-                self.close()
+                self._close_at_exit()
 
     def _run(self, call: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
-        thread, client = self._backend()
+        if self._exit_client and threading.current_thread() is threading.main_thread():
+            return run_here(_call_and_close(self._exit_client, call))
+        try:
+            thread, client = self._backend()
+        except RuntimeError:
+            # Python 3.12 starts no thread at exit.
+            if not _is_at_exit():
+                raise
+            self._exit_client = AsyncClient._of(self._settings)
+            return self._run(call)
         return thread.run(call(client))
 
     def _submit(
@@ -329,7 +351,19 @@ class Client:
             (await call(client)).add_done_callback(finish)
 
         self._run(submit)
+        if not self._closes_at_exit:
+            result.exception()
         return result
+
+
+def _is_at_exit() -> bool:
+    main = threading.main_thread()
+    return threading.current_thread() is main and not main.is_alive()
+
+
+async def _call_and_close(client: AsyncClient, call: Callable[[AsyncClient], Awaitable[T]]) -> T:
+    async with client:
+        return await call(client)
 
 
 class Worker:
@@ -362,9 +396,9 @@ class Worker:
 
     If Django is loaded, the worker checks its database connections before each handler and closes broken
     ones, so a restart of the database costs later messages no attempt. Around a blocking handler it also
-    applies `CONN_MAX_AGE`. With the default of 0 and no pool, a thread or process keeps its connection, and
-    so its session settings, until it has been idle for five seconds. Async handlers share the connections of
-    `sync_to_async`'s thread, which stay open while they work.
+    applies `CONN_MAX_AGE`. With the default of 0, each handler gets a new session: a PostgreSQL connection is
+    reset and kept until it has been idle for five seconds, and any other is closed. Async handlers share the
+    connections of `sync_to_async`'s thread, which stay open while they work.
     """
 
     def __init__(

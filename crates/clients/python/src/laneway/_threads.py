@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from . import _django, _tracing
+from . import _django, _tracing, _uwsgi
 from ._dispatcher import check_handler, check_result
 from ._greenlets import own_running_loop
 from ._message import Message
@@ -84,9 +84,14 @@ class LoopThread:
     def __init__(self) -> None:
         # Not epoll, whose state a forked child shares: its exit would unregister the parent's sockets.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
-        self.loop = _Loop(selector())
+        self._parking = _uwsgi.ParkingSelector() if _uwsgi.is_master_without_threads() else None
+        self.loop = _Loop(self._parking or selector())
         self._thread = threading.Thread(target=self._run_loop, name="laneway", daemon=True)
-        self._thread.start()
+        try:
+            self._thread.start()
+        except RuntimeError:
+            self.loop.close()
+            raise
         self._lock = threading.Lock()
         self._is_closed = False
 
@@ -104,7 +109,11 @@ class LoopThread:
                 coroutine.close()
                 raise closed()
             call = _Call(self.loop, coroutine)
-        return call.result()
+        try:
+            return call.result()
+        finally:
+            if self._parking:
+                self._parking.wait_until_parked()
 
     def close(self) -> None:
         """Rejects new calls, and waits for those that other threads have made."""
@@ -114,6 +123,12 @@ class LoopThread:
         self.loop.call_soon_threadsafe(self.loop.stop)
         self._thread.join()
         self.loop.close()
+
+
+def run_here(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs a new loop in this thread, for a process that is exiting and may be unable to start another."""
+    with contextlib.closing(_Loop()) as loop:
+        return loop.run_until_complete(coroutine)
 
 
 async def _wait_for_other_tasks() -> None:

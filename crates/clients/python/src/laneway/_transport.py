@@ -202,21 +202,25 @@ class Transport:
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        self.nodes = Nodes(settings.urls, settings.urls_down, self._probe)
+        # False in the thread of a blocking client, whose caller runs a test's jobs.
+        self.is_in_caller = False
+        self.reset()
+
+    def reset(self) -> None:
+        """Makes a closed transport usable again, also in another event loop."""
+        self.nodes = Nodes(self.settings.urls, self.settings.urls_down, self._probe)
         self._session: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._is_closed = False
+        self.is_closed = False
         self._calls = asyncio.Semaphore(_CALLS_MAX)
         self.long_polls = asyncio.Semaphore(_LONG_POLLS_MAX)
         self.short_polls = asyncio.Semaphore(_SHORT_POLLS_MAX)
         # The nodes that no connection has reached since any node last responded.
         self._unreachable: set[Node] = set()
-        # False in the thread of a blocking client, whose caller runs a test's jobs.
-        self.is_in_caller = False
 
     def check_usable(self) -> None:
-        if self._is_closed:
+        if self.is_closed:
             raise closed()
         if self.stand_in:
             # Each test may have its own event loop.
@@ -241,7 +245,7 @@ class Transport:
         return task
 
     async def close(self) -> None:
-        self._is_closed = True
+        self.is_closed = True
         for task in self._tasks:
             task.cancel()
         await self.nodes.close()
