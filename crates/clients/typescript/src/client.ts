@@ -1,3 +1,4 @@
+import { shareThisCopy } from './bundles.js';
 import { Codec } from './codec.js';
 import { checkInteger, checkName, checkOptions, invalid } from './errors.js';
 import type { ScheduleInfo, TopicInfo } from './info.js';
@@ -38,11 +39,16 @@ export interface ClientOptions {
    * Reads every integer beyond 2^53 as a `bigint` instead of rounding it, and lets you send a `bigint`.
    *
    * A JavaScript number holds integers up to 2^53. By default the client rounds larger ones, warns once, and
-   * refuses to send a `bigint`. A job whose arguments or `job.results` would be rounded becomes a dead letter
-   * instead. With `bigints: true`, it sends a `bigint` as a JSON number, and reads every integer beyond 2^53
+   * refuses to send a `bigint`. Reading a rounded integer in a job's arguments or `job.results` throws
+   * `DeadLetter`. With `bigints: true`, it sends a `bigint` as a JSON number, and reads every integer beyond 2^53
    * as a `bigint`. Smaller integers and fractions are always read as numbers.
    */
   bigints?: boolean;
+  /**
+   * Lets a job replace an earlier one of its name, instead of throwing. Set it if the client outlives the modules that
+   * declare its jobs, as with hot reloading. It is the default where `NEXT_RUNTIME` is set, as Next.js does.
+   */
+  replaceJobs?: boolean;
   /** The default is `console`. */
   logger?: Logger;
 }
@@ -90,11 +96,16 @@ export class Client {
       'bufferMessages',
       'bufferBytes',
       'bigints',
+      'replaceJobs',
       'logger',
     ]);
     const { env } = process;
     const { urls = env.LANEWAY_URL?.trim() || '127.0.0.1:6632', logger = console, bigints = false } = options;
     if (typeof bigints !== 'boolean') throw invalid('bigints must be true or false');
+    // Next.js replaces this exact expression when it compiles.
+    const { replaceJobs = Boolean(process.env.NEXT_RUNTIME) } = options;
+    if (typeof replaceJobs !== 'boolean') throw invalid('replaceJobs must be true or false');
+    if (replaceJobs) shareThisCopy();
     const log = new Log(logger);
     const { warn } = log;
     const buffer = new SendBuffer(
@@ -110,7 +121,7 @@ export class Client {
       codec: new Codec(bigints, warn),
       warn,
     });
-    this.#context = { transport, buffer, workers: new Map(), warn, log, middleware: [] };
+    this.#context = { transport, buffer, workers: new Map(), warn, log, middleware: [], replacesJobs: replaceJobs };
   }
 
   /** @internal */

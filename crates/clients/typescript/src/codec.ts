@@ -24,8 +24,8 @@ export class Codec {
     this.#warn = warn;
   }
 
-  encode(value: unknown, rejectsBytes = false): string {
-    return toJson(value, { bigints: this.bigints, rejectsBytes, changed: this.#changed });
+  encode(value: unknown): string {
+    return toJson(value, { bigints: this.bigints, changed: this.#changed });
   }
 
   /** Throws `SyntaxError` if the text is not JSON. */
@@ -49,14 +49,9 @@ export class Codec {
     return rounded;
   }
 
-  /** Whether `decode` changes an integer of this JSON text. What JavaScript has written for a number reads as that number. */
-  rounds(text: string): boolean {
-    if (this.bigints || !LONG_INTEGER.test(text)) return false;
-    const withoutStrings = text.replace(/\\./g, '').replace(/"[^"]*"/g, '');
-    return (withoutStrings.match(/(?<![\d.])\d{16,}(?![\d.eE])/g) ?? []).some((digits) => {
-      const number = Number(digits);
-      return number === Infinity || (String(number) !== digits && BigInt(number) !== BigInt(digits));
-    });
+  /** Whether `decode` may change an integer of this JSON text. */
+  mayRound(text: string): boolean {
+    return !this.bigints && LONG_INTEGER.test(text);
   }
 
   readonly #changed = ({ key, type, becomes }: Change): void => {

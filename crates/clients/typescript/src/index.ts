@@ -1,3 +1,4 @@
+import { sharedCopy } from './bundles.js';
 import type * as api from './wire.js';
 
 /** The types of all routes and JSON bodies. */
@@ -46,3 +47,5 @@ export type { PublishOptions, SubscribeOptions, Topic } from './topic.js';
 export type { Transaction } from './transaction.js';
 export { verifyWebhook } from './webhook.js';
 export type { Worker } from './worker.js';
+
+if (sharedCopy()) module.exports = sharedCopy();

@@ -51,7 +51,6 @@ export interface Change {
 
 interface Encoding {
   readonly bigints?: boolean;
-  readonly rejectsBytes?: boolean;
   readonly changed?: (change: Change) => void;
 }
 
@@ -82,7 +81,7 @@ function isPlain(value: unknown, depth: number): boolean {
   return !hasClass(value) && Object.values(value).every((item) => item === undefined || isPlain(item, depth + 1));
 }
 
-function stringifyChecked(payload: unknown, { bigints, rejectsBytes, changed }: Encoding): string {
+function stringifyChecked(payload: unknown, { bigints, changed }: Encoding): string {
   // Node.js 20 cannot write a bigint, so it is written as a string with a random mark, which is then unquoted.
   let mark: string | undefined;
   const changes = new Map<string, Change>();
@@ -93,8 +92,6 @@ function stringifyChecked(payload: unknown, { bigints, rejectsBytes, changed }: 
     }
     rejectLoss(value);
     const original = this[key];
-    if (rejectsBytes && ArrayBuffer.isView(original))
-      throw new TypeError(`JSON has no ${nameOf(original)}; send it as base64 text or as an array`);
     const becomes = changeOf(original, value, Array.isArray(this));
     if (becomes) changes.set(nameOf(original), { key, type: nameOf(original), becomes });
     return value;

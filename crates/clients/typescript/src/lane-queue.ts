@@ -73,9 +73,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
    * becomes `0` and a property that is `undefined` is left out.
    * - `NaN`, an infinity, a `Promise`, a `Map` or a `Set` throws `InvalidRequestError`. As a result or
    * progress, it makes the job a dead letter.
-   * - A `Buffer` or another typed array throws that error in the arguments of a job without a schema. Send
-   * base64 text.
-   * - A `Date`, another instance of a class, a function, a symbol, or `undefined` in an array arrives as
+   * - A `Date`, a `Buffer`, another instance of a class, a function, a symbol, or `undefined` in an array arrives as
    * `JSON.stringify` writes it. The client warns once for each type, unless a job's schema reads the value.
    *
    * ```js

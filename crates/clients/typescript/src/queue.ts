@@ -117,6 +117,8 @@ export interface Context {
   readonly warn: (text: string) => void;
   readonly log: Log;
   readonly middleware: Middleware[];
+  /** @internal */
+  readonly replacesJobs: boolean;
   /** The running workers, each with the promise of its `run`. */
   readonly workers: Map<Worker, Promise<void>>;
 }

@@ -1,7 +1,5 @@
 /** Carries the W3C trace context from a send to its handler, if the application has installed `@opentelemetry/api`. */
 
-import { createRequire } from 'node:module';
-
 import type * as OpenTelemetry from '@opentelemetry/api';
 
 import { textOf } from './errors.js';
@@ -13,7 +11,9 @@ const api = load();
 
 function load(): typeof OpenTelemetry | undefined {
   try {
-    return createRequire(__filename)('@opentelemetry/api') as typeof OpenTelemetry;
+    // A bundler follows only a plain `require`, and takes one in a `try` as optional.
+    // eslint-disable-next-line @typescript-eslint/no-require-imports
+    return require('@opentelemetry/api') as typeof OpenTelemetry;
   } catch {
     return undefined;
   }

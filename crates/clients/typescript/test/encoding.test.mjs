@@ -159,14 +159,10 @@ test('each type that changes is warned of once, unless a schema reads it', async
   await assert.rejects(queue.send(cycle), /circular/);
 });
 
-test('a job does not run with bytes or an integer that would change', async (t) => {
+test('a job cannot read an integer that would change', async (t) => {
   const client = connect(t);
   const queue = client.messageQueue('unchanged');
   const echo = queue.job('echo', (args) => args);
-  for (const bytes of [Buffer.from('a'), new Uint8Array(1)]) {
-    await assert.rejects(echo.send({ bytes }), { constructor: InvalidRequestError, message: /base64/ });
-    assert.throws(() => echo.call([bytes]), InvalidRequestError);
-  }
   const kept = [2 ** 60, -1e18, 0.12345678901234568, '":3889108265204450030'];
   assert.deepEqual(await echo.run(kept), kept);
   const id = new RawJson('{"id": 3889108265204450030}');
@@ -182,4 +178,19 @@ test('a job does not run with bytes or an integer that would change', async (t) 
   await assert.rejects((await echo.send(id)).result(), { error: /invalid arguments.*bigints: true/ });
   await flow.wait();
   assert.match((await flow.jobs('second').next()).value.error, /invalid results.*bigints: true/);
+});
+
+test('a job runs with a Buffer that it restores, and with a large integer that it does not read', async (t) => {
+  const { client, warnings } = withWarnings(t);
+  const queue = client.messageQueue('unread');
+  const text = queue.job('text', ({ bytes }) => Buffer.from(bytes).toString());
+  const pick = queue.job('pick', (args) => args.list[args.at]);
+  const args = (at) => new RawJson(`{"at":${at},"ns":${BIG},"list":["\\\\\\":${BIG}",-${BIG}]}`);
+  void queue.jobWorker().run();
+  assert.equal(await (await text.send({ bytes: Buffer.from('a') })).result(), 'a');
+  assert.match(warnings.join(), /JSON has no Buffer/);
+  assert.equal(await (await pick.send(args(0))).result(), `\\":${BIG}`);
+  await assert.rejects((await pick.send(args(1))).result(), { error: /bigints: true/ });
+  await assert.rejects(pick.run(new RawJson(`${BIG}`)), DeadLetter);
+  assert.equal((await queue.job('replace', (given) => Object.assign(given, { ns: 1, list: [] })).run(args(0))).ns, 1);
 });

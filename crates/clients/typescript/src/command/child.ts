@@ -41,7 +41,7 @@ function confirmStart(): Promise<void> {
 }
 
 async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
-  const delivery = new Delivery({ ...assignment, body: '' }, assignment.receipt);
+  const delivery = new Delivery(assignment, assignment.receipt);
   let confirmed: Promise<void> | undefined;
   if (assignment.job?.confirmStart) delivery.confirmStart = () => (confirmed ??= confirmStart());
   let unsent: string | undefined;

@@ -3,6 +3,7 @@
 import { resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 
+import { shareThisCopy } from '../bundles.js';
 import { invalid } from '../errors.js';
 import { JobQueue } from '../job/queue.js';
 import { type DeclaredHandler, command } from './registry.js';
@@ -17,6 +18,7 @@ export interface Declarations {
 }
 
 export async function loadModules(modules: readonly string[]): Promise<Declarations> {
+  shareThisCopy();
   const handlers: DeclaredHandler[] = (command.handlers = []);
   const declared = (command.queues = new Set<JobQueue>());
   for (const path of modules) {

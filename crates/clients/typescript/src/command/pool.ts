@@ -131,14 +131,14 @@ class Child {
   }
 
   run(delivery: Delivery<string>): Promise<string | undefined> {
-    const { id, queue, lane, data, attempt, attributes, job, receipt } = delivery;
+    const { id, queue, lane, body, data, attempt, attributes, job, receipt } = delivery;
     this.#delivery = delivery;
     this.jobs++;
     this.hasStarted = false;
     this.#uncaught = undefined;
     return new Promise((resolve, reject) => {
       this.#waiter = { resolve, reject };
-      this.#process.send({ id, queue, lane, data, attempt, attributes, job, receipt } satisfies Assignment);
+      this.#process.send({ id, queue, lane, body, data, attempt, attributes, job, receipt } satisfies Assignment);
     });
   }
 

@@ -6,7 +6,7 @@ import { type ErrorDetails, detailsOf, withDetails } from '../worker/details.js'
 
 export type Assignment = Pick<
   Delivery<string>,
-  'id' | 'queue' | 'lane' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt'
+  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt'
 >;
 
 /** `confirmed` is the response to a child's `confirm`: it may call the job's handler. */

@@ -8,6 +8,7 @@ import { sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import { type JobCall, checkCall } from './call.js';
 import { WorkflowHandle } from './handles.js';
+import { parseGuarded } from './integers.js';
 import { type Declared, withQueues } from './queue.js';
 
 const BYTES_MAX = { result: 64 << 10, progress: 4 << 10 };
@@ -88,11 +89,8 @@ export class RunningJob implements Job {
   async results<R>(step: string): Promise<R[]> {
     const { codec } = this.#transport;
     const results = await new WorkflowHandle(this.#transport, this.#workflowId(), false, exactCodec).results(step);
-    return results.map((result) => {
-      const text = exactCodec.encode(result);
-      checkIntegers(codec, 'results', text);
-      return codec.decode(text) as R;
-    });
+    const text = exactCodec.encode(results);
+    return (codec.mayRound(text) ? parseGuarded('results', text) : codec.decode(text)) as R[];
   }
 
   async add(step: string, calls: KeyedCalls): Promise<number> {
@@ -158,13 +156,4 @@ export function encodeValue(codec: Codec, what: keyof typeof BYTES_MAX, value: u
   const bytes = Buffer.byteLength(text);
   if (bytes <= BYTES_MAX[what]) return text;
   throw new DeadLetter(`payload_too_large: the ${what} has ${bytes} bytes, and the limit is ${BYTES_MAX[what]}`);
-}
-
-/**
- * With a rounded id, a job would succeed on the wrong record.
- * @internal
- */
-export function checkIntegers(codec: Codec, what: 'arguments' | 'results', text: string): void {
-  if (codec.rounds(text))
-    throw new DeadLetter(`invalid ${what}: an integer beyond 2^53 needs a client with { bigints: true }`);
 }

@@ -7,7 +7,8 @@ import { around } from '../middleware.js';
 import { checkHandler } from '../queue.js';
 import { type RetryOptions, encodeRetries } from '../retries.js';
 import { insteadOf } from '../worker/details.js';
-import { type Job, checkIntegers, encodeValue } from './context.js';
+import { type Job, encodeValue } from './context.js';
+import { parseGuarded } from './integers.js';
 import type { Attempt, JobQueue } from './queue.js';
 import { DECLARE_OPTIONS, JobSender, type Send, type StandardSchema, describe } from './sender.js';
 import { testJob } from './testing.js';
@@ -66,25 +67,25 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
   async run(args: Args, job: Job = testJob()): Promise<R> {
     const { codec } = this.#queue.context.transport;
     const body = this.encodeArgs(args);
-    checkIntegers(codec, 'arguments', body);
-    return codec.decode((await this.#execute({ data: codec.decode(body) }, job)) ?? 'null') as R;
+    return codec.decode((await this.#execute({ body, data: codec.decode(body) }, job)) ?? 'null') as R;
   }
 
   async #execute(attempt: Attempt, job: Job): Promise<string | undefined> {
-    const { data } = attempt;
     const { name: queue, context } = this.#queue;
+    const { body = '' } = attempt;
+    const needsGuard = attempt.data !== undefined && context.transport.codec.mayRound(body);
+    const data = needsGuard ? parseGuarded('arguments', body) : attempt.data;
     const operation = { kind: 'job', queue, name: this.name, data, attributes: job.attributes, job } as const;
     try {
-      const result = await around(context.middleware, operation, () => this.#handle(attempt, job));
+      const result = await around(context.middleware, operation, () => this.#handle(attempt, data, job));
       return encodeValue(context.transport.codec, 'result', result?.value);
     } catch (error) {
       throw this.#givesUpOn(error) ? insteadOf(error, new DeadLetter(textOf(error), { cause: error })) : error;
     }
   }
 
-  async #handle(attempt: Attempt, job: Job): Promise<unknown> {
+  async #handle(attempt: Attempt, body: unknown, job: Job): Promise<unknown> {
     attempt.scope = new AsyncResource('LanewayHandler');
-    const body = attempt.data;
     if (body === undefined) throw new DeadLetter('invalid arguments: the body is not JSON');
     const { schema } = this.#options;
     const checked = schema ? await schema['~standard'].validate(body) : { value: body };

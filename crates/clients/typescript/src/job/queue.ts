@@ -21,7 +21,7 @@ const RETRY = { delay: 1, backoff: 'exponential', maxDelay: 3600 } as const;
 const DEAD_RETENTION_SECONDS = 14 * 24 * 3600;
 
 /** @internal */
-export type Attempt = Partial<Pick<Delivery<string>, 'data' | 'confirmStart' | 'scope'>>;
+export type Attempt = Partial<Pick<Delivery<string>, 'body' | 'data' | 'confirmStart' | 'scope'>>;
 
 /**
  * What a worker needs of a declared job.
@@ -52,8 +52,10 @@ export class JobQueue {
   }
 
   declare(name: string, job: Declared): void {
-    if (this.jobs.has(name))
-      throw invalid(`the queue ${JSON.stringify(this.name)} has a job ${JSON.stringify(name)} already`);
+    if (this.jobs.has(name) && !this.context.replacesJobs) {
+      const remedy = 'if its module is evaluated again, create the client with { replaceJobs: true }';
+      throw invalid(`the queue ${JSON.stringify(this.name)} has a job ${JSON.stringify(name)} already; ${remedy}`);
+    }
     this.jobs.set(name, job);
     command.queues?.add(this);
   }

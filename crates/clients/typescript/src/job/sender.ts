@@ -96,7 +96,7 @@ export class JobSender<Args = unknown, R = unknown> {
     // The other libraries expect an object of named arguments.
     if (args === undefined) return '{}';
     // A schema restores or rejects what JSON has changed, so there is nothing to warn of.
-    return this.#schema ? toJson(args, { bigints: this.#codec.bigints }) : this.#codec.encode(args, true);
+    return this.#schema ? toJson(args, { bigints: this.#codec.bigints }) : this.#codec.encode(args);
   }
 
   /** Checks what the worker will see. It returns a promise only if the schema does. */

@@ -17,7 +17,7 @@ import { type Observer, type Worker, withTimeout } from '../worker.js';
 import { insteadOf } from '../worker/details.js';
 import { MessageSource } from '../worker/message-source.js';
 import type { Receive, Received } from '../worker/source.js';
-import { RunningJob, checkIntegers, maxAttemptsOf } from './context.js';
+import { RunningJob, maxAttemptsOf } from './context.js';
 import { type Declared, type JobQueue, isForbidden, isMissingQueue } from './queue.js';
 import { putSchedules, reportStaleSchedules } from './schedules.js';
 import { Starts } from './starts.js';
@@ -54,7 +54,6 @@ export function createJobWorker(
     const job = findJob(queue, delivery);
     try {
       checkAttempts(queue, job, delivery);
-      checkIntegers(queue.context.transport.codec, 'arguments', delivery.body);
       const result = await execute(job, delivery, job.timeoutMs ?? timeoutMs);
       // A handler that returns because its signal has aborted has not done its work.
       delivery.throwIfCancelled();

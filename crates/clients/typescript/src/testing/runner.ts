@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 
 import { DeadLetter, LanewayError, Postpone } from '../errors.js';
-import { checkIntegers, maxAttemptsOf } from '../job/context.js';
+import { maxAttemptsOf } from '../job/context.js';
 import { ATTEMPTS, type Declared, type JobQueue } from '../job/queue.js';
 import { inThisProcess } from '../job/worker.js';
 import { Delivery } from '../message.js';
@@ -116,7 +116,6 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
   let state: typeof sent.state = 'succeeded';
   sent.state = 'running';
   try {
-    checkIntegers(codec, 'arguments', body);
     entry.result = await inThisProcess(queue)(job, delivery, job.timeoutMs);
     sent.result = codec.decode(entry.result ?? 'null');
   } catch (error) {
