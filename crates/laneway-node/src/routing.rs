@@ -121,9 +121,10 @@ pub(crate) trait GroupVerb {}
 pub(crate) trait AtLeader<Host = Replicas>:
     Verb + Serialize + DeserializeOwned + Clone + Send + Sync + 'static
 {
-    /// Whether the request changes state. Without a response, the outcome of a write is unknown, while a read
-    /// is retried.
+    /// Whether the request changes state. A split waits for the writes in progress.
     const WRITES: bool;
+    /// Whether it is retried when no response comes. Otherwise it waits longer, and its outcome is unknown.
+    const REPEATABLE: bool = !Self::WRITES;
     /// The leader's response.
     type Answer: Serialize + DeserializeOwned + Send + 'static;
 

@@ -17,6 +17,7 @@ type Body<'a> = BoxFuture<'a, Result<(), RequestError>>;
 /// A request of this node. It can be attempted several times, and stores its own response.
 pub(super) trait Call: Send {
     fn writes(&self) -> bool;
+    fn is_repeatable(&self) -> bool;
     fn body(&mut self, group: PartitionId) -> Body<'_>;
     fn encode(&self, group: PartitionId, routed_by: u16) -> Vec<Bytes>;
     fn decode(&mut self, response: Bytes) -> Result<Result<(), RequestError>, WireError>;
@@ -77,6 +78,10 @@ impl<'a, H: Sync, R: AtLeader<H>> TypedCall<'a, H, R> {
 impl<H: Sync, R: AtLeader<H>> Call for TypedCall<'_, H, R> {
     fn writes(&self) -> bool {
         R::WRITES
+    }
+
+    fn is_repeatable(&self) -> bool {
+        R::REPEATABLE
     }
 
     fn body(&mut self, group: PartitionId) -> Body<'_> {

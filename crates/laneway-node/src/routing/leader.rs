@@ -120,7 +120,7 @@ impl Router {
         request: R,
         within: Duration,
     ) -> Option<R::Answer> {
-        const { assert!(!R::WRITES, "its outcome would be lost") };
+        const { assert!(R::REPEATABLE, "its outcome would be lost") };
         let peers = self.peers.as_ref()?;
         let answer = peers
             .call(peer, within, wire::encode_request(group, request))
@@ -355,6 +355,7 @@ impl Router {
         view: &GroupView<'_>,
     ) -> Result<(), RequestError> {
         let writes = call.writes();
+        let is_repeatable = call.is_repeatable();
         let group = target.partition();
         let body = call.body(group);
         let running = self.replicas.fenced(group, target.version(), writes, || body);
@@ -370,7 +371,7 @@ impl Router {
             biased;
             answer = running => answer,
             () = quorum_is_lost => {
-                Err(no_response(writes, "too few nodes can be reached to commit it", view.whose))
+                Err(no_response(is_repeatable, "too few nodes can be reached to commit it", view.whose))
             }
         }
     }
@@ -384,7 +385,7 @@ impl Router {
         call: &mut dyn Call,
         view: &mut GroupView<'_>,
     ) -> Result<(), RequestError> {
-        let writes = call.writes();
+        let is_repeatable = call.is_repeatable();
         // A call to a silent node would have an unknown outcome, and could run after its caller has left.
         let Some(peers) = self
             .peers
@@ -394,10 +395,14 @@ impl Router {
             return Err(view.whose.not_taken_up());
         };
         let limits = &self.replicas.limits;
-        let outcome_wait_ms = if writes { limits.outcome_wait_ms } else { 0 };
+        let outcome_wait_ms = if is_repeatable { 0 } else { limits.outcome_wait_ms };
         let within = Duration::from_millis(limits.leader_wait_ms + outcome_wait_ms);
         let request = call.encode(target.partition(), target.version());
-        let outbox = if writes { None } else { self.outbox_for(&request) };
+        let outbox = if is_repeatable {
+            self.outbox_for(&request)
+        } else {
+            None
+        };
         let mut sent = pin!(match outbox {
             Some(outbox) => Either::Left(outbox.call(peers, node, within, request).boxed()),
             None => Either::Right(peers.call(node, within, request)),
@@ -409,14 +414,16 @@ impl Router {
             Err(_) => tokio::select! {
                 biased;
                 response = sent => response,
-                why = Box::pin(self.leader_lost(node, term, view)) => return Err(no_response(writes, why, view.whose)),
+                why = Box::pin(self.leader_lost(node, term, view)) => {
+                    return Err(no_response(is_repeatable, why, view.whose));
+                }
             },
         };
         match response {
             Ok(answer) => call.decode(answer).unwrap_or_else(|error| {
                 tracing::error!(node, %error, "a peer's response is malformed");
                 Err(no_response(
-                    writes,
+                    is_repeatable,
                     "the leader's response is malformed",
                     view.whose,
                 ))
@@ -426,7 +433,7 @@ impl Router {
             }
             Err(error @ PeerCallError::NoAnswer { .. }) => {
                 let why = format!("it was sent to the leader, but {error}");
-                Err(no_response(writes, &why, view.whose))
+                Err(no_response(is_repeatable, &why, view.whose))
             }
         }
     }
@@ -470,12 +477,11 @@ impl Router {
     }
 }
 
-/// The error for a request that got no response. A write has an unknown outcome; a read gets `no_leader`, so
-/// it is retried.
-fn no_response(writes: bool, why: &str, whose: &dyn WhoseOutcome) -> RequestError {
-    if writes {
-        outcome_unknown(why, whose)
-    } else {
+/// The error for a request that got no response. A repeatable one gets `no_leader`, so it is retried.
+fn no_response(is_repeatable: bool, why: &str, whose: &dyn WhoseOutcome) -> RequestError {
+    if is_repeatable {
         whose.not_taken_up()
+    } else {
+        outcome_unknown(why, whose)
     }
 }
