@@ -22,6 +22,7 @@ pub mod controls {
     pub use crate::messages::limits::*;
     pub use crate::messages::metadata::{Flag, Park, Setting, SettingValue};
     pub use crate::messages::queue::standard_slot;
+    pub use crate::messages::redelivery::{REDELIVERIES_MAX, YIELDS_MAX};
 }
 
 /// The records of jobs.

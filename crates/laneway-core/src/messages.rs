@@ -11,6 +11,7 @@ pub(crate) mod limits;
 pub(crate) mod metadata;
 pub(crate) mod on_expired;
 pub(crate) mod queue;
+pub(crate) mod redelivery;
 mod redrive;
 mod reply;
 mod rows;

@@ -30,7 +30,7 @@ pub(crate) use actor::RunningCatalog;
 pub use growth::{GROWTH_TABLE, stored_growth};
 #[doc(hidden)]
 pub use progress::Progress;
-pub(crate) use progress::is_at_level_6;
+pub(crate) use progress::is_at_level;
 
 /// The catalog as the rest of the node sees it.
 #[derive(Debug)]

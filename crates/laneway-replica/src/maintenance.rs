@@ -17,6 +17,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
+use laneway_raft::FeatureLevel;
 use laneway_storage::FileError;
 use laneway_storage::payload::PayloadError;
 use laneway_storage::vfs::Vfs;
@@ -27,7 +28,7 @@ use tokio::time::Instant;
 
 use self::scrub::Scrubs;
 
-use crate::catalog::{CatalogHandle, is_at_level_6};
+use crate::catalog::{CatalogHandle, is_at_level};
 use crate::driver::{Handle, Msg};
 use crate::options::StorageOptions;
 use crate::partition::table::PartitionTable;
@@ -307,9 +308,12 @@ impl Maintainer {
             self.work
                 .disk
                 .look(&*self.work.vfs, &self.work.data_dir, &self.work.wal);
-            let is_upgraded = is_at_level_6(&self.work.catalog_handle.machine());
+            let is_at = |level| is_at_level(&self.work.catalog_handle.machine(), level);
+            let is_at_6 = is_at(FeatureLevel::RELEASE_0_6);
+            let is_at_7 = is_at(FeatureLevel::RELEASE_0_7);
             for partition in &partitions {
-                partition.is_at_level_6.fetch_or(is_upgraded, Ordering::Relaxed);
+                partition.is_at_level_6.fetch_or(is_at_6, Ordering::Relaxed);
+                partition.is_at_level_7.fetch_or(is_at_7, Ordering::Relaxed);
                 partition.cast(Msg::Custom(PartitionMsg::Retain));
             }
             self.purge_deferred().await;

@@ -110,6 +110,7 @@ impl MessageCommand {
                 | ControlOp::ReceiveFor(..)
                 | ControlOp::ReceiveOldest(..)
                 | ControlOp::ReceiveRetries(..)
+                | ControlOp::ReceiveFair(..)
                 | ControlOp::Start(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Cancel(_)

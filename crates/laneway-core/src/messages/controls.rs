@@ -142,6 +142,22 @@ pub enum ControlOp {
     /// Like `ReceiveFor`, but takes only messages that already have a record, from these lanes in this order.
     /// The leader proposes it when memory is short. Needs feature level 6.
     ReceiveRetries(Receive, Option<Grant>, Recipient, Vec<LaneId>),
+    /// Like `ReceiveOldest` or `ReceiveRetries`, but messages that keep coming back yield to the others.
+    /// Needs feature level 7.
+    ReceiveFair(Receive, Option<Grant>, Recipient, LaneChoice),
+}
+
+/// The lanes that the leader chose for a receive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LaneChoice {
+    /// As in [`ControlOp::ReceiveOldest`].
+    Oldest(Vec<(LaneId, u32)>),
+    /// As in [`ControlOp::ReceiveRetries`], but the lanes take turns.
+    Retries(Vec<LaneId>),
+}
+
+impl LaneChoice {
+    pub const IN_TURN: Self = Self::Oldest(Vec::new());
 }
 
 impl Operation {

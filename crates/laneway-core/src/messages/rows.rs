@@ -211,6 +211,7 @@ pub struct Delivery {
     pub nonce: u64,
     pub receive_count: u32,
     pub first_received: WallTime,
+    /// From feature level 7, its highest four bits hold counts for the order of delivery.
     pub last_received: LeaseTime,
     pub last_error: Option<Box<str>>,
     /// Set for a moved message, which is older than its place in the lane suggests.

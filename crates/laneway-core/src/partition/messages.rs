@@ -16,6 +16,7 @@ mod intervene;
 mod jobs;
 mod memory;
 mod moved;
+mod order;
 mod parking;
 mod query;
 mod queues;
@@ -199,15 +200,13 @@ impl Engine<'_> {
         match operation {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
             Operation::Receive(receive) => {
-                return self
-                    .receive(
-                        queue,
-                        receive,
-                        None,
-                        &Recipient::default(),
-                        receive::Choice::IN_TURN,
-                    )
-                    .map(MessageReply::Received);
+                return self.receive(
+                    queue,
+                    receive,
+                    None,
+                    &Recipient::default(),
+                    receive::Choice::IN_TURN,
+                );
             }
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.purge(queue))),

@@ -123,6 +123,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
             | ControlOp::ReceiveFor(..)
             | ControlOp::ReceiveOldest(..)
             | ControlOp::ReceiveRetries(..)
+            | ControlOp::ReceiveFair(..)
             | ControlOp::Fence(_)
             | ControlOp::Expire
             | ControlOp::Supersede

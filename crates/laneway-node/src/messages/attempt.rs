@@ -78,7 +78,7 @@ impl Lease {
             let DeliveryState::InFlight(deadline) = message.state() else {
                 return None;
             };
-            let is_unchanged = deadline == message.record?.last_received.plus_ms(first_timeout_ms)
+            let is_unchanged = deadline == message.record?.received_at().plus_ms(first_timeout_ms)
                 || tables
                     .recorded_reply(renewal_key(key, deadline), now.lease)
                     .is_some();

@@ -114,9 +114,13 @@ impl Lease {
             return Ok((0, Ok(None)));
         }
         allow_histories(replicas, leader.partition);
-        let may_choose = &leader.partition.is_at_level_6;
-        if !may_choose.load(Ordering::Relaxed) && feature_level(replicas) >= FeatureLevel::RELEASE_0_6 {
-            may_choose.store(true, Ordering::Relaxed);
+        for (is_reached, level) in [
+            (&leader.partition.is_at_level_6, FeatureLevel::RELEASE_0_6),
+            (&leader.partition.is_at_level_7, FeatureLevel::RELEASE_0_7),
+        ] {
+            if !is_reached.load(Ordering::Relaxed) && feature_level(replicas) >= level {
+                is_reached.store(true, Ordering::Relaxed);
+            }
         }
         if let Some(key) = self.replay_key.filter(|_| self.renews)
             && !Box::pin(self.renew(&leader, key)).await?

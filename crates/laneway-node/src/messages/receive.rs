@@ -3,6 +3,7 @@
 mod batch;
 mod groups;
 pub(crate) mod oldest;
+pub(super) mod repeats;
 mod search;
 
 use std::collections::BTreeSet;
@@ -401,6 +402,9 @@ impl<'a> Receiver<'a> {
         grant.keep(sizes.sum());
         if let Source::Partition(target) = source {
             self.served.push(target.partition());
+            if self.owner.repeats.record(&batch.messages) {
+                self.owner.repeats.defer(self.lease.queue, target.partition());
+            }
         }
         self.add(batch);
         Ok(())

@@ -45,7 +45,7 @@ impl Deferrable {
         let queues = machine.messages();
         // A gateway of an earlier release would wait for every partition.
         // Redrives and dead-letter policies write to a queue without a gateway that would look it up.
-        if !is_at_level_6(machine) || queues.redriving().next().is_some() {
+        if !is_at_level(machine, FeatureLevel::RELEASE_0_6) || queues.redriving().next().is_some() {
             return None;
         }
         match &command.action {
@@ -60,10 +60,10 @@ impl Deferrable {
     }
 }
 
-pub(crate) fn is_at_level_6(machine: &CatalogMachine) -> bool {
+pub(crate) fn is_at_level(machine: &CatalogMachine, level: FeatureLevel) -> bool {
     let entry = machine.registry_entry(tables::FEATURE_LEVEL, 0);
     let bytes = entry.and_then(|entry| entry.value[..].try_into().ok());
-    bytes.is_some_and(|bytes| FeatureLevel(u16::from_le_bytes(bytes)) >= FeatureLevel::RELEASE_0_6)
+    bytes.is_some_and(|bytes| FeatureLevel(u16::from_le_bytes(bytes)) >= level)
 }
 
 impl Progress {

@@ -167,6 +167,9 @@ pub struct PartitionHandle {
     /// The feature level allows dormant lanes, and receives that name their lanes. It is never cleared.
     #[doc(hidden)]
     pub is_at_level_6: AtomicBool,
+    /// The feature level allows the commands of release 0.7. It is never cleared.
+    #[doc(hidden)]
+    pub is_at_level_7: AtomicBool,
     pub(crate) dormant_lanes: AtomicU64,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
@@ -205,6 +208,7 @@ impl PartitionHandle {
             ends: Ends::default(),
             occupancy: Occupancy::default(),
             is_at_level_6: AtomicBool::new(false),
+            is_at_level_7: AtomicBool::new(false),
             dormant_lanes: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),

@@ -87,6 +87,7 @@ impl Running {
                 self.choose_oldest(*queue, operation)
             };
             draft.bytes += ITEM_BYTES * lanes;
+            self.make_fair(operation);
         }
         Plan::Propose(Command::Messages(command))
     }

@@ -5,10 +5,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::mem::take;
 use std::sync::atomic::Ordering;
 
 use laneway_core::ids::{LaneId, Offset, QueueId};
-use laneway_core::internal::controls::{ControlOp, Grant};
+use laneway_core::internal::controls::{ControlOp, Grant, LaneChoice};
 use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::{Operation, Receive};
 use laneway_core::time::WallTime;
@@ -19,7 +20,7 @@ use super::Running;
 const DEPTH_MAX: usize = 2_048;
 
 /// A message that keeps failing stays the oldest. After this many receives the lanes take turns again, so
-/// that it cannot hold up the others.
+/// that it cannot hold up the others. From feature level 7 the machine also counts releases.
 const RECEIVES_MAX: u32 = 2;
 
 impl Running {
@@ -72,6 +73,28 @@ impl Running {
         let count = lanes.len();
         *operation = Operation::Control(ControlOp::ReceiveOldest(receive, grant, worker, lanes));
         count
+    }
+
+    /// Turns any receive into a fair one with the same lanes, if the feature level allows that.
+    pub(super) fn make_fair(&self, operation: &mut Operation) {
+        if !self.handle.is_at_level_7.load(Ordering::Relaxed) {
+            return;
+        }
+        let fair = match &mut *operation {
+            Operation::Control(ControlOp::ReceiveOldest(receive, grant, worker, lanes)) => {
+                ControlOp::ReceiveFair(*receive, *grant, take(worker), LaneChoice::Oldest(take(lanes)))
+            }
+            Operation::Control(ControlOp::ReceiveRetries(receive, grant, worker, lanes)) => {
+                ControlOp::ReceiveFair(*receive, *grant, take(worker), LaneChoice::Retries(take(lanes)))
+            }
+            other => {
+                let Some((receive, grant, worker)) = receive_parts(other) else {
+                    return;
+                };
+                ControlOp::ReceiveFair(*receive, grant, worker, LaneChoice::IN_TURN)
+            }
+        };
+        *operation = Operation::Control(fair);
     }
 
     /// How many messages to take from which lane, after those that unapplied receives will take.

@@ -258,6 +258,7 @@ impl Running {
                                 | ControlOp::ReceiveFor(..)
                                 | ControlOp::ReceiveOldest(..)
                                 | ControlOp::ReceiveRetries(..)
+                                | ControlOp::ReceiveFair(..)
                         ),
                     ..
                 })

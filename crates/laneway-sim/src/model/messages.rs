@@ -10,6 +10,7 @@ mod details;
 mod jobs;
 mod lockstep;
 mod moves;
+mod order;
 mod parking;
 mod records;
 mod starts;
@@ -77,6 +78,7 @@ struct Choices {
     packed: Vec<JobId>,
     /// The lanes of a receive that takes only retries. It may be short, and ignores priorities.
     retry_lanes: Option<Vec<laneway_core::ids::LaneId>>,
+    is_fair: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -90,6 +92,10 @@ struct Message {
     receives: u32,
     first_received: WallTime,
     last_received: LeaseTime,
+    /// Fair receives that delivered it again, since the last receive of another kind.
+    redeliveries: u32,
+    /// A fair receive has left it waiting since its last delivery.
+    was_passed_over: bool,
     last_error: Option<String>,
     history: Vec<super::history::Ended>,
     age: Option<Age>,
@@ -294,6 +300,8 @@ impl MessageModel {
             receives: 0,
             first_received: WallTime(0),
             last_received: LeaseTime(0),
+            redeliveries: 0,
+            was_passed_over: false,
             last_error: None,
             history: Vec::new(),
             age,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, MessageId, Offset, QueueId, Slot};
-use laneway_core::internal::controls::{ControlItem, ControlOp};
+use laneway_core::internal::controls::{ControlItem, ControlOp, LaneChoice};
 use laneway_core::internal::jobs::*;
 use laneway_core::internal::workflows::*;
 use laneway_core::messages::*;
@@ -409,6 +409,26 @@ fn receive_of_the_oldest_is_golden() {
     let operation = ControlOp::ReceiveOldest(receive, None, worker, vec![(LaneId(72), 73)]);
     let entry = entry([MessageCommand::on(QUEUE, Operation::Control(operation))]);
     let stored = golden("receive-oldest-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
+fn fair_receive_is_golden() {
+    let receive = Receive {
+        nonce: 78,
+        messages_max: 79,
+        visibility_seconds: None,
+        in_flight_max: 80,
+    };
+    let choices = [
+        LaneChoice::Oldest(vec![(LaneId(81), 82)]),
+        LaneChoice::Retries(vec![LaneId(83)]),
+    ];
+    let entry = entry(choices.map(|lanes| {
+        let operation = ControlOp::ReceiveFair(receive, None, Recipient::default(), lanes);
+        MessageCommand::on(QUEUE, Operation::Control(operation))
+    }));
+    let stored = golden("receive-fair-entry-1.bin", &encode_entry(origin(), &entry));
     assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
 }
 

@@ -14,6 +14,7 @@ mod supersede;
 
 use std::ops::{Range, RangeInclusive};
 
+use super::order::Order;
 use super::receive::Choice;
 use super::{Engine, MessageTables};
 use crate::ids::{Offset, QueueId, Slot};
@@ -41,34 +42,29 @@ impl Engine<'_> {
             ControlOp::Report(settle, values) => return Ok(self.report(queue, &settle, &values)),
             ControlOp::SettleExpired(settle) => return Ok(self.settle(queue, &settle)),
             ControlOp::Receive(receive, grant) => {
-                return self
-                    .receive(
-                        queue,
-                        receive,
-                        Some(grant),
-                        &Recipient::default(),
-                        Choice::IN_TURN,
-                    )
-                    .map(MessageReply::Received);
+                return self.run_control(
+                    queue,
+                    ControlOp::ReceiveFor(receive, Some(grant), Recipient::default()),
+                );
             }
             ControlOp::ReceiveBy(receive, grant, name) => {
                 let worker = Recipient::named(name);
                 return self.run_control(queue, ControlOp::ReceiveFor(receive, grant, worker));
             }
             ControlOp::ReceiveFor(receive, grant, worker) => {
-                return self
-                    .receive(queue, receive, grant, &worker, Choice::IN_TURN)
-                    .map(MessageReply::Received);
+                return self.receive(queue, receive, grant, &worker, Choice::IN_TURN);
             }
             ControlOp::ReceiveOldest(receive, grant, worker, oldest) => {
-                return self
-                    .receive(queue, receive, grant, &worker, Choice::Oldest(&oldest))
-                    .map(MessageReply::Received);
+                let choice = Choice::Oldest(&oldest, Order::RecordsFirst);
+                return self.receive(queue, receive, grant, &worker, choice);
             }
             ControlOp::ReceiveRetries(receive, grant, worker, lanes) => {
-                return self
-                    .receive(queue, receive, grant, &worker, Choice::Retries(&lanes))
-                    .map(MessageReply::Received);
+                let choice = Choice::Retries(&lanes, Order::RecordsFirst);
+                return self.receive(queue, receive, grant, &worker, choice);
+            }
+            ControlOp::ReceiveFair(receive, grant, worker, mut lanes) => {
+                let choice = Choice::fair(self.tables, &mut lanes);
+                return self.receive(queue, receive, grant, &worker, choice);
             }
             ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),
             ControlOp::Requeue(copies) => {

@@ -12,6 +12,7 @@ use super::MessageTables;
 use super::controls::index::ControlIndex;
 use super::controls::keys::KeyIndex;
 use super::jobs::index::JobIndex;
+use super::order::{OrderIndex, OrderSummary};
 use super::stuck::{StuckIndex, StuckSummary};
 use super::workflows::index::StepIndex;
 use crate::ids::{LaneId, QueueId};
@@ -60,6 +61,7 @@ pub(super) struct QueueIndex {
     /// `moved_pages` without those of kept lanes.
     pub(super) expiring_pages: BTreeSet<(Age, Position)>,
     pub(super) visible_pages: BTreeSet<Position>,
+    pub(super) order: OrderIndex,
     pub(super) exhausted_pages: BTreeSet<Position>,
     pub(super) counts: MessageCounts,
     /// Counts of dead letters, by the queue they came from.
@@ -112,6 +114,7 @@ pub(super) struct PageSummary {
     deadline: Option<LeaseTime>,
     pub(super) age: Option<Age>,
     stuck: StuckSummary,
+    order: OrderSummary,
 }
 
 impl PageSummary {
@@ -121,7 +124,10 @@ impl PageSummary {
         for record in records {
             summary.stuck.add(record);
             match record.state {
-                DeliveryState::Visible => summary.counts.visible += 1,
+                DeliveryState::Visible => {
+                    summary.counts.visible += 1;
+                    summary.order.add(record);
+                }
                 DeliveryState::InFlight(_) => summary.counts.in_flight += 1,
                 DeliveryState::Delayed(_) => summary.counts.delayed += 1,
                 DeliveryState::Exhausted | DeliveryState::Held => summary.counts.moving += 1,
@@ -192,6 +198,7 @@ impl Index {
                 .update_tracked(page.lane, old.counts.total(), new.counts.total());
         }
         set_member(&mut index.visible_pages, page, new.counts.visible > 0);
+        index.order.update_page(page, old.order, new.order);
         set_member(&mut index.exhausted_pages, page, new.exhausted);
         let new_deadline = index.next_deadline();
         rekey(&mut self.deadlines, lane.queue, old_deadline, new_deadline);

@@ -2,30 +2,57 @@
 
 use std::sync::Arc;
 
-use super::index::pages_of;
-use super::{Engine, MessageTables, MessageView, plus_seconds};
+use super::index::ready_rank;
+use super::order::Order;
+use super::{Engine, MessageTables, plus_seconds};
 use crate::ids::{LaneId, QueueId};
-use crate::messages::controls::Grant;
+use crate::messages::controls::{Grant, LaneChoice};
 use crate::messages::jobs::Recipient;
 use crate::messages::{
-    BATCH_MESSAGES_MAX, DeliveryState, Leased, NONCE_INDEX_MASK, Position, Queue, Receipt, Receive, Received,
-    Rejection, TRACKED_MESSAGES_MAX,
+    BATCH_MESSAGES_MAX, DeliveryState, Leased, MessageReply, NONCE_INDEX_MASK, Position, Queue, Receipt,
+    Receive, Received, Rejection, TRACKED_MESSAGES_MAX,
 };
 use crate::time::{LeaseTime, WallTime};
 
 /// Bounds a receive that keeps meeting exhausted messages.
 const LANE_VISITS_MAX: usize = 256;
 
-/// The lanes that the leader chose for a receive, and that it has not visited yet.
+/// The lanes that the leader chose for a receive, and that it has not visited yet, with the order in each.
+#[derive(Clone, Copy)]
 pub(super) enum Choice<'a> {
     /// So many messages of each lane. After those the ready lanes take turns.
-    Oldest(&'a [(LaneId, u32)]),
+    Oldest(&'a [(LaneId, u32)], Order),
     /// Only these lanes, and only messages that have a record.
-    Retries(&'a [LaneId]),
+    Retries(&'a [LaneId], Order),
 }
 
-impl Choice<'_> {
-    pub(super) const IN_TURN: Self = Self::Oldest(&[]);
+impl<'a> Choice<'a> {
+    pub(super) const IN_TURN: Self = Self::Oldest(&[], Order::RecordsFirst);
+
+    pub(super) fn fair(tables: &MessageTables, lanes: &'a mut LaneChoice) -> Self {
+        match lanes {
+            LaneChoice::Oldest(lanes) => Self::Oldest(lanes, Order::Fair),
+            LaneChoice::Retries(lanes) => {
+                lanes.sort_by_cached_key(|lane| tables.live_lane(*lane).and_then(ready_rank));
+                Self::Retries(lanes, Order::Fair)
+            }
+        }
+    }
+
+    /// A FIFO group has only one order.
+    fn order(self, queue: &Queue) -> Order {
+        let (Self::Oldest(_, order) | Self::Retries(_, order)) = self;
+        if queue.is_fifo() {
+            Order::RecordsFirst
+        } else {
+            order
+        }
+    }
+
+    /// The fair order can put unread messages first, so a count of retries does not exclude them.
+    fn skips_unread(self) -> bool {
+        matches!(self, Self::Retries(_, Order::Fair))
+    }
 
     /// The next lane, and the most messages to take from it.
     fn next_lane(
@@ -36,11 +63,11 @@ impl Choice<'_> {
     ) -> Option<(LaneId, usize)> {
         let &(_, in_turn) = tables.index.queues[&id].ready.first()?;
         match self {
-            Self::Retries(lanes) => std::iter::from_fn(|| lanes.split_off_first())
+            Self::Retries(lanes, _) => std::iter::from_fn(|| lanes.split_off_first())
                 .map(|lane| (*lane, tables.due_retries(id, *lane, BATCH_MESSAGES_MAX as usize)))
                 .find(|(_, count)| *count > 0),
-            Self::Oldest(_) if priority_min > 0 && tables.top_priority(id) < Some(priority_min) => None,
-            Self::Oldest(lanes) => {
+            Self::Oldest(..) if priority_min > 0 && tables.top_priority(id) < Some(priority_min) => None,
+            Self::Oldest(lanes, _) => {
                 let chosen = std::iter::from_fn(|| lanes.split_off_first())
                     .find(|(lane, count)| *count > 0 && tables.may_take_turn(*lane, in_turn));
                 Some(chosen.map_or((in_turn, usize::MAX), |(lane, count)| (*lane, *count as usize)))
@@ -57,7 +84,7 @@ impl Engine<'_> {
         grant: Option<Grant>,
         worker: &Recipient,
         mut choice: Choice<'_>,
-    ) -> Result<Received, Rejection> {
+    ) -> Result<MessageReply, Rejection> {
         let queue = Arc::clone(&self.tables.queues[&id].queue);
         self.tables.check_grant(&queue, grant)?;
         let settings = &queue.settings;
@@ -71,6 +98,7 @@ impl Engine<'_> {
         let wanted = room.min(u64::from(receive.messages_max.min(BATCH_MESSAGES_MAX)));
         let wanted = usize::try_from(wanted).expect("at most one batch");
         let (now, priority_min) = (self.now, grant.map_or(0, |grant| grant.priority_min));
+        let order = choice.order(&queue);
         let mut messages = Vec::new();
         let (mut visited_any, mut found_any) = (false, false);
         for _ in 0..LANE_VISITS_MAX {
@@ -80,15 +108,16 @@ impl Engine<'_> {
             let Some((lane, count)) = choice.next_lane(self.tables, id, priority_min) else {
                 break;
             };
+            let lane = self.yield_turn(&queue, lane, choice);
             let count = count.min(wanted - messages.len());
             let messages_max = count.min(self.tables.key_room(lane, now.lease));
-            let positions = self.tables.deliverable(&queue, lane, messages_max);
+            let positions = self.tables.deliverable(&queue, lane, messages_max, choice);
             (visited_any, found_any) = (true, found_any || !positions.is_empty());
             if self.expire_overdue(id, &positions) {
                 continue;
             }
             let before = messages.len();
-            self.lease(&queue, &positions, (receive.nonce, seconds), &mut messages);
+            self.lease(&queue, &positions, (receive.nonce, seconds), order, &mut messages);
             self.start_attempts(&queue, &messages[before..], worker);
             self.charge_key(lane, messages.len() - before);
             if self.tables.lanes[&lane].turn.is_some() {
@@ -112,13 +141,25 @@ impl Engine<'_> {
         } else {
             settings.retention_cutoff(now.wall)
         };
-        Ok(Received {
+        Ok(MessageReply::Received(Received {
             messages,
             at: now.wall,
             visible_at: now.wall.plus_seconds(u64::from(seconds)),
             retention_cutoff,
             dead_letters_due: self.tables.has_dead_letters_due(id),
-        })
+        }))
+    }
+
+    /// Returns the lane that delivers in the turn of `lane`. One that yields keeps its turn.
+    fn yield_turn(&mut self, queue: &Queue, lane: LaneId, choice: Choice<'_>) -> LaneId {
+        if choice.order(queue) == Order::Fair
+            && !choice.skips_unread()
+            && let Some(other) = self.tables.lane_to_yield_to(lane)
+        {
+            self.count_yields(lane, &[]);
+            return other;
+        }
+        lane
     }
 
     fn lease(
@@ -126,9 +167,13 @@ impl Engine<'_> {
         queue: &Queue,
         positions: &[Position],
         (nonce, seconds): (u64, u32),
+        order: Order,
         messages: &mut Vec<Leased>,
     ) {
         let Some(first) = positions.first() else { return };
+        if order == Order::Fair {
+            self.count_yields(first.lane, positions);
+        }
         let (now, own) = (
             self.now,
             self.tables
@@ -146,7 +191,10 @@ impl Engine<'_> {
                 record.first_received = now.wall;
             }
             record.receive_count = record.receive_count.saturating_add(1);
-            record.last_received = now.lease;
+            match order {
+                Order::Fair => record.count_delivery(now.lease),
+                Order::RecordsFirst => record.last_received = now.lease,
+            }
             record.nonce = nonce & !NONCE_INDEX_MASK | messages.len() as u64;
             record.state = DeliveryState::InFlight(plus_seconds(now.lease, seconds));
             messages.push(Leased {
@@ -170,17 +218,19 @@ impl MessageTables {
     }
 
     /// The ready lanes of the top priority, if a receive may choose freely among them. `None` if they must
-    /// take turns, because one has a FIFO group or tenant, or if they are too many to compare.
+    /// take turns, because one has a FIFO group, tenant or repeater, or if they are too many to compare.
     #[doc(hidden)]
     pub fn interchangeable_lanes(&self, queue: QueueId) -> Option<Vec<LaneId>> {
         let top = self.top_priority(queue);
         let mut lanes = Vec::new();
-        for (_, id) in &self.index.queues.get(&queue)?.ready {
+        let index = self.index.queues.get(&queue)?;
+        for (_, id) in &index.ready {
             let (priority, key) = self.lanes[id].name.priority_and_key();
             if Some(priority) != top {
                 break;
             }
-            if !key.is_empty() || lanes.len() == LANE_VISITS_MAX / 2 {
+            let has_repeater = index.order.repeater_pages(*id).next().is_some();
+            if !key.is_empty() || has_repeater || lanes.len() == LANE_VISITS_MAX / 2 {
                 return None;
             }
             lanes.push(*id);
@@ -189,9 +239,14 @@ impl MessageTables {
     }
 
     /// The next visible messages of a ready lane.
-    pub(super) fn deliverable(&self, queue: &Queue, lane: LaneId, messages_max: usize) -> Vec<Position> {
-        let index = &self.index.queues[&queue.queue_id()];
-        let may_track_more = index.counts.tracked < TRACKED_MESSAGES_MAX;
+    pub(super) fn deliverable(
+        &self,
+        queue: &Queue,
+        lane: LaneId,
+        messages_max: usize,
+        choice: Choice<'_>,
+    ) -> Vec<Position> {
+        let may_track_more = self.may_track_more(queue.queue_id());
         if queue.is_fifo() {
             let mut positions = Vec::new();
             let mut behind_exhausted = false;
@@ -209,23 +264,17 @@ impl MessageTables {
             }
             return positions;
         }
-        self.in_delivery_order(lane)
-            .take_while(|message| may_track_more || message.record.is_some())
-            .take(messages_max)
-            .map(|message| message.position)
-            .collect()
+        self.in_order(
+            lane,
+            choice.order(queue),
+            may_track_more && !choice.skips_unread(),
+        )
+        .take(messages_max)
+        .map(|message| message.position)
+        .collect()
     }
 
-    /// The visible messages of a live lane of a standard queue: those with a record, then the unread ones.
-    #[doc(hidden)]
-    pub fn in_delivery_order(&self, lane: LaneId) -> impl Iterator<Item = MessageView<'_>> {
-        let row = &self.lanes[&lane];
-        let pages = pages_of(&self.index.queues[&row.queue].visible_pages, lane);
-        let offset = row.next;
-        let unread = self
-            .messages_from(Position { lane, offset })
-            .filter(|message| message.record.is_none())
-            .take(usize::try_from(row.unread).unwrap_or(usize::MAX));
-        self.in_state(pages, DeliveryState::Visible).chain(unread)
+    pub(super) fn may_track_more(&self, queue: QueueId) -> bool {
+        self.index.queues[&queue].counts.tracked < TRACKED_MESSAGES_MAX
     }
 }

@@ -1,6 +1,7 @@
 //! Finds the messages that can be delivered without a new record, which mostly are retries.
 
 use super::MessageTables;
+use super::receive::Choice;
 use crate::ids::{LaneId, QueueId};
 use crate::messages::Position;
 
@@ -10,7 +11,7 @@ impl MessageTables {
         if !self.is_receivable(queue) || self.lane(queue, lane).is_none_or(|lane| lane.turn.is_none()) {
             return 0;
         }
-        let next = self.deliverable(&self.queues[&queue].queue, lane, limit);
+        let next = self.deliverable(&self.queues[&queue].queue, lane, limit, Choice::IN_TURN);
         next.into_iter()
             .map_while(|position| self.record(position))
             .count()

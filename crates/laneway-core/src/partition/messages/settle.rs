@@ -193,7 +193,7 @@ fn apply_action(
         SettleAction::Visibility { seconds: 0 } => fail(record, Some(0), rules, now),
         SettleAction::Visibility { seconds } => {
             let deadline = plus_seconds(now, *seconds);
-            if deadline > plus_seconds(record.last_received, VISIBILITY_SECONDS_MAX) {
+            if deadline > plus_seconds(record.received_at(), VISIBILITY_SECONDS_MAX) {
                 return Err(ReceiptError::PastVisibilityLimit);
             }
             record.state = DeliveryState::InFlight(deadline);

@@ -2,6 +2,7 @@ mod controls;
 mod delivery;
 mod history;
 mod moves;
+mod order;
 mod parking;
 mod random;
 mod stuck;

@@ -112,6 +112,8 @@ struct Permit<'a> {
     leased: Option<u32>,
     /// How long the other partitions go first afterwards.
     defer: Duration,
+    /// It delivered a message that keeps coming back.
+    is_repeat: bool,
 }
 
 impl Drop for Permit<'_> {
@@ -125,6 +127,9 @@ impl Drop for Permit<'_> {
         {
             ledger.complete(self.route.partition(), self.count, self.leased, Instant::now());
             ledger.defer(self.route.partition(), Instant::now() + self.defer);
+            if self.is_repeat {
+                ledger.yield_to_others(self.route.partition());
+            }
         }
         self.dispatcher.poke.notify_one();
     }
@@ -169,18 +174,28 @@ impl Messages {
             self.dispatching_partition(queue, &router.slots()),
             router.leader_deadline(),
         );
-        match worker.name {
+        let response = match worker.name {
             _ if worker.confirms_start => {
                 router
                     .at_group_with(self, deadline, partition, DispatchFor(request, worker))
-                    .await?
+                    .await
             }
             Some(worker) => {
                 router
                     .at_group_with(self, deadline, partition, DispatchBy(request, worker))
-                    .await?
+                    .await
             }
-            None => router.at_group_with(self, deadline, partition, request).await?,
+            None => router.at_group_with(self, deadline, partition, request).await,
+        };
+        match response.map_err(Error::from) {
+            // The dispatcher may have leased messages. Once those are released, the receive can go on. With a
+            // key they stay leased, and the client's retry gets them.
+            Err(error) if error.code == ErrorCode::OutcomeUnknown && lease.replay_key.is_none() => {
+                self.waiters
+                    .release_unknown_lease(lease.queue, lease.receive.nonce);
+                Err(retry("the queue's dispatcher did not respond; retry"))
+            }
+            response => response?,
         }
     }
 
@@ -257,6 +272,7 @@ impl Messages {
                 Err(error) => return Err(error.into_error().into()),
             };
             permit.leased = Some(leased);
+            permit.is_repeat = matches!(&messages, Ok(Some(batch)) if self.repeats.record(batch));
             permit.defer = match &messages {
                 Ok(Some(_)) => Duration::ZERO,
                 // Another gateway's dispatcher may be taking the same oldest messages.
@@ -392,6 +408,7 @@ impl Messages {
             grant,
             leased: None,
             defer: DEFER_AFTER_ERROR,
+            is_repeat: false,
         }))
     }
 }
@@ -404,6 +421,7 @@ impl AtLeader<Messages> for Dispatch {
     /// It writes only through calls of its own. Counting it as a write would make a split wait for it, and
     /// those calls for the split.
     const WRITES: bool = false;
+    const REPEATABLE: bool = false;
     type Answer = Result<Dispatched, Error>;
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
@@ -417,6 +435,7 @@ pub(crate) struct DispatchBy(Dispatch, Box<str>);
 
 impl AtLeader<Messages> for DispatchBy {
     const WRITES: bool = false;
+    const REPEATABLE: bool = false;
     type Answer = Result<Dispatched, Error>;
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
@@ -431,6 +450,7 @@ pub(crate) struct DispatchFor(Dispatch, Recipient);
 
 impl AtLeader<Messages> for DispatchFor {
     const WRITES: bool = false;
+    const REPEATABLE: bool = false;
     type Answer = Result<Dispatched, Error>;
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {

@@ -34,9 +34,23 @@ impl Receiver<'_> {
     /// The partitions that are worth a call, in the order in which to try them.
     fn candidates(&self, waits: bool, acked: Option<Slot>) -> Vec<PartitionId> {
         let (router, replicas) = (&self.owner.router, &self.owner.replicas);
+        let yields = |partition| self.owner.repeats.take_yield(self.lease.queue, partition);
         if self.has_one_slot() {
             // Sends go to one partition. The long poll or the final probe finds what was moved in elsewhere.
-            return vec![router.partition_of_slot(self.queue.home_slot())];
+            let home = router.partition_of_slot(self.queue.home_slot());
+            if self.lease.replay_key.is_some() || !yields(home) {
+                return vec![home];
+            }
+            // Neither of those happens while a message keeps coming back.
+            self.owner.waiters.follow(self.query());
+            let others = self
+                .ready_partitions()
+                .into_iter()
+                .map(|(id, _)| id)
+                .filter(|id| *id != home);
+            let mut partitions = rotated(others.collect(), rand::random());
+            partitions.push(home);
+            return partitions;
         }
         if let Some(key) = self.lease.replay_key {
             // A retry with a key must take the same order at any node.
@@ -52,7 +66,7 @@ impl Receiver<'_> {
             .map(|(partition, _)| partition);
         let mut ready = rotated(ready.collect(), rand::random());
         let prefer = self.owner.waiters.preference();
-        ready.sort_by_cached_key(|partition| !prefer(*partition));
+        ready.sort_by_cached_key(|partition| (yields(*partition), !prefer(*partition)));
         // An ack may free a FIFO group. Its partition comes last, so that the others do not starve.
         let acked = acked.filter(|_| self.queue.is_fifo() || ready.is_empty());
         let acked = acked

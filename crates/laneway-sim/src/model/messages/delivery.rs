@@ -185,6 +185,9 @@ impl MessageModel {
                 message.first_received = self.now.wall;
             }
             message.last_received = self.now.lease;
+            let is_counted = self.choices.is_fair && message.nonce.is_some_and(|nonce| nonce != 0);
+            message.redeliveries = if is_counted { message.redeliveries + 1 } else { 0 };
+            message.was_passed_over = false;
             message.nonce = Some(nonce);
             message.state = InFlight(after(self.now.lease, seconds));
             batch.push(Leased {
@@ -206,7 +209,7 @@ impl MessageModel {
     }
 
     /// Whether the message may be the next one in this batch, if its key has room.
-    fn may_deliver(&self, queue: &Queue, message: &Message, batch: &[Leased]) -> bool {
+    pub(super) fn may_deliver(&self, queue: &Queue, message: &Message, batch: &[Leased]) -> bool {
         let in_batch = |other: &Message| {
             batch
                 .iter()

@@ -115,6 +115,9 @@ impl MessageModel {
                 });
                 return self.run_job(queue, ControlOp::ReceiveFor(receive, grant, worker));
             }
+            ControlOp::ReceiveFair(receive, grant, worker, lanes) => {
+                return self.receive_fairly(queue, receive, grant, worker, lanes);
+            }
             ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),
             ControlOp::Requeue(copies) => {
                 let results = copies.into_iter().map(|copy| self.requeue(queue, copy));

@@ -225,7 +225,8 @@ impl Lockstep {
                     | ControlOp::ReceiveBy(..)
                     | ControlOp::ReceiveFor(..)
                     | ControlOp::ReceiveOldest(..)
-                    | ControlOp::ReceiveRetries(..),
+                    | ControlOp::ReceiveRetries(..)
+                    | ControlOp::ReceiveFair(..),
                 ),
             ..
         } = command

@@ -59,8 +59,15 @@ impl Generator {
         ControlOp::Requeue(copies.collect())
     }
 
-    /// Mostly turns an operation into its counterpart with job controls.
+    /// Mostly turns an operation into its counterpart with job controls, and a receive into a fair one.
     pub(super) fn add_controls(&mut self, queue: QueueId, operation: Operation) -> Operation {
+        let is_fair =
+            matches!(&operation, Operation::Receive(receive) if !(receive.nonce / 128).is_multiple_of(7));
+        let operation = self.with_controls(queue, operation);
+        if is_fair { fair(operation) } else { operation }
+    }
+
+    fn with_controls(&mut self, queue: QueueId, operation: Operation) -> Operation {
         let version = self.pair.machine.catalog_version();
         if !self.has_jobs || self.rng.random_ratio(1, 10) {
             return operation;
@@ -258,4 +265,22 @@ impl Generator {
             .queue_messages_from(queue, Position::MIN);
         Some(messages.choose(&mut self.rng)?.receipt())
     }
+}
+
+fn fair(operation: Operation) -> Operation {
+    Operation::Control(match operation {
+        Operation::Receive(receive) => {
+            ControlOp::ReceiveFair(receive, None, Recipient::default(), LaneChoice::IN_TURN)
+        }
+        Operation::Control(ControlOp::Receive(receive, grant)) => {
+            ControlOp::ReceiveFair(receive, Some(grant), Recipient::default(), LaneChoice::IN_TURN)
+        }
+        Operation::Control(ControlOp::ReceiveOldest(receive, grant, worker, lanes)) => {
+            ControlOp::ReceiveFair(receive, grant, worker, LaneChoice::Oldest(lanes))
+        }
+        Operation::Control(ControlOp::ReceiveRetries(receive, grant, worker, lanes)) => {
+            ControlOp::ReceiveFair(receive, grant, worker, LaneChoice::Retries(lanes))
+        }
+        other => return other,
+    })
 }

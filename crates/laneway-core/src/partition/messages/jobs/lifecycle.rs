@@ -25,6 +25,7 @@ impl JobEnd {
                 | ControlOp::ReceiveFor(..)
                 | ControlOp::ReceiveOldest(..)
                 | ControlOp::ReceiveRetries(..)
+                | ControlOp::ReceiveFair(..)
                 | ControlOp::Expire
                 | ControlOp::Retention(_)
                 | ControlOp::SettleExpired(_),

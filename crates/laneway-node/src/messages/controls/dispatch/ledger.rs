@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::{CatalogVersion, PartitionId};
-use laneway_core::internal::controls::{FencingToken, Grant, Limit};
+use laneway_core::internal::controls::{FencingToken, Grant, Limit, YIELDS_MAX};
 use laneway_core::time::WallTime;
 use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,8 @@ struct Share {
     stamps: Vec<WallTime>,
     /// Until then it gets a grant only if no other partition has its priority.
     deferred_until: Option<Instant>,
+    /// It delivered a message that keeps coming back, so the others go first for this many grants.
+    yields: u8,
     /// The most messages that it may have in flight, as the catalog records.
     recorded: u64,
     /// The most that it has used since shares were last lowered.
@@ -73,7 +75,13 @@ type Candidate<'a> = (&'a PartitionId, &'a Share);
 /// The partition with the oldest message. If any has groups or tenants that take turns, a random one.
 fn oldest<'a>(candidates: &[Candidate<'a>], now: Instant) -> Option<Candidate<'a>> {
     let by_age = candidates.iter().all(|(_, share)| !share.stamps.is_empty());
-    let rank = |share: &Share| (share.deferred_until > Some(now), by_age.then(|| share.stamps[0]));
+    let rank = |share: &Share| {
+        (
+            share.deferred_until > Some(now),
+            share.yields > 0,
+            by_age.then(|| share.stamps[0]),
+        )
+    };
     let first = candidates.iter().map(|(_, share)| rank(share)).min()?;
     let tied = candidates.iter().filter(|(_, share)| rank(share) == first);
     tied.choose(&mut rand::rng()).copied()
@@ -273,6 +281,10 @@ impl Ledger {
         self.share(partition).deferred_until = Some(until);
     }
 
+    pub(super) fn yield_to_others(&mut self, partition: PartitionId) {
+        self.share(partition).yields = YIELDS_MAX;
+    }
+
     /// Takes over from the dispatcher in the catalog, if there is one, and returns the shares to record.
     pub(super) fn inherit(
         &mut self,
@@ -420,6 +432,9 @@ impl Ledger {
     }
 
     pub(super) fn reserve(&mut self, partition: PartitionId, count: u32) {
+        for share in self.shares.values_mut() {
+            share.yields = share.yields.saturating_sub(1);
+        }
         let share = self.share(partition);
         share.granted += count;
         share.peak = share.peak.max(share.used());
