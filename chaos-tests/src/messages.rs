@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
-use laneway_sim::workload::messages::{Scenario, Size, Summary};
+use laneway_sim::workload::messages::{Scenario, Size, Summary, check_progress};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -123,6 +123,10 @@ pub async fn run(
             started.elapsed().as_secs_f64()
         ));
     }
+    check_progress(&mut fleet.client())
+        .await
+        .map_err(anyhow::Error::msg)?;
+    say(format_args!("PASS failing messages starve no others"));
     replicas::converge(&nodes, &shared.recorder)
         .await
         .map_err(|why| anyhow!("the replicas differ: {why}"))?;

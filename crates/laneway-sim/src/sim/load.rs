@@ -192,6 +192,7 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     if shared.overlap.is_none() {
         quiet::lease_ends(&mut last.broker, &mut first.broker).await?;
     }
+    workload::messages::check_progress(&mut last).await?;
     quiet::note_leftovers(&mut last.broker).await?;
     compare_digests(&mut last.broker).await
 }

@@ -6,6 +6,7 @@
 mod broker;
 mod check;
 mod clients;
+mod progress;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,6 +14,7 @@ use std::ops::Range;
 pub use self::broker::{Action, Incoming, MessageBroker, Outgoing, RedriveState};
 use self::check::Expectation;
 use self::clients::{Clients, retry};
+pub use self::progress::check_progress;
 use super::Client;
 
 /// So high that faults alone do not use up the receives of a healthy message.

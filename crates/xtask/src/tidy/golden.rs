@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 82] = [
+const FILES: [&str; 83] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -24,6 +24,7 @@ const FILES: [&str; 82] = [
     "controls-rows-1.bin",
     "receive-oldest-entry-1.bin",
     "receive-retries-entry-1.bin",
+    "receive-fair-entry-1.bin",
     "entry-pack-lanes-v2.bin",
     "rows-lane-pack-v1.bin",
     "recovery-entry-1.bin",

@@ -59,6 +59,8 @@ fn message_that_keeps_returning_gets_one_receive_in_four() {
             let mut driver = Driver::without_dead_letters();
             driver.send("", &[0]);
             assert_eq!(driver.consume(3, 1, &failure), [0, 0, 0]);
+            // The lease expires, so the first lane is ready before the other in every case.
+            driver.pass(1);
             driver.send(group, &[0; 7]);
             let order = driver.consume(11, 1, &failure);
             assert_eq!(order, expected, "{failure:?} {group:?}");
