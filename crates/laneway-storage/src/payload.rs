@@ -21,6 +21,7 @@ mod export;
 mod index;
 mod measure;
 mod read;
+mod recent;
 mod recheck;
 mod restore;
 mod runs;
@@ -51,6 +52,8 @@ pub use evacuate::{CompactReport, EvacuateReport};
 pub use export::ExportReport;
 use index::{FileId, Index};
 use read::OpenFiles;
+#[doc(hidden)]
+pub use read::PayloadReader;
 
 /// Limits of a payload store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -50,6 +50,7 @@ pub use error::{WalError, WalOpenError};
 pub use fuzz::fuzz_segment;
 pub(crate) use inspect::find_unknown;
 pub use inspect::newest_stamp;
+pub(crate) use shared::part_of;
 pub use stats::{LatencyHistogram, WalStats};
 pub use writer::{WalStep, WalWriter};
 
@@ -436,7 +437,13 @@ impl Wal {
     /// KiB, or at most four times as long as the range. Errors: [`WalError::Corrupt`],
     /// [`WalError::NoSegment`], [`WalError::Io`].
     pub fn read_at(&self, segment: u64, at: u64, bytes: u32) -> Result<Bytes, WalError> {
-        self.handle.shared.read_at(segment, at, bytes)
+        let (start, body) = self.read_around(segment, at, bytes)?;
+        Ok(part_of(&body, at - start, bytes))
+    }
+
+    /// Like [`Wal::read_at`], but returns all that was loaded to verify the range, and where that starts.
+    pub(crate) fn read_around(&self, segment: u64, at: u64, bytes: u32) -> Result<(u64, Bytes), WalError> {
+        self.handle.shared.read_around(segment, at, bytes)
     }
 
     /// Like [`Wal::read_at`], but only from the cache, so it never waits for the disk.

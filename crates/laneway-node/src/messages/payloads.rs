@@ -150,8 +150,9 @@ impl Leader<'_> {
             Err(()) => {
                 let positions = positions.clone();
                 self.on_disk(move |store| {
+                    let mut reader = store.reader();
                     read_runs(&positions, bytes_max, |lane, from, to, bytes| {
-                        store.read(lane, from, to, bytes)
+                        reader.read(lane, from, to, bytes)
                     })
                 })
                 .await?
@@ -209,7 +210,7 @@ impl Leader<'_> {
 fn read_runs<E>(
     positions: &[Position],
     bytes_max: u64,
-    read: impl Fn(LaneId, Offset, Offset, u64) -> Result<Vec<StoredMessage>, E>,
+    mut read: impl FnMut(LaneId, Offset, Offset, u64) -> Result<Vec<StoredMessage>, E>,
 ) -> Result<Vec<Option<StoredMessage>>, E> {
     let mut found = Vec::with_capacity(positions.len());
     let mut room = bytes_max.max(1);

@@ -83,6 +83,16 @@ impl Block {
             failed: false,
         }
     }
+
+    /// Like [`Self::messages`], but skips those before `from` without decoding them.
+    pub(crate) fn messages_from(&self, from: Offset) -> BlockMessages<'_> {
+        let mut messages = self.messages();
+        while messages.offset < from && messages.has_next() && messages.frames.skip_frame() {
+            messages.push.0 -= 1;
+            messages.offset = messages.offset.plus(1);
+        }
+        messages
+    }
 }
 
 /// See [`Block::messages`].
@@ -95,6 +105,18 @@ pub(crate) struct BlockMessages<'a> {
     failed: bool,
 }
 
+impl BlockMessages<'_> {
+    /// Whether the header lists another message. Moves on to its push.
+    fn has_next(&mut self) -> bool {
+        if self.push.0 == 0
+            && let Some(push) = self.pushes.next()
+        {
+            self.push = *push;
+        }
+        self.push.0 > 0
+    }
+}
+
 impl Iterator for BlockMessages<'_> {
     type Item = Result<(Offset, WallTime, Frame), DecodeError>;
 
@@ -102,17 +124,10 @@ impl Iterator for BlockMessages<'_> {
         if self.failed {
             return None;
         }
-        if self.push.0 == 0 {
-            match self.pushes.next() {
-                Some(push) => self.push = *push,
-                None if self.frames.rest_bytes() == 0 => return None,
-                None => {
-                    self.failed = true;
-                    return Some(Err(DecodeError::Trailing {
-                        bytes: self.frames.rest_bytes(),
-                    }));
-                }
-            }
+        if !self.has_next() {
+            let bytes = self.frames.rest_bytes();
+            self.failed = bytes > 0;
+            return self.failed.then_some(Err(DecodeError::Trailing { bytes }));
         }
         self.push.0 -= 1;
         let offset = self.offset;

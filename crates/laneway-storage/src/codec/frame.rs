@@ -140,6 +140,19 @@ impl FrameIter {
         self.rest.len()
     }
 
+    /// Skips a frame by its length. Returns false, and stays in place, if the frame is truncated.
+    pub(crate) fn skip_frame(&mut self) -> bool {
+        let Some((length, rest)) = self.rest.split_first_chunk::<4>() else {
+            return false;
+        };
+        let inner_bytes = u32::from_le_bytes(*length) as usize;
+        let is_whole = inner_bytes <= rest.len();
+        if is_whole {
+            self.rest.advance(4 + inner_bytes);
+        }
+        is_whole
+    }
+
     fn read(&mut self) -> Result<Frame, DecodeError> {
         if self.rest.len() < FRAME_HEADER_BYTES {
             return Err(DecodeError::Truncated);

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use laneway_core::ids::LaneId;
 
 use super::index::{Extent, FileId, Index, SCAN_RUNS, ScanCursor};
-use super::read::Source;
+use super::recent::RecentBlocks;
 use super::runs::{FileSlot, Location, Run};
 use super::{Maintenance, PayloadError, PayloadStore};
 use crate::backlog::{BacklogEntry, BacklogMessage, BacklogWriter, REPLACES_MAX};
@@ -370,10 +370,10 @@ pub(super) fn run_of(entry: &BacklogEntry, file: FileSlot) -> Run {
     Run::new(entry.first, 0, entry.count, entry.wall_last, location)
 }
 
-/// Copies extents. It caches the last block, so that a block with many pinned messages is read once.
+/// Copies extents. It keeps the last block or WAL entry, so that one with many extents is read once.
 pub(super) struct Copier<'a> {
     store: &'a PayloadStore,
-    last: Option<(Extent, Source)>,
+    recent: RecentBlocks,
     frame: Vec<u8>,
 }
 
@@ -381,7 +381,7 @@ impl<'a> Copier<'a> {
     pub(super) fn new(store: &'a PayloadStore) -> Self {
         Self {
             store,
-            last: None,
+            recent: RecentBlocks::default(),
             frame: Vec::new(),
         }
     }
@@ -392,13 +392,7 @@ impl<'a> Copier<'a> {
         extent: &Extent,
         writer: &mut BacklogWriter,
     ) -> Result<(), PayloadError> {
-        let same = |last: &Extent| {
-            (last.file, last.run.at, last.run.bytes) == (extent.file, extent.run.at, extent.run.bytes)
-        };
-        if !self.last.as_ref().is_some_and(|(last, _)| same(last)) {
-            self.last = Some((*extent, self.store.read_source(extent)?));
-        }
-        let source = &self.last.as_ref().expect("read above").1;
+        let source = self.recent.read(self.store, extent)?;
         let frame = &mut self.frame;
         let mut written = Ok(());
         source.messages(lane, extent, &mut |(offset, wall, message)| {

@@ -9,6 +9,7 @@ use laneway_core::time::WallTime;
 use super::cold::ColdLane;
 use super::index::{FileId, Index};
 use super::read::Source;
+use super::recent::RecentBlocks;
 use super::{PayloadError, PayloadStats, PayloadStore};
 
 impl PayloadStore {
@@ -125,7 +126,7 @@ impl PayloadStore {
                 return Ok(first.min(tail));
             }
             // A block holds pushes of different times, so read it. If that fails because it moved, try again.
-            match self.read_source(&extent) {
+            match RecentBlocks::default().read(self, &extent) {
                 Ok(Source::Block(_, block)) => {
                     return Ok(block
                         .offset_at(at)

@@ -14,6 +14,7 @@ use laneway_core::time::WallTime;
 
 use super::cold::ColdLane;
 use super::index::{Extent, FileId};
+use super::recent::RecentBlocks;
 use super::runs::Run;
 use super::spill::{Limit, Spilled};
 use super::{PayloadError, PayloadStore, StoredHeader, StoredMessage};
@@ -30,6 +31,9 @@ const ATTEMPTS_UNLOCKED: u32 = 3;
 /// Headers are loaded with their payloads, which no caller has reserved memory for. So they are read in parts
 /// of this size.
 const HEADER_READ_BYTES: u64 = 1 << 20;
+
+/// The bytes of earlier blocks that a [`PayloadReader`] keeps.
+const READER_BYTES_MAX: u64 = 512 << 10;
 
 /// The most backlog files to keep open.
 const OPEN_FILES_MAX: usize = 32;
@@ -61,7 +65,44 @@ struct Lookup {
     change_count: u64,
 }
 
+/// Makes several reads, which load a block that they share only once. No account covers the blocks that it
+/// keeps, so it must not outlive one blocking call.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct PayloadReader<'a> {
+    store: &'a PayloadStore,
+    recent: RecentBlocks,
+}
+
+impl PayloadReader<'_> {
+    /// See [`PayloadStore::read`].
+    pub fn read(
+        &mut self,
+        lane: LaneId,
+        from: Offset,
+        to: Offset,
+        bytes_max: u64,
+    ) -> Result<Vec<StoredMessage>, PayloadError> {
+        let budget = Budget {
+            bytes: bytes_max,
+            messages: usize::MAX,
+        };
+        let found = self
+            .store
+            .collect(Span { lane, from, to }, budget, &mut self.recent)?;
+        Ok(found.into_iter().map(message).collect())
+    }
+}
+
 impl PayloadStore {
+    #[doc(hidden)]
+    pub fn reader(&self) -> PayloadReader<'_> {
+        PayloadReader {
+            store: self,
+            recent: RecentBlocks::new(READER_BYTES_MAX),
+        }
+    }
+
     /// Reads the messages of `[from, to)` in order, up to `bytes_max` bytes of ids and payloads but at least
     /// one.
     ///
@@ -74,15 +115,8 @@ impl PayloadStore {
         to: Offset,
         bytes_max: u64,
     ) -> Result<Vec<StoredMessage>, PayloadError> {
-        let budget = Budget {
-            bytes: bytes_max,
-            messages: usize::MAX,
-        };
-        Ok(self
-            .collect(Span { lane, from, to }, budget)?
-            .into_iter()
-            .map(message)
-            .collect())
+        let recent = RecentBlocks::default();
+        PayloadReader { store: self, recent }.read(lane, from, to, bytes_max)
     }
 
     /// Like [`PayloadStore::read`], but never waits for the disk. `None` unless the WAL's cache has it all.
@@ -149,7 +183,7 @@ impl PayloadStore {
                 bytes: HEADER_READ_BYTES,
                 messages: messages_max.max(1) - headers.len(),
             };
-            let found = self.collect(left, budget)?;
+            let found = self.collect(left, budget, &mut RecentBlocks::default())?;
             left.from = found.last().map_or(to, |(offset, ..)| offset.plus(1));
             headers.extend(found.into_iter().map(|(offset, wall, frame)| StoredHeader {
                 offset,
@@ -160,12 +194,17 @@ impl PayloadStore {
         Ok(headers)
     }
 
-    fn collect(&self, span: Span, budget: Budget) -> Result<Vec<Found>, PayloadError> {
+    fn collect(
+        &self,
+        span: Span,
+        budget: Budget,
+        recent: &mut RecentBlocks,
+    ) -> Result<Vec<Found>, PayloadError> {
         let mut all: Vec<Found> = Vec::new();
         let mut collector = Collector::new(budget, true);
         let mut left = span;
         while left.from < left.to && !collector.stopped {
-            (collector, left.from) = self.read_step(left, collector.budget, all.is_empty())?;
+            (collector, left.from) = self.read_step(left, collector.budget, all.is_empty(), recent)?;
             all.append(&mut collector.found);
         }
         Ok(all)
@@ -177,8 +216,9 @@ impl PayloadStore {
         span: Span,
         budget: Budget,
         at_least_one: bool,
+        recent: &mut RecentBlocks,
     ) -> Result<(Collector, Offset), PayloadError> {
-        self.read_retrying(span, budget, at_least_one)
+        self.read_retrying(span, budget, at_least_one, recent)
             .inspect_err(|_| self.read_failed(span, budget))
             .map_err(|error| self.note_damage(error))
     }
@@ -189,9 +229,10 @@ impl PayloadStore {
         span: Span,
         budget: Budget,
         at_least_one: bool,
+        recent: &mut RecentBlocks,
     ) -> Result<(Collector, Offset), PayloadError> {
         for _ in 0..ATTEMPTS_UNLOCKED {
-            match self.attempt(span, Collector::new(budget, at_least_one)) {
+            match self.attempt(span, Collector::new(budget, at_least_one), recent) {
                 // Maintenance may be rebuilding the rows right now.
                 Some(Err(PayloadError::RowsMissing { .. })) => break,
                 Some(result) => return result,
@@ -199,7 +240,7 @@ impl PayloadStore {
             }
         }
         let _maintenance = self.maintenance();
-        self.read_locked(span, budget, at_least_one)
+        self.read_locked(span, budget, at_least_one, recent)
     }
 
     /// The caller holds the maintenance lock, so locations can die but cannot move.
@@ -208,9 +249,10 @@ impl PayloadStore {
         span: Span,
         budget: Budget,
         at_least_one: bool,
+        recent: &mut RecentBlocks,
     ) -> Result<(Collector, Offset), PayloadError> {
         loop {
-            if let Some(result) = self.attempt(span, Collector::new(budget, at_least_one)) {
+            if let Some(result) = self.attempt(span, Collector::new(budget, at_least_one), recent) {
                 return result;
             }
         }
@@ -218,7 +260,8 @@ impl PayloadStore {
 
     /// Repeats a read and discards the messages. The caller holds the maintenance lock.
     pub(super) fn read_again(&self, span: Span, budget: Budget) -> Result<(), PayloadError> {
-        self.read_locked(span, budget, true).map(drop)
+        self.read_locked(span, budget, true, &mut RecentBlocks::default())
+            .map(drop)
     }
 
     /// One optimistic read. `None` means that a location moved, and the caller should retry.
@@ -226,6 +269,7 @@ impl PayloadStore {
         &self,
         span: Span,
         mut collector: Collector,
+        recent: &mut RecentBlocks,
     ) -> Option<Result<(Collector, Offset), PayloadError>> {
         let limit = Limit {
             bytes: collector.budget.bytes,
@@ -237,7 +281,7 @@ impl PayloadStore {
                 return (self.index().change_count == change_count).then_some(Err(error));
             }
         };
-        let result = self.read_extents(span.lane, &lookup.extents, &mut collector);
+        let result = self.read_extents(span.lane, &lookup.extents, &mut collector, recent);
         let index = self.index();
         if index.change_count != lookup.change_count {
             // Backlog files never change, so only bytes from a segment can be stale.
@@ -296,10 +340,12 @@ impl PayloadStore {
         lane: LaneId,
         extents: &[Extent],
         collector: &mut Collector,
+        recent: &mut RecentBlocks,
     ) -> Result<(), PayloadError> {
         for extent in extents {
             let before = collector.found.len();
-            self.read_source(extent)?
+            recent
+                .read(self, extent)?
                 .messages(lane, extent, &mut |found| collector.take(found))?;
             detach(&mut collector.found[before..], extent.run.bytes);
             if collector.stopped {
@@ -307,24 +353,6 @@ impl PayloadStore {
             }
         }
         Ok(())
-    }
-
-    /// Reads the stored bytes of an extent's whole run.
-    pub(super) fn read_source(&self, extent: &Extent) -> Result<Source, PayloadError> {
-        match extent.file {
-            FileId::Segment(segment) => {
-                let run = &extent.run;
-                Ok(Source::Log(
-                    segment,
-                    self.shared.wal.read_at(segment, u64::from(run.at), run.bytes)?,
-                ))
-            }
-            FileId::Backlog(number) => {
-                let file = self.open_file(number)?;
-                let block = file.block(extent.run.at, extent.run.bytes)?;
-                Ok(Source::Block(file, block))
-            }
-        }
     }
 
     /// Returns a backlog file from the cache of open files, or opens it.
@@ -408,7 +436,7 @@ impl Collector {
 }
 
 /// The stored bytes of a run, and the segment or backlog file that they came from.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Source {
     Log(u64, Bytes),
     Block(Arc<BacklogFile>, Block),
@@ -467,7 +495,7 @@ fn block_messages(
     if block.lane != lane || block.first > run.first() || end < run.end() {
         return Err(damaged("a block is not what the index says").into());
     }
-    for message in block.messages() {
+    for message in block.messages_from(run.first()) {
         let message = message.map_err(|_| damaged("a frame is malformed"))?;
         if message.0 >= run.end() || (message.0 >= run.first() && !take(message)) {
             break;

@@ -58,6 +58,12 @@ impl SimVfs {
         Self::default()
     }
 
+    /// Bytes read from open files so far.
+    #[doc(hidden)]
+    pub fn read_bytes(&self) -> u64 {
+        self.lock().read_bytes
+    }
+
     /// Operations so far.
     pub fn operations(&self) -> u64 {
         self.lock().operations
@@ -437,11 +443,12 @@ impl SimFile {
 
 impl VfsFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
-        let _state = self.check_power()?;
+        let mut state = self.check_power()?;
         let content = self.inode.lock();
         let start = usize::try_from(at).map_or(content.bytes.len(), |at| at.min(content.bytes.len()));
         let read = buffer.len().min(content.bytes.len() - start);
         buffer[..read].copy_from_slice(&content.bytes[start..start + read]);
+        state.read_bytes += read as u64;
         Ok(read)
     }
 

@@ -200,7 +200,7 @@ impl Shared {
     }
 
     /// Reads a byte range from the cache or the disk. It verifies the enclosing entry if that is cheap.
-    pub(crate) fn read_at(&self, segment: u64, at: u64, bytes: u32) -> Result<Bytes, WalError> {
+    pub(crate) fn read_around(&self, segment: u64, at: u64, bytes: u32) -> Result<(u64, Bytes), WalError> {
         let no_segment = || WalError::NoSegment { segment };
         let corrupt = || WalError::Corrupt { segment, at };
         let id = u32::try_from(segment).map_err(|_| no_segment())?;
@@ -208,7 +208,7 @@ impl Shared {
         let (file, body) = {
             let log = self.log_read();
             if let Some(slice) = log.cached_range(id, at32, bytes) {
-                return Ok(slice);
+                return Ok((at, slice));
             }
             let state = log.segment(id).ok_or_else(no_segment)?;
             (state.segment.clone(), state.body_around(at32, bytes))
@@ -219,20 +219,13 @@ impl Shared {
         if let Some((body_at, body_bytes)) = body.filter(|&(_, body_bytes)| worth_checking(body_bytes, bytes))
         {
             let (_, body) = read_record(&file, body_at, body_bytes)?;
-            let from = usize::try_from(at32 - body_at).expect("usize has at least 32 bits");
-            let slice = body.slice(from..from + bytes as usize);
-            // A short slice must not keep a long body in memory.
-            return Ok(if slice.len() * 2 < body.len() {
-                Bytes::copy_from_slice(&slice)
-            } else {
-                slice
-            });
+            return Ok((u64::from(body_at), body));
         }
         let mut buffer = vec![0; bytes as usize];
         file.file
             .read_exact_at(&mut buffer, at)
             .map_err(|error| io_error(id, &error))?;
-        Ok(buffer.into())
+        Ok((at, buffer.into()))
     }
 
     /// See [`super::Wal::verify_segment`].
@@ -354,6 +347,17 @@ impl Shared {
         counters
             .entries_written
             .fetch_add(entries as u64, Ordering::Relaxed);
+    }
+}
+
+/// The `bytes` bytes of `body` at `at`. A short part is copied, so that a long body can be freed.
+pub(crate) fn part_of(body: &Bytes, at: u64, bytes: u32) -> Bytes {
+    let from = usize::try_from(at).expect("a position within the body");
+    let part = body.slice(from..from + bytes as usize);
+    if part.len() * 2 < body.len() {
+        Bytes::copy_from_slice(&part)
+    } else {
+        part
     }
 }
 

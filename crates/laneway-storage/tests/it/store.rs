@@ -11,6 +11,7 @@ mod dedup;
 mod formats;
 mod payload;
 mod race;
+mod reader;
 mod rows;
 mod snapshot;
 mod world;

@@ -99,8 +99,9 @@ impl Leader<'_> {
             Ok(found) => found,
             Err(()) => {
                 self.on_disk(move |store| {
+                    let mut reader = store.reader();
                     read_values(&jobs, bytes_max, with_arguments, |lane, at| {
-                        store.read(lane, at, at.plus(1), u64::MAX)
+                        reader.read(lane, at, at.plus(1), u64::MAX)
                     })
                 })
                 .await?
@@ -116,7 +117,7 @@ fn read_values<E>(
     jobs: &[JobView],
     bytes_max: u64,
     with_arguments: bool,
-    read: impl Fn(LaneId, Offset) -> Result<Vec<StoredMessage>, E>,
+    mut read: impl FnMut(LaneId, Offset) -> Result<Vec<StoredMessage>, E>,
 ) -> Result<Option<Vec<JobStatus>>, E> {
     let (mut all, mut bytes) = (Vec::new(), 0);
     for job in jobs {

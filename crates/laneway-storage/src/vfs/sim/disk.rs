@@ -28,6 +28,7 @@ pub(super) struct State {
     pub(super) off: bool,
     pub(super) sync_fails_at: Option<u64>,
     pub(super) syncs: u64,
+    pub(super) read_bytes: u64,
     pub(super) disk_bytes: Option<u64>,
     pub(super) nonces: u64,
 }

@@ -1,0 +1,87 @@
+//! Loads the stored bytes of runs, and keeps the latest for the rest of one call.
+//!
+//! A checksum covers a whole backlog block or WAL entry, so reading one message loads all its neighbours.
+//! What is kept cannot become stale, because stored bytes never change and a file's id is never reused.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use super::index::{Extent, FileId};
+use super::read::Source;
+use super::{PayloadError, PayloadStore};
+use crate::wal::part_of;
+
+/// Keeps the linear search short.
+const BLOCKS_MAX: usize = 32;
+
+/// An LRU cache of blocks and entries, with the most recently used one last. The default keeps only that one.
+#[derive(Debug, Default)]
+pub(super) struct RecentBlocks {
+    blocks: VecDeque<Loaded>,
+    /// The limit for all but the last.
+    bytes_max: u64,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    file: FileId,
+    range: Range<u64>,
+    source: Source,
+}
+
+impl RecentBlocks {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Self {
+            blocks: VecDeque::new(),
+            bytes_max,
+        }
+    }
+
+    /// Returns the stored bytes of an extent's whole run.
+    pub(super) fn read(&mut self, store: &PayloadStore, extent: &Extent) -> Result<Source, PayloadError> {
+        let (at, bytes) = (u64::from(extent.run.at), extent.run.bytes);
+        let found = self.blocks.iter().rposition(|block| {
+            block.file == extent.file && block.range.start <= at && at + u64::from(bytes) <= block.range.end
+        });
+        let block = match found.and_then(|found| self.blocks.remove(found)) {
+            Some(block) => block,
+            None => {
+                self.evict();
+                load(store, extent)?
+            }
+        };
+        let source = match &block.source {
+            Source::Log(segment, body) => Source::Log(*segment, part_of(body, at - block.range.start, bytes)),
+            Source::Block(..) => block.source.clone(),
+        };
+        self.blocks.push_back(block);
+        Ok(source)
+    }
+
+    fn evict(&mut self) {
+        let bytes = |block: &Loaded| block.range.end - block.range.start;
+        while self.blocks.len() >= BLOCKS_MAX || self.blocks.iter().map(bytes).sum::<u64>() > self.bytes_max {
+            self.blocks.pop_front();
+        }
+    }
+}
+
+fn load(store: &PayloadStore, extent: &Extent) -> Result<Loaded, PayloadError> {
+    let (at, bytes) = (u64::from(extent.run.at), extent.run.bytes);
+    let (range, source) = match extent.file {
+        FileId::Segment(segment) => {
+            let (start, body) = store.shared.wal.read_around(segment, at, bytes)?;
+            (start..start + body.len() as u64, Source::Log(segment, body))
+        }
+        FileId::Backlog(number) => {
+            let file = store.open_file(number)?;
+            let block = file.block(extent.run.at, bytes)?;
+            (at..at + u64::from(bytes), Source::Block(file, block))
+        }
+    };
+    Ok(Loaded {
+        file: extent.file,
+        range,
+        source,
+    })
+}
