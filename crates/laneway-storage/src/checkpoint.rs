@@ -12,6 +12,7 @@
 mod file;
 mod inspect;
 mod manifest;
+mod merge;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,7 @@ pub(crate) use inspect::find_unknown_row;
 pub(crate) use manifest::MANIFEST_FORMAT;
 pub use manifest::{MANIFEST_NAME, Manifest, check_manifest_bytes};
 
-/// After this many deltas, the next checkpoint must be a full one.
+/// After this many deltas, the next checkpoint must be a full one, unless they are merged first.
 pub const DELTAS_MAX: usize = 8;
 
 /// A checkpoint could not be read or written.
@@ -160,12 +161,7 @@ impl CheckpointStore {
     /// It has no effect until [`CheckpointWriter::finish`], so dropping the writer is safe. Errors:
     /// [`CheckpointError::NeedsFull`], or an I/O error.
     pub fn begin(&self, full: bool) -> Result<CheckpointWriter, CheckpointError> {
-        let (number, parent) = {
-            let mut state = self.state();
-            let number = state.next;
-            state.next += 1;
-            (number, state.manifest.clone())
-        };
+        let (name, parent) = self.next_file();
         let kind = match (&parent, full) {
             (_, true) => FileKind::Base,
             (Some(manifest), false) if manifest.deltas.len() >= DELTAS_MAX => {
@@ -177,8 +173,14 @@ impl CheckpointStore {
             (None, false) => return Err(CheckpointError::NeedsFull),
         };
         let shared = &self.shared;
-        let name = CheckpointFileName(number);
-        let out = FileWriter::create(&shared.vfs, &shared.dir, shared.partition, name, kind)?;
+        let out = FileWriter::create(
+            &shared.vfs,
+            &shared.dir,
+            shared.partition,
+            name,
+            kind,
+            failpoint::CHECKPOINT,
+        )?;
         Ok(CheckpointWriter {
             store: self.clone(),
             parent,
@@ -211,6 +213,14 @@ impl CheckpointStore {
             before = Some(*name);
         }
         Ok(PayloadCut::of_files(sections, manifest.payload_end))
+    }
+
+    /// Reserves a file name, and returns it with the current manifest.
+    fn next_file(&self) -> (CheckpointFileName, Option<Manifest>) {
+        let mut state = self.state();
+        let name = CheckpointFileName(state.next);
+        state.next += 1;
+        (name, state.manifest.clone())
     }
 
     fn open_file(&self, name: CheckpointFileName) -> Result<FileReader, CheckpointError> {
@@ -328,6 +338,8 @@ impl CheckpointWriter {
             return Err(CheckpointError::Overtaken);
         }
         let (base, deltas) = match (&parent, kind) {
+            // The first delta, or one that merges all earlier ones.
+            (Some(parent), FileKind::Delta { of }) if of == parent.base => (of, vec![name]),
             (Some(parent), FileKind::Delta { .. }) => {
                 (parent.base, parent.deltas.iter().copied().chain([name]).collect())
             }
@@ -347,11 +359,13 @@ impl CheckpointWriter {
             payload_end: cut_end.unwrap_or(payload_end),
         };
         manifest.publish(&shared.vfs, &shared.dir)?;
-        if matches!(kind, FileKind::Base) {
-            state.base_bytes = bytes;
-            state.delta_bytes = 0;
-        } else {
-            state.delta_bytes += bytes;
+        match manifest.deltas.len() {
+            0 => {
+                state.base_bytes = bytes;
+                state.delta_bytes = 0;
+            }
+            1 => state.delta_bytes = bytes,
+            _ => state.delta_bytes += bytes,
         }
         state.manifest = Some(manifest.clone());
         drop(state);

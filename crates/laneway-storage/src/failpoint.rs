@@ -49,6 +49,10 @@ pub const INDEX: Steps = steps!("index");
 /// A checkpoint's manifest.
 pub const MANIFEST: Steps = steps!("manifest");
 
+/// The delta that replaces a checkpoint's deltas.
+#[doc(hidden)]
+pub const MERGE: Steps = steps!("merge");
+
 /// The list of a snapshot's files, on the sender or the receiver.
 pub const OFFER: Steps = steps!("offer");
 
@@ -56,8 +60,8 @@ pub const OFFER: Steps = steps!("offer");
 pub const VOTERS: Steps = steps!("voters");
 
 /// Every [`Steps`].
-const WHOLE_FILES: [Steps; 11] = [
-    BACKLOG, CHECKPOINT, CLOCK, CONDEMNED, CURRENT, DEDUP, IDENTITY, INDEX, MANIFEST, OFFER, VOTERS,
+const WHOLE_FILES: [Steps; 12] = [
+    BACKLOG, CHECKPOINT, CLOCK, CONDEMNED, CURRENT, DEDUP, IDENTITY, INDEX, MANIFEST, MERGE, OFFER, VOTERS,
 ];
 
 /// All other points, each named after the step just completed. A *drain* is one batch of the WAL, and *aside*

@@ -3,12 +3,14 @@
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
 use laneway_node::{AckOutcome, Node, PushReply, StartError};
+use laneway_storage::checkpoint::{DELTAS_MAX, check_manifest_bytes};
 use laneway_storage::vfs::RealVfs;
 
 use crate::support::{
     FILL_MESSAGES, ack, ack_item, backlog_file, filled, item, options, payloads, pop, push, refusal_without,
     start,
 };
+use crate::test_util::{TestCluster, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restart_finds_messages_leases_and_dedup_rows() {
@@ -141,4 +143,36 @@ async fn data_directory_has_one_owner() {
         Node::start(other).await,
         Err(StartError::OtherNode { found_node: 1, .. })
     ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_queue_does_not_make_checkpoints_rewrite_a_backlog() {
+    let mut cluster = TestCluster::start_of(1, |options| {
+        options.partitions = 1;
+        options.storage.checkpoint_ms_max = 200;
+    })
+    .await;
+    let standing = (0..900).map(|lane| item("standing", &format!("{lane:0100}"), "t", "0"));
+    push(cluster.node(0), standing.collect()).await;
+    let path = cluster.dir(0).join("partitions/0000/manifest");
+    let sent: Vec<_> = (0..4 * DELTAS_MAX).map(|round| round.to_string()).collect();
+    let mut bases = Vec::new();
+    for text in &sent {
+        push(cluster.node(0), vec![item("busy", "a", text, text)]).await;
+        until(async || {
+            let groups = cluster.node(0).status().await.groups;
+            groups.iter().all(|it| it.checkpoint_index == it.applied_index)
+        })
+        .await;
+        let manifest = check_manifest_bytes(&cluster.vfs(0).read(&path).unwrap());
+        bases.push(manifest.unwrap().base);
+    }
+    bases.dedup();
+    // The first base may be from before the backlog.
+    assert!(bases.len() <= 2, "{bases:?}");
+    cluster.crash(0).await;
+    cluster.start_node(0).await;
+    cluster.ready().await;
+    assert_eq!(payloads(&pop(cluster.node(0), "busy").await), sent);
+    cluster.stop().await;
 }

@@ -20,7 +20,7 @@ const ROWS_PER_STEP: usize = 4_000;
 
 /// The methods that both of core's machines have.
 pub(crate) trait Machine: 'static {
-    type Key: Serialize + DeserializeOwned + Send;
+    type Key: Clone + Ord + Serialize + DeserializeOwned + Send;
     type Row: Serialize + DeserializeOwned + Send;
 
     fn stamps(&self) -> Stamps;

@@ -6,16 +6,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use laneway_raft::CheckpointName;
-use laneway_storage::checkpoint::{CheckpointStore, CheckpointWriter, Manifest};
+use laneway_storage::checkpoint::{CheckpointStore, CheckpointWriter, DELTAS_MAX, Manifest};
 use laneway_storage::codec;
 use laneway_storage::dedup::DedupFileName;
+use laneway_storage::payload::PayloadCut;
 use laneway_storage::snapshot::{Generation, OutgoingSnapshot};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use super::{Maintainer, ROWS_WAIT, StepError};
-use crate::driver::{CheckpointMsg, CheckpointPart, Handle, Msg};
+use crate::driver::{CheckpointMsg, CheckpointPart, Handle, Machine, Msg, Replica};
 use crate::partition::{PartitionHandle, Stores};
 use crate::supervisor::AnyReplica;
+
+type KeyOf<R> = <<R as Replica>::Machine as Machine>::Key;
 
 /// A checkpoint that was written.
 pub(super) struct Written {
@@ -78,13 +81,13 @@ impl Maintainer {
             AnyReplica::Partition(partition, _) => {
                 let stores = partition.stores().map_err(|_| StepError::NoActor)?;
                 let epoch = partition.gate.epoch();
-                let manifest = self.write(&**partition, &store, export).await?;
+                let dedup_files = self.write(&**partition, &store, export).await?;
                 let faults = export.and(context.settings.pipeline_faults.as_ref());
                 if let Some(delay) = faults.and_then(|faults| faults.export_delay()) {
                     tokio::time::sleep(delay).await;
                 }
                 export.map_or(Ok(()), |into| {
-                    for dedup in &manifest.dedup {
+                    for dedup in &dedup_files {
                         OutgoingSnapshot::link(&*context.vfs, &dir, into, &dedup.to_string())?;
                     }
                     export_payloads(partition, &stores, epoch, into)
@@ -95,13 +98,14 @@ impl Maintainer {
         Ok(Written { bytes, exported })
     }
 
-    /// Fetches the rows from the actor and writes them. Without `export`, it then purges the log.
-    async fn write(
+    /// Fetches the rows from the actor and writes them. Without `export`, it then purges the log. Returns the
+    /// checkpoint's dedup files.
+    async fn write<H: Handle>(
         &self,
-        handle: &impl Handle,
+        handle: &H,
         store: &CheckpointStore,
         export: Option<&Path>,
-    ) -> Result<Manifest, StepError> {
+    ) -> Result<Vec<DedupFileName>, StepError> {
         let id = handle.common().id;
         let full = export.is_some() || store.wants_full() || self.needs_full.contains(&id);
         let send = |message| handle.cast(Msg::Checkpoint(message));
@@ -136,22 +140,29 @@ impl Maintainer {
                 }
             }
             let Some(cut) = stores else {
-                return Ok((writers.finish(&name, Vec::new())?, name));
+                return Ok((writers.finish(&name, Vec::new())?, name, PayloadCut::default()));
             };
             writers.own.payload_cut(&cut.payloads)?;
             let dedup = &cut.stores.dedup;
             dedup.expire(cut.dedup_from, cut.wall);
             let manifest = writers.finish(&name, dedup.write(cut.dedup)?)?;
             dedup.remove_unlisted(&manifest.dedup)?;
-            Ok((manifest, name))
+            Ok((manifest, name, cut.payloads))
         };
-        let (manifest, name) = write.await.inspect_err(|_| _ = send(CheckpointMsg::Abandon))?;
+        let (manifest, name, payloads) = write.await.inspect_err(|_| _ = send(CheckpointMsg::Abandon))?;
         send(CheckpointMsg::Written(name));
         if export.is_none() {
             self.purge(handle.common().link.group(), id, manifest.applied.0)
                 .await;
         }
-        Ok(manifest)
+        // Without a merge, the next checkpoint is a full one, which also replaces a corrupt file.
+        let sort_key = |key: &[u8]| codec::decode::<KeyOf<H::Replica>>(key).ok();
+        if manifest.deltas.len() == DELTAS_MAX
+            && let Err(error) = store.merge_deltas(sort_key, &payloads)
+        {
+            tracing::warn!(partition = %id, %error, "deltas not merged, a full checkpoint will replace them");
+        }
+        Ok(manifest.dedup)
     }
 }
 

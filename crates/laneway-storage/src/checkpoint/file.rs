@@ -108,8 +108,9 @@ impl FileWriter {
         partition: PartitionId,
         name: CheckpointFileName,
         kind: FileKind,
+        steps: failpoint::Steps,
     ) -> Result<Self, FileError> {
-        let mut out = SealedWriter::create(vfs, dir, &name.to_string(), failpoint::CHECKPOINT)?;
+        let mut out = SealedWriter::create(vfs, dir, &name.to_string(), steps)?;
         let (kind_byte, before) = match kind {
             FileKind::Base => (1, 0),
             FileKind::Delta { of } => (2, of.0),
@@ -153,6 +154,11 @@ impl FileWriter {
         run.encode(&mut self.body);
         self.runs += 1;
         self.end_if_full()
+    }
+
+    /// Its length so far.
+    pub(super) fn bytes(&self) -> u64 {
+        self.out.position() + self.body.len() as u64
     }
 
     fn switch_section(&mut self, kind: SectionKind) -> Result<(), FileError> {
@@ -205,7 +211,7 @@ pub(super) struct FileReader {
     file: Arc<dyn VfsFile>,
     at: u64,
     rows: u64,
-    runs: u64,
+    pub(super) runs: u64,
 }
 
 impl FileReader {
@@ -260,15 +266,24 @@ impl FileReader {
         each_row: &mut EachRow<'_>,
         sections: &mut Vec<CutSection>,
     ) -> Result<(), CheckpointError> {
-        loop {
-            let (kind, body) = self.section()?;
-            match kind {
-                SectionKind::Rows => self.section_rows(&body, each_row)?,
-                SectionKind::Payloads => sections.push(self.section_runs(&body)?),
-                SectionKind::End => return Ok(self.check_end(&body)?),
-            }
-            self.at += SECTION_HEADER_BYTES + body.len() as u64;
+        while self.read_section(each_row, sections)? {}
+        Ok(())
+    }
+
+    /// Like [`Self::read`], for the next section. Returns false at the end of the file.
+    pub(super) fn read_section(
+        &mut self,
+        each_row: &mut EachRow<'_>,
+        sections: &mut Vec<CutSection>,
+    ) -> Result<bool, CheckpointError> {
+        let (kind, body) = self.section()?;
+        match kind {
+            SectionKind::Rows => self.section_rows(&body, each_row)?,
+            SectionKind::Payloads => sections.push(self.section_runs(&body)?),
+            SectionKind::End => self.check_end(&body)?,
         }
+        self.at += SECTION_HEADER_BYTES + body.len() as u64;
+        Ok(kind != SectionKind::End)
     }
 
     fn section(&self) -> Result<(SectionKind, Bytes), FileError> {

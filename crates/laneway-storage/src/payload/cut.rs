@@ -70,6 +70,13 @@ pub(crate) struct CutSection {
 }
 
 impl CutRun {
+    pub(crate) fn position(&self) -> WalPosition {
+        WalPosition {
+            segment: self.segment,
+            at: u64::from(self.at),
+        }
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.lane.0);
         put_varint(out, self.first.0);
@@ -121,7 +128,7 @@ impl PayloadCut {
 }
 
 impl CutSection {
-    fn read(&self) -> Result<Vec<CutRun>, FileError> {
+    pub(crate) fn read(&self) -> Result<Vec<CutRun>, FileError> {
         let damaged = |what| FileError::damaged(&self.path, self.at, what);
         let length = self
             .file

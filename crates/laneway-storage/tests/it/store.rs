@@ -9,6 +9,7 @@ mod crash;
 mod damage;
 mod dedup;
 mod formats;
+mod merge;
 mod payload;
 mod race;
 mod reader;

@@ -10,16 +10,16 @@ use laneway_storage::checkpoint::{CheckpointError, CheckpointStore, DELTAS_MAX, 
 use laneway_storage::dedup::DedupFileName;
 use laneway_storage::vfs::{Crash, SimVfs, Vfs};
 
-const DIR: &str = "/data/checkpoint";
+pub(super) const DIR: &str = "/data/checkpoint";
 const P: PartitionId = PartitionId(2);
 
-type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(super) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn open(vfs: &SimVfs) -> Result<(CheckpointStore, Option<Manifest>), CheckpointError> {
+pub(super) fn open(vfs: &SimVfs) -> Result<(CheckpointStore, Option<Manifest>), CheckpointError> {
     CheckpointStore::open(Arc::new(vfs.clone()), PathBuf::from(DIR), P)
 }
 
-fn load(store: &CheckpointStore, manifest: &Manifest) -> Result<Rows, CheckpointError> {
+pub(super) fn load(store: &CheckpointStore, manifest: &Manifest) -> Result<Rows, CheckpointError> {
     let mut rows = Rows::new();
     store.load(manifest, &mut |key, value| {
         match value {
@@ -68,7 +68,7 @@ fn write(
     Ok(manifest)
 }
 
-fn names(vfs: &SimVfs) -> Vec<String> {
+pub(super) fn names(vfs: &SimVfs) -> Vec<String> {
     vfs.list(Path::new(DIR)).unwrap()
 }
 

@@ -49,6 +49,7 @@ fn crash_everywhere(options: PayloadOptions, stride: usize) {
     let start = world.vfs.operations();
     script(&mut world).unwrap();
     world.check();
+    assert_eq!(world.merges, 1);
     let end = world.vfs.operations();
     assert!(end - start > 150);
     for at in (start..=end).step_by(stride * laneway_rig::cases(7, 1)) {

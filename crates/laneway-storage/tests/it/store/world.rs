@@ -235,6 +235,8 @@ pub(crate) struct World {
     dirs: Dirs,
     pub(crate) store: PayloadStore,
     pub(crate) checkpoints: CheckpointStore,
+    /// How often deltas were merged since it was opened.
+    pub(crate) merges: u32,
     /// Everything ever appended.
     pub(crate) ops: Vec<Op>,
     pub(crate) twin: Twin,
@@ -273,8 +275,7 @@ impl World {
             None => Arc::new(VfsRowStore::open(arc(), Path::new("/d/rows")).unwrap()),
         };
         let (checkpoints, manifest) = CheckpointStore::open(arc(), dirs.0.clone(), P).unwrap();
-        let dir = dirs.1.clone();
-        let store = PayloadStore::open(arc(), wal.clone(), rows.clone(), dir, P, options).unwrap();
+        let store = PayloadStore::open(arc(), wal.clone(), rows.clone(), dirs.1.clone(), P, options).unwrap();
         if keeps_index_files(options) {
             store.keep_index_files();
         }
@@ -328,6 +329,7 @@ impl World {
             dirs,
             store,
             checkpoints,
+            merges: 0,
             ops,
             twin,
             lanes_to_check,
@@ -395,7 +397,7 @@ impl World {
         self.twin.apply(&op, Some((&self.store, block)));
     }
 
-    /// Writes a checkpoint and purges the log up to it.
+    /// Writes a checkpoint, purges the log up to it, and merges its deltas.
     pub(crate) fn checkpoint(&mut self, full: bool) -> Result<(), CheckpointError> {
         let Some(index) = self.twin.applied.checked_sub(1) else {
             return Ok(());
@@ -404,12 +406,19 @@ impl World {
         let cut = self.store.cut();
         let mut writer = self.checkpoints.begin(full)?;
         self.write_rows(&mut writer, full)?;
+        if full {
+            // A row that never changes makes merges worthwhile.
+            writer.row(b"standing", Some(&[0; 8_000]))?;
+        }
         writer.payload_cut(&cut)?;
         let manifest = writer.finish((index, 1, 7), Bytes::from_static(b"members"), Vec::new())?;
         assert_eq!(manifest.applied.0, index);
         let (done, _) = callback();
         self.wal.purge(P, (index, 1, 7), done);
         self.writer.step();
+        if manifest.deltas.len() >= 2 {
+            self.merges += u32::from(self.checkpoints.merge_deltas(|key| Some(key.to_vec()), &cut)?);
+        }
         Ok(())
     }
 
@@ -457,14 +466,8 @@ impl World {
                 }
             }
         }
-        writer.row(b"pins", Some(&[]))?;
-        for (id, offset) in &self.twin.pins {
-            writer.row(
-                &[b"pin".as_slice(), &id.0.to_be_bytes(), &offset.to_be_bytes()].concat(),
-                Some(b""),
-            )?;
-        }
-        Ok(())
+        let pins = self.twin.pins.iter().flat_map(|(id, offset)| [id.0, *offset]);
+        writer.row(b"pins", Some(&Vec::from_iter(pins.flat_map(u64::to_be_bytes))))
     }
 
     /// Evacuates and gives back every segment that the log does not need, or only the newest such one.
@@ -600,10 +603,12 @@ fn take_row(
     value: Option<&[u8]>,
 ) {
     let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().unwrap());
+    if key == b"standing" {
+        return;
+    }
     if key == b"pins" {
-        pins.clear();
-    } else if let Some(pin) = key.strip_prefix(b"pin") {
-        pins.insert((LaneId(number(&pin[..8])), number(&pin[8..])));
+        let pin = |pin: &[u8]| (LaneId(number(&pin[..8])), number(&pin[8..]));
+        *pins = value.unwrap().chunks(16).map(pin).collect();
     } else if let Some(value) = value {
         heads.insert(LaneId(number(key)), number(value));
     } else {
