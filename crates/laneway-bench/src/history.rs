@@ -1,6 +1,7 @@
-//! What settled history costs: memory for each lane, and time at a start. These benchmarks run long, so they
-//! print each row as it is measured.
+//! What settled history and backlogs cost one node: memory for each lane or job, and time at a start. These
+//! benchmarks run long, so they print each row as it is measured.
 
+pub(crate) mod jobs;
 pub(crate) mod lanes;
 pub(crate) mod start;
 
@@ -23,6 +24,7 @@ const QUEUE: &str = "history";
 const LANE_PREFIX: &str = "customer-";
 const PUSH_ITEMS: usize = 1_000;
 const CONSUMERS: usize = 16;
+const PROGRESS_EVERY: usize = 100_000;
 const STALL_MAX: Duration = Duration::from_secs(180);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -181,4 +183,20 @@ fn is_overload(error: &anyhow::Error) -> bool {
 
 fn print(text: &str) -> Result<()> {
     Ok(writeln!(std::io::stdout(), "{}", text.trim_end())?)
+}
+
+fn progress(node: &Node, verb: &str, count: usize, started: Instant) -> Result<()> {
+    if count > 0 && count.is_multiple_of(PROGRESS_EVERY) {
+        let usage = node.usage()?;
+        eprintln!(
+            "{verb} {count} in {:.0?}, {} rejections; the node: {:.0} CPU s, {} MiB resident, peak {}, {} of the cap",
+            started.elapsed(),
+            node.rejections.get(),
+            usage.cpu_seconds,
+            usage.rss_bytes >> 20,
+            usage.rss_bytes_peak >> 20,
+            usage.data_bytes >> 20
+        );
+    }
+    Ok(())
 }

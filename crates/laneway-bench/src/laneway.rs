@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -114,6 +114,16 @@ impl Laneway {
 
     pub(crate) async fn get(&self, client: usize, path: &str) -> Result<Bytes> {
         self.call(client, "GET", path, String::new()).await
+    }
+
+    /// The value of one series of the first node.
+    pub(crate) async fn metric(&self, series: &str) -> Result<f64> {
+        let page = self.get(0, "/metrics/prometheus").await?;
+        let mut lines = str::from_utf8(&page)?.lines();
+        let value = lines.find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+        Ok(value
+            .with_context(|| format!("the metrics lack {series}"))?
+            .parse()?)
     }
 
     /// Pushes one message to each of `lanes`, in one request.

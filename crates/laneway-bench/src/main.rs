@@ -115,6 +115,9 @@ enum Benchmark {
         #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=20_000_000))]
         jobs: u32,
     },
+    /// One node under a cap of 1 GiB: how many waiting jobs fit, the memory of a waiting, a delayed and a
+    /// dead job, and the bytes that the drain of an old backlog reads.
+    JobBacklog(history::jobs::Options),
     /// Fan-out to 10 queues against direct sends, and the CPU that 1,000 subscriptions cost when they do not
     /// match.
     Topics {
@@ -170,6 +173,7 @@ async fn main() -> Result<()> {
             Benchmark::State { timers } => state::run(&args, *timers).await,
             Benchmark::Jobs { messages } => jobs::run(&args, *messages).await,
             Benchmark::Records { jobs } => records::run(&args, *jobs).await,
+            Benchmark::JobBacklog(options) => history::jobs::run(&args, options).await,
             Benchmark::Topics { publishes } => topics::run(&args, *publishes).await,
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
             Benchmark::Archive(options) => archive::run(&args, options).await,

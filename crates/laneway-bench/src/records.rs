@@ -1,6 +1,6 @@
 //! What the records of finished jobs cost: their memory, and a page of their listing.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -11,6 +11,8 @@ use crate::cluster::Cluster;
 use crate::messages::MessageQueues;
 use crate::sizing::{SETTLE, warm_up};
 use crate::workload::median;
+
+pub(crate) const PARTITION_BYTES: &str = r#"laneway_memory_bytes{kind="partitions"}"#;
 
 const QUEUE: &str = "/v1/queues/records";
 const CLIENTS: u32 = 8;
@@ -73,17 +75,7 @@ async fn finish_jobs(queues: &MessageQueues, client: u32, batches: u32) -> Resul
 
 /// What the node counts for its partitions' rows, and what it has resident.
 async fn memory(cluster: &Cluster, queues: &MessageQueues) -> Result<[f64; 2]> {
-    let page = queues
-        .0
-        .call(0, "GET", "/metrics/prometheus", String::new())
-        .await?;
-    let prefix = r#"laneway_memory_bytes{kind="partitions"} "#;
-    let counted = str::from_utf8(&page)?
-        .lines()
-        .find_map(|line| line.strip_prefix(prefix));
-    let counted = counted
-        .context("the metrics lack the memory of partitions")?
-        .parse()?;
+    let counted = queues.0.metric(PARTITION_BYTES).await?;
     Ok([counted, cluster.usage()?.rss_bytes as f64])
 }
 

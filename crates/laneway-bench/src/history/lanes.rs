@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{LANE_PREFIX, Mark, Node, QUEUE, print};
+use super::{LANE_PREFIX, Mark, Node, QUEUE, print, progress};
 use crate::Args;
 use crate::resources::HEADER;
 use crate::sizing::SETTLE;
@@ -22,7 +22,6 @@ const PROBES: usize = 500;
 const AWAKE_MAX: usize = 4 * 64;
 /// Longer than a lane must be idle to become dormant.
 const DORMANT_WAIT_MAX: Duration = Duration::from_secs(90);
-const PROGRESS_LANES: usize = 100_000;
 
 pub(crate) async fn run(args: &Args, lanes: usize, reread: Option<&Path>) -> Result<String> {
     let dir = match reread {
@@ -174,20 +173,4 @@ async fn read_all(node: &Node, lanes: usize) -> Result<()> {
         started.elapsed(),
         node.rejections.take()
     ))
-}
-
-fn progress(node: &Node, verb: &str, count: usize, started: Instant) -> Result<()> {
-    if count.is_multiple_of(PROGRESS_LANES) {
-        let usage = node.usage()?;
-        eprintln!(
-            "{verb} {count} in {:.0?}, {} rejections; the node: {:.0} CPU s, {} MiB resident, peak {}, {} of the cap",
-            started.elapsed(),
-            node.rejections.get(),
-            usage.cpu_seconds,
-            usage.rss_bytes >> 20,
-            usage.rss_bytes_peak >> 20,
-            usage.data_bytes >> 20
-        );
-    }
-    Ok(())
 }
