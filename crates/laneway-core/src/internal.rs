@@ -3,7 +3,7 @@
 pub use crate::command::recovery::RecoveryCommand;
 pub use crate::command::redirect::FinishRedirect;
 pub use crate::lane_pack::LanePack;
-pub use crate::memory::{BytesByKind, Growth, RowKind};
+pub use crate::memory::{BytesByKind, BytesByStage, Growth, Owner, RowKind, Stage};
 pub use crate::messages::on_expired::OnExpired;
 pub use crate::parking::{
     CORRECTION_BYTES_MAX, CORRECTIONS_BYTES_MAX, Correction, Intervened, Intervention, LaneAction,

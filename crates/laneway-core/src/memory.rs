@@ -3,8 +3,13 @@
 //! They are not replicated, and `apply` never reads them. The leader uses them to reject a command before it
 //! is proposed.
 
-use std::collections::BTreeSet;
+mod owner;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
+
+pub(crate) use self::owner::Weight;
+pub use self::owner::{BytesByStage, Owner, Stage};
 
 /// A row's key, its share of a tree node, and one index entry.
 pub(crate) const ROW_BYTES: u64 = 128;
@@ -151,6 +156,7 @@ pub(crate) trait WeighedKey: Copy + Ord {
 pub(crate) struct Gauge<K> {
     /// Of all rows but those in `changing`.
     bytes: BytesByKind,
+    owners: BTreeMap<Owner, BytesByStage>,
     changing: BTreeSet<K>,
 }
 
@@ -158,6 +164,7 @@ impl<K> Default for Gauge<K> {
     fn default() -> Self {
         Self {
             bytes: BytesByKind::default(),
+            owners: BTreeMap::new(),
             changing: BTreeSet::new(),
         }
     }
@@ -165,26 +172,45 @@ impl<K> Default for Gauge<K> {
 
 impl<K: WeighedKey> Gauge<K> {
     /// `rows` has the key and the weight of every row.
-    pub(crate) fn of(rows: impl Iterator<Item = (K, u64)>) -> Self {
+    pub(crate) fn of(rows: impl Iterator<Item = (K, Weight)>) -> Self {
         let mut gauge = Self::default();
         for (key, weight) in rows {
-            gauge.bytes[key.row_kind() as usize] += weight;
+            gauge.add(key, weight);
         }
         gauge
     }
 
-    /// Must be called before a row is made, changed or removed. `weight` is 0 for a row that does not exist.
-    pub(crate) fn touch(&mut self, key: K, weight: impl FnOnce() -> u64) {
+    /// Must be called before a row is made, changed or removed.
+    pub(crate) fn touch(&mut self, key: K, weight: impl FnOnce() -> Weight) {
         if self.changing.insert(key) {
-            let bytes = &mut self.bytes[key.row_kind() as usize];
-            *bytes = bytes.saturating_sub(weight());
+            self.subtract(key, weight());
+        }
+    }
+
+    fn add(&mut self, key: K, weight: Weight) {
+        self.bytes[key.row_kind() as usize] += weight.bytes;
+        if let Some((owner, stage)) = weight.owner.filter(|_| weight.bytes > 0) {
+            self.owners.entry(owner).or_default()[stage as usize] += weight.bytes;
+        }
+    }
+
+    fn subtract(&mut self, key: K, weight: Weight) {
+        let bytes = &mut self.bytes[key.row_kind() as usize];
+        *bytes = bytes.saturating_sub(weight.bytes);
+        if let Some((owner, stage)) = weight.owner
+            && let Some(sums) = self.owners.get_mut(&owner)
+        {
+            sums[stage as usize] = sums[stage as usize].saturating_sub(weight.bytes);
+            if sums.iter().all(|bytes| *bytes == 0) {
+                self.owners.remove(&owner);
+            }
         }
     }
 
     /// Weighs the rows that were touched, and returns the sum.
-    pub(crate) fn settle(&mut self, weight: impl Fn(K) -> u64) -> u64 {
+    pub(crate) fn settle(&mut self, weight: impl Fn(K) -> Weight) -> u64 {
         for key in std::mem::take(&mut self.changing) {
-            self.bytes[key.row_kind() as usize] += weight(key);
+            self.add(key, weight(key));
         }
         self.bytes.iter().sum()
     }
@@ -194,12 +220,18 @@ impl<K: WeighedKey> Gauge<K> {
         self.bytes
     }
 
+    /// Like [`Self::by_kind`], for the rows that have an owner.
+    pub(crate) fn by_owner(&self) -> &BTreeMap<Owner, BytesByStage> {
+        &self.owners
+    }
+
     /// Panics if a row was changed without [`Self::touch`].
     #[cfg(test)]
-    pub(crate) fn check(&self, keys: impl Iterator<Item = K>, weight: impl Fn(K) -> u64) {
+    pub(crate) fn check(&self, keys: impl Iterator<Item = K>, weight: impl Fn(K) -> Weight) {
         let settled = keys.filter(|key| !self.changing.contains(key));
         let weighed = Self::of(settled.map(|key| (key, weight(key))));
         assert_eq!(self.bytes, weighed.bytes, "the gauge is off");
+        assert_eq!(self.owners, weighed.owners, "the sums by owner are off");
     }
 }
 
@@ -274,11 +306,12 @@ mod tests {
     #[test]
     fn only_rows_that_change_are_weighed() {
         let (queue, meta) = (RowKey::Queue(QueueId(7)), RowKey::Meta);
-        let mut gauge = Gauge::of([(queue, 100), (meta, 999_900)].into_iter());
+        let mut gauge =
+            Gauge::of([(queue, Weight::unowned(100)), (meta, Weight::unowned(999_900))].into_iter());
         let weighings = Cell::new(0);
         let weigh = |bytes| {
             weighings.set(weighings.get() + 1);
-            bytes
+            Weight::unowned(bytes)
         };
         for _ in 0..10 {
             gauge.touch(queue, || weigh(100));

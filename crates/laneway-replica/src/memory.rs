@@ -4,12 +4,14 @@
 //! limit are for edits and for work that was already accepted. Stored state above its limit takes up to half
 //! of the room for request bodies and nothing else, so receives, acks and deletions can always run.
 
+pub(crate) mod shares;
 pub(crate) mod usage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use laneway_core::internal::Growth;
+use parking_lot::Mutex;
 
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 
@@ -85,6 +87,7 @@ struct Shared {
     total: u64,
     stored_max: u64,
     usage: usage::Usage,
+    owners: Mutex<shares::Owners>,
     used: [AtomicU64; MemoryKind::ALL.len()],
 }
 
@@ -95,6 +98,7 @@ impl MemoryAccount {
             total: total_bytes,
             stored_max: total_bytes - in_flight,
             usage: usage::Usage::default(),
+            owners: Mutex::default(),
             used: Default::default(),
         }))
     }

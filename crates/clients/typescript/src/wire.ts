@@ -223,6 +223,7 @@ export interface components {
       busiest: components['schemas']['QueueSummary'][];
       deadLetters: number;
       fullNodes?: components['schemas']['FullNode'][];
+      fullQueues?: components['schemas']['QueueSummary'][];
       inFlight: number;
       largeHistories?: components['schemas']['LargeHistory'][];
       missingPartitions?: string[];

@@ -6,7 +6,7 @@ use super::checkpoint::CatalogTables;
 use super::{CatalogCommand, CatalogMachine, CatalogRowKey, GroupCommand, SettingsPatch};
 use crate::access::AccessCommand;
 use crate::ids::QueueId;
-use crate::memory::{Gauge, Growth, RowKind, WeighedKey, content_bytes, count};
+use crate::memory::{Gauge, Growth, RowKind, WeighedKey, Weight, content_bytes, count};
 use crate::messages::metadata::Setting;
 use crate::messages::{AdminAction, AdminCommand, QueueAction, QueueKey, QueuePatch};
 use crate::registry::{RegistryKey, RegistryRow, Table, Write, tables};
@@ -43,11 +43,9 @@ impl WeighedKey for CatalogRowKey {
 }
 
 impl CatalogTables {
-    /// The estimated memory of a row with its index entries, or 0 if it does not exist.
-    pub(super) fn weight(&self, key: CatalogRowKey) -> u64 {
-        self.row(key)
-            .filter(|_| key != CatalogRowKey::Meta)
-            .map_or(0, |row| ROW_BYTES + content_bytes(&row))
+    pub(super) fn weight(&self, key: CatalogRowKey) -> Weight {
+        let row = self.row(key).filter(|_| key != CatalogRowKey::Meta);
+        Weight::unowned(row.map_or(0, |row| ROW_BYTES + content_bytes(&row)))
     }
 }
 

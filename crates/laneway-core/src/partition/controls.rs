@@ -89,10 +89,6 @@ impl ControlTable {
         Some(removed)
     }
 
-    pub(super) fn history_bytes(&self, queue: QueueId) -> usize {
-        self.histories.get(&queue).map_or(0, |index| index.bytes)
-    }
-
     pub(super) fn has_histories(&self) -> bool {
         !self.histories.is_empty()
     }

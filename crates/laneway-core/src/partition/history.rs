@@ -8,13 +8,13 @@ use std::ops::Range;
 use super::PartitionMachine;
 use super::controls::ControlTable;
 use super::index::GroupNumber;
+use super::memory::control_weight;
 use crate::controls::{ControlKey, ControlRow};
 use crate::history::{
     Attempt, Cause, Details, FAILURE_TEXT_BYTES_MAX, Failure, HISTORIES_BYTES_MAX, History, HistoryCommand,
     HistoryKey,
 };
 use crate::ids::{LaneId, Offset, QueueId};
-use crate::memory::row_bytes;
 use crate::messages::DeliveryState;
 use crate::reply::{Outcome, Reply};
 use crate::rows::{Row, RowKey};
@@ -106,7 +106,9 @@ impl Histories<'_> {
 
     fn touch(&mut self, key: ControlKey) {
         let row = self.table.get(key);
-        self.tracker.gauge.touch(RowKey::Controls(key), || row_bytes(row));
+        self.tracker
+            .gauge
+            .touch(RowKey::Controls(key), || control_weight(row));
         self.tracker.touch(
             RowKey::Controls(key),
             || row.is_some(),

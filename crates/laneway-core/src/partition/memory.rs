@@ -1,15 +1,18 @@
 //! The memory of a partition, and which commands add to it.
 
+use std::collections::BTreeMap;
+
 use super::PartitionMachine;
 use super::dormant::INDEX_BYTES_PER_LANE;
 use super::tables::Tables;
 use crate::command::{Bundle, Command, Push};
-use crate::controls::{ControlCommand, ControlKey};
+use crate::controls::{ControlCommand, ControlKey, ControlRow};
 use crate::history::HistoryCommand;
 use crate::ids::{LaneId, QueueId};
 use crate::lane_pack::LanePack;
 use crate::memory::{
-    BytesByKind, Gauge, Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes,
+    BytesByKind, BytesByStage, Gauge, Growth, Owner, ROW_BYTES, RowKind, Stage, WeighedKey, Weight,
+    content_bytes, count, row_bytes,
 };
 use crate::parking::{Intervention, LaneAction};
 use crate::rows::{LaneRow, RowKey};
@@ -65,40 +68,58 @@ impl WeighedKey for RowKey {
 }
 
 impl Tables {
-    /// The estimated memory of a row with its index entries, or 0 if it does not exist.
-    pub(super) fn weight(&self, key: RowKey) -> u64 {
-        let indexed = |bytes| if bytes > 0 { bytes + INDEX_BYTES } else { 0 };
+    /// Every row is listed, so that a new one has to name its owner.
+    pub(super) fn weight(&self, key: RowKey) -> Weight {
+        let indexed = |bytes| Weight::unowned(if bytes > 0 { bytes + INDEX_BYTES } else { 0 });
         match key {
-            RowKey::Meta | RowKey::Split => 0,
-            RowKey::Slot(slot) => row_bytes(self.slots.get(&slot)),
+            RowKey::Meta | RowKey::Split => Weight::default(),
+            RowKey::Slot(slot) => Weight::unowned(row_bytes(self.slots.get(&slot))),
             RowKey::Queue(queue) => indexed(row_bytes(self.queues.get(&queue))),
             RowKey::Group(queue, number) => indexed(row_bytes(self.groups.get(&(queue, number)))),
-            RowKey::Tombstone(queue) => row_bytes(self.tombstones.get(&queue)),
-            RowKey::Lane(lane) => self.lanes.get(&lane).map_or(0, lane_bytes),
+            RowKey::Tombstone(queue) => Weight::unowned(row_bytes(self.tombstones.get(&queue))),
+            RowKey::Lane(lane) => self.lanes.get(&lane).map_or_else(Weight::default, |lane| {
+                Weight::of_queue(lane.queue, Stage::Waiting, lane_bytes(lane))
+            }),
             RowKey::LanePack(queue, first) => {
-                self.packs.get(&(queue, first)).map_or(0, |pack| pack_bytes(pack))
+                let bytes = self.packs.get(&(queue, first)).map_or(0, |pack| pack_bytes(pack));
+                Weight::of_queue(queue, Stage::Waiting, bytes)
             }
-            RowKey::DeadLetter(id) => {
-                let row = self.dead_letters.get(&id);
-                row_bytes(row) + row.map_or(0, |_| 2 * ROW_BYTES)
-            }
-            RowKey::Request(number) => row_bytes(self.requests.get(&number)),
+            RowKey::DeadLetter(id) => self.dead_letters.get(&id).map_or_else(Weight::default, |row| {
+                Weight::of_queue(row.queue, Stage::Dead, row_bytes(Some(row)) + 2 * ROW_BYTES)
+            }),
+            RowKey::Request(number) => Weight::unowned(row_bytes(self.requests.get(&number))),
             RowKey::Settled(number) => {
                 let row = self.settled.get(&number);
-                row_bytes(row) + row.map_or(0, |row| count(row.boxed_bytes()))
+                Weight::unowned(row_bytes(row) + row.map_or(0, |row| count(row.boxed_bytes())))
             }
-            RowKey::Bundle(id) => row_bytes(self.bundles.get(&id)),
-            RowKey::NackContexts(id) => row_bytes(self.nack_contexts.get(&id)),
-            RowKey::OffsetFloor(queue, slot) => row_bytes(self.offset_floors.get(&(queue, slot))),
-            RowKey::LaneStart(lane) => row_bytes(self.lane_starts.get(&lane)),
-            RowKey::Addressee(lane, offset) => row_bytes(self.addressees.get(&(lane, offset))),
+            RowKey::Bundle(id) => Weight::unowned(row_bytes(self.bundles.get(&id))),
+            RowKey::NackContexts(id) => Weight::unowned(row_bytes(self.nack_contexts.get(&id))),
+            RowKey::OffsetFloor(queue, slot) => Weight::of_queue(
+                queue,
+                Stage::Waiting,
+                row_bytes(self.offset_floors.get(&(queue, slot))),
+            ),
+            RowKey::LaneStart(lane) => Weight::unowned(row_bytes(self.lane_starts.get(&lane))),
+            RowKey::Addressee(lane, offset) => {
+                Weight::unowned(row_bytes(self.addressees.get(&(lane, offset))))
+            }
             RowKey::Messages(key) => self.messages.weight(key),
-            RowKey::Controls(key) => row_bytes(self.controls.get(key)),
+            RowKey::Controls(key) => control_weight(self.controls.get(key)),
             RowKey::State(key) => match self.state.row(key) {
-                Some(StateRow::Record(record)) => row_bytes(Some(&record)) + room_to_fire(&record.key),
-                row => row_bytes(row.as_ref()),
+                Some(StateRow::Record(record)) => {
+                    Weight::of_key(&record.key, row_bytes(Some(&record)) + room_to_fire(&record.key))
+                }
+                row => Weight::unowned(row_bytes(row.as_ref())),
             },
         }
+    }
+}
+
+pub(super) fn control_weight(row: Option<&ControlRow>) -> Weight {
+    if let Some(ControlRow::History(history)) = row {
+        Weight::of_queue(history.queue, Stage::Started, row_bytes(row))
+    } else {
+        Weight::unowned(row_bytes(row))
     }
 }
 
@@ -132,6 +153,11 @@ impl PartitionMachine {
         self.tracker.gauge.by_kind()
     }
 
+    /// Like [`Self::memory_by_kind`], for the rows that have an owner.
+    pub fn memory_by_owner(&self) -> &BTreeMap<Owner, BytesByStage> {
+        self.tracker.gauge.by_owner()
+    }
+
     pub(super) fn weigh_all_rows(&mut self) {
         let keys = self.tables.keys_after(None);
         self.tracker.gauge = Gauge::of(keys.map(|key| (key, self.tables.weight(key))));
@@ -150,22 +176,23 @@ impl PartitionMachine {
     }
 
     /// The estimated memory that deliveries have added to a queue of either kind: messages in flight or in
-    /// backoff, dead letters and failures. Call it after [`Self::measure_memory`].
+    /// backoff, dead letters, their jobs and failures. Call it after [`Self::measure_memory`].
     pub fn delivery_bytes(&self, queue: QueueId) -> u64 {
         let of_lanes = self.index.queues.get(&queue).map_or(0, |index| {
-            let all = self.memory_by_kind()[RowKind::DeadLetters as usize];
-            let average = all / count(self.tables.dead_letters.len()).max(1);
             // Further deliveries would wake lanes, which stay awake while they are leased or stuck.
             let woken = if index.dormant_lanes > 0 {
                 index.sums.leased_lanes + index.stuck.heads()
             } else {
                 0
             };
-            average * count(index.dead_letters.len())
-                + STUCK_BYTES * index.stuck.heads()
+            STUCK_BYTES * index.stuck.heads()
                 + woken * (LANE_BYTES + CURSOR_BYTES * count(index.groups.len()))
         });
-        of_lanes + self.messages().delivery_bytes(queue) + count(self.tables.controls.history_bytes(queue))
+        let own = self.memory_by_owner().get(&Owner::Queue(queue));
+        let of_rows = own.map_or(0, |bytes| {
+            bytes[Stage::Started as usize] + bytes[Stage::Dead as usize]
+        });
+        of_lanes + of_rows + self.messages().delivery_bytes(queue)
     }
 
     /// What one more consumer group of this queue adds here.
@@ -236,7 +263,7 @@ impl PartitionMachine {
         growths.fold(Growth::None, Growth::and)
     }
 
-    fn has_record(&self, key: &Key) -> bool {
+    pub fn has_record(&self, key: &Key) -> bool {
         let first = self.records_from(key.as_str()).next();
         first.is_some_and(|record| record.key == *key)
     }

@@ -24,7 +24,7 @@ const ATTENTION_AGE_MS: u64 = 60_000;
 const ATTENTION_UNSETTLED_AGE_MS: u64 = 3_600_000;
 const ATTENTION_LISTED: usize = 10;
 const BUSIEST_LISTED: usize = 5;
-const RETRY_ONLY_LISTED: usize = 100;
+const NAMED_LISTED: usize = 100;
 const TWINS_LISTED: usize = 100;
 
 const PERMISSIONS: [(&str, Permission); 15] = [
@@ -72,15 +72,8 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     (body.load, body.unsettled) = (load(total.depth), unsettled(total.unsettled));
 
     let warnings = inspector.warnings(call.caller().project()).await;
-    let retry_only: BTreeSet<_> = warnings
-        .retry_only_queues
-        .iter()
-        .map(|(kind, name)| (kind_name(*kind), name))
-        .collect();
-    let listed = queues
-        .iter()
-        .filter(|queue| retry_only.contains(&(queue.summary.kind.as_str(), &queue.summary.name)));
-    body.retry_only_queues = listed.take(RETRY_ONLY_LISTED).cloned().collect();
+    body.full_queues = named(&queues, &warnings.full_queues);
+    body.retry_only_queues = named(&queues, &warnings.retry_only_queues);
 
     let mut attention: Vec<_> = queues.iter().filter(|queue| !queue.reasons.is_empty()).collect();
     attention.sort_by_key(|queue| {
@@ -194,6 +187,17 @@ pub(crate) async fn nodes(gateway: Gateway, request: Request) -> Result<Response
             nodes: nodes.collect(),
         },
     ))
+}
+
+fn named(queues: &[wire::QueueReport], names: &[(Kind, String)]) -> Vec<wire::QueueReport> {
+    let names: BTreeSet<_> = names
+        .iter()
+        .map(|(kind, name)| (kind_name(*kind), name))
+        .collect();
+    let listed = queues
+        .iter()
+        .filter(|queue| names.contains(&(queue.summary.kind.as_str(), &queue.summary.name)));
+    listed.take(NAMED_LISTED).cloned().collect()
 }
 
 fn full_node(full: FullMemory) -> wire::FullNode {

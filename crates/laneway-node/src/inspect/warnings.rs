@@ -20,6 +20,8 @@ use crate::routing::memory::FullMemory;
 pub struct Warnings {
     /// In the order of their numbers.
     pub full_nodes: Vec<FullMemory>,
+    /// The project's queues that have used their share of a full node's memory.
+    pub full_queues: Vec<(Kind, String)>,
     /// The project's queues that deliver only retries, because their deliveries fill a node's memory.
     pub retry_only_queues: Vec<(Kind, String)>,
     /// Each queue once, largest first, as the nodes last measured them.
@@ -29,6 +31,10 @@ pub struct Warnings {
 /// Asks a node for its [`NodeWarnings`]. Needs feature level 6.
 #[derive(Serialize)]
 pub(crate) struct ReadWarnings;
+
+/// Asks a node for the queues that fill it. Needs feature level 7.
+#[derive(Serialize)]
+pub(crate) struct ReadFullQueues;
 
 /// The warnings of one node, or of several.
 #[derive(Default, Serialize, Deserialize)]
@@ -50,6 +56,7 @@ impl Inspector {
             }
             all.full.sort_by_key(|full| full.node);
             Warnings {
+                full_queues: self.names_in_project(self.full_queues(&all.full).await, project),
                 full_nodes: all.full,
                 retry_only_queues: self.names_in_project(all.retry_only, project),
                 large_histories: self.largest_of_each_queue(all.histories),
@@ -72,6 +79,21 @@ impl Inspector {
 
     pub(crate) async fn send_warnings(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
         Ok(vec![codec::encode(&self.own_warnings()).into()])
+    }
+
+    async fn full_queues(&self, full_nodes: &[FullMemory]) -> BTreeSet<QueueId> {
+        let mut queues = BTreeSet::from_iter(self.router.full_queues());
+        if !full_nodes.is_empty() && self.router.feature_level() >= FeatureLevel::RELEASE_0_7 {
+            for response in self.ask_peers(ReadFullQueues.to_call()).await {
+                let of_peer: Vec<QueueId> = codec::decode(&response).unwrap_or_default();
+                queues.extend(of_peer);
+            }
+        }
+        queues
+    }
+
+    pub(crate) async fn send_full_queues(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
+        Ok(vec![codec::encode(&self.router.full_queues()).into()])
     }
 
     fn own_warnings(&self) -> NodeWarnings {

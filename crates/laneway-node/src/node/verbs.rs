@@ -179,6 +179,7 @@ verbs! {
         200: crate::quotas::measure::Measure => replicas,
         201: crate::quotas::measure::CountNewLanes => replicas,
         202: cluster::placement::CancelChange => cluster,
+        209: routing::memory::ReplicaExcess => replicas,
         210: dead_letters::listing::NewestIn => replicas,
         212: lanes::reports::lag::DescribeUnsettled => replicas,
         213: lanes::reports::backlog::MeasureUnsettled => replicas,
@@ -247,6 +248,7 @@ verbs! {
         204: cluster::load::NodeLoad => cluster.send_load,
         205: crate::inspect::warnings::ReadWarnings => inspector.send_warnings,
         206: messages::queue_expiry::advance::ListIdleTimes => messages.send_idle_times,
+        208: crate::inspect::warnings::ReadFullQueues => inspector.send_full_queues,
         211: cluster::replica_views::ReplicaView => cluster.send_replica_views,
         216: crate::inspect::history::ReadHistory => inspector.send_history,
         217: transactions::running::IsRunning => transactions.serve_is_running,
@@ -282,6 +284,7 @@ impl GroupVerb for cluster::totals::ReadTotals {}
 impl GroupVerb for growth::SplitPartition {}
 impl GroupVerb for routing::Confirm {}
 impl GroupVerb for routing::catalog::AwaitCatalog {}
+impl GroupVerb for routing::memory::ReplicaExcess {}
 impl GroupVerb for routing::memory::ReplicaFull {}
 impl GroupVerb for routing::memory::ReplicaOverfull {}
 

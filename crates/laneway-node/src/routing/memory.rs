@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::catalog::{CatalogChange, CatalogCommand, GroupCommand};
-use laneway_core::ids::{CatalogVersion, PartitionId};
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::{Growth, RowKind};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
@@ -26,6 +26,8 @@ const REPORT_EVERY: Duration = Duration::from_millis(250);
 
 /// How often a node that stays full says so in its log.
 const WARN_EVERY: Duration = Duration::from_secs(600);
+
+const QUEUES_LOGGED_MAX: usize = 10;
 
 /// A node counts as full from this share of its limit on, because a large write is rejected before the limit
 /// is reached.
@@ -55,6 +57,7 @@ impl Router {
                     stored_bytes = full.stored_bytes,
                     stored_bytes_max = full.stored_bytes_max,
                     by_kind = ?full.kinds,
+                    full_queues = ?self.full_queue_names(),
                     advice = self.memory.advice(),
                     "the memory for stored state is full, so writes that add data get 429: delete data, or raise memory_bytes_max"
                 );
@@ -83,9 +86,13 @@ impl Router {
             return;
         }
         let is_overfull = self.memory.is_overfull() && level >= FeatureLevel::RELEASE_0_5;
+        let excess_percent = self.memory.excess_percent();
         let report = |group| async move {
             let now = Instant::now();
-            if is_overfull {
+            if level >= FeatureLevel::RELEASE_0_7 {
+                self.at_group_by(now, group, ReplicaExcess { node, excess_percent })
+                    .await
+            } else if is_overfull {
                 self.at_group_by(now, group, ReplicaOverfull { node }).await
             } else {
                 self.at_group_by(now, group, ReplicaFull { node }).await
@@ -104,6 +111,22 @@ impl Router {
         for error in replies.into_iter().flatten().filter_map(Result::err) {
             report_request_error(error.class, error);
         }
+    }
+
+    /// The queues that have used their share of this node's memory, if that is full.
+    pub(crate) fn full_queues(&self) -> Vec<QueueId> {
+        self.full_memory()
+            .map_or_else(Vec::new, |_| self.memory.queues_over_share())
+    }
+
+    fn full_queue_names(&self) -> Vec<String> {
+        let queues = self.full_queues().into_iter();
+        let catalog = self.replicas.catalog.machine();
+        let name = |id| match catalog.messages().queue(id) {
+            Some(queue) => Some(format!("{}/{}", queue.project, queue.name)),
+            None => catalog.queue_by_id(id).map(|queue| queue.name.clone()),
+        };
+        queues.filter_map(name).take(QUEUES_LOGGED_MAX).collect()
     }
 
     /// What fills this node's memory for stored state, if that is full.
@@ -150,7 +173,7 @@ impl AtLeader for ReplicaFull {
     type Answer = ();
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<(), RequestError> {
-        replicas.note_full_replica(group, self.node, false);
+        replicas.note_full_replica(group, self.node, 0);
         Ok(())
     }
 }
@@ -166,7 +189,24 @@ impl AtLeader for ReplicaOverfull {
     type Answer = ();
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<(), RequestError> {
-        replicas.note_full_replica(group, self.node, true);
+        replicas.note_full_replica(group, self.node, 100);
+        Ok(())
+    }
+}
+
+/// Like [`ReplicaFull`], with the part of its reserve that the node has used. Needs feature level 7.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaExcess {
+    node: u16,
+    excess_percent: u64,
+}
+
+impl AtLeader for ReplicaExcess {
+    const WRITES: bool = false;
+    type Answer = ();
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<(), RequestError> {
+        replicas.note_full_replica(group, self.node, self.excess_percent);
         Ok(())
     }
 }
@@ -195,7 +235,7 @@ pub(super) async fn admit_copies(
     if matches!(command, CatalogCommand::Messages(_)) && growth.is_new() {
         // Nothing is charged for deferred copies yet, so a new queue must leave room for them.
         let all = growth.with_bytes(bytes + growth.bytes() * deferred_copies(replicas));
-        drop(replicas.memory().admit(MemoryKind::Partitions, all)?);
+        drop(replicas.memory().admit_definition(MemoryKind::Partitions, all)?);
     }
     if let Some(queue) = grouped {
         let mut looks = Vec::with_capacity(partitions.len());
@@ -207,7 +247,7 @@ pub(super) async fn admit_copies(
     }
     replicas
         .memory()
-        .admit(MemoryKind::Partitions, growth.with_bytes(bytes))
+        .admit_definition(MemoryKind::Partitions, growth.with_bytes(bytes))
 }
 
 /// How many copies of new queues this node's partitions have deferred.

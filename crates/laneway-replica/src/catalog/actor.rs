@@ -63,7 +63,8 @@ impl Replica for RunningCatalog {
 
     fn on_request(&mut self, command: CatalogCommand, caller: Caller<Self>) {
         let growth = self.handle.machine().growth(&command);
-        self.driver.enqueue_within_memory(command, caller, growth);
+        let admitted = self.driver.admit_definition(growth);
+        self.driver.enqueue_within_memory(command, caller, admitted);
     }
 
     fn flush(&mut self) {

@@ -53,8 +53,6 @@ impl Common<'_> {
 pub(crate) struct Link {
     pub(crate) admission: Admission,
     pub(crate) full_replica: FullReplica,
-    /// A follower that has also used up its memory reserves.
-    pub(crate) overfull_replica: FullReplica,
     pub(crate) waits: Waits,
     pub(crate) meter: Mutex<Meter>,
     /// Locked to change the replica's files: by maintenance, recovery or the installation of a snapshot.
@@ -77,7 +75,6 @@ impl Link {
         Self {
             admission: Admission::new(limits),
             full_replica: FullReplica::default(),
-            overfull_replica: FullReplica::default(),
             waits: Waits::new(limits),
             meter: Mutex::default(),
             disk: Arc::default(),

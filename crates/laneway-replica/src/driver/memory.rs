@@ -60,20 +60,38 @@ impl ReplicaMemory {
     }
 }
 
-/// The follower that last reported a lack of memory, and when.
+/// The fullest follower that has lately reported a lack of memory.
 #[derive(Debug, Default)]
-pub(crate) struct FullReplica(Mutex<Option<(u16, Instant)>>);
+pub(crate) struct FullReplica(Mutex<Option<Report>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    node: u16,
+    excess_percent: u64,
+    at: Instant,
+}
 
 impl FullReplica {
-    pub(crate) fn note(&self, node: u16) {
-        *self.0.lock() = Some((node, Instant::now()));
+    pub(crate) fn note(&self, node: u16, excess_percent: u64) {
+        if self
+            .report()
+            .is_none_or(|old| old.node == node || old.excess_percent <= excess_percent)
+        {
+            *self.0.lock() = Some(Report {
+                node,
+                excess_percent,
+                at: Instant::now(),
+            });
+        }
     }
 
-    fn node(&self) -> Option<u16> {
-        let (node, at) = (*self.0.lock())?;
-        (at.elapsed() < REPORT_LASTS).then_some(node)
+    fn report(&self) -> Option<Report> {
+        self.0.lock().filter(|report| report.at.elapsed() < REPORT_LASTS)
     }
 }
+
+/// What is charged for a request until its reply, or why it is rejected.
+pub(crate) type Admitted = Result<Option<MemoryCharge>, RequestError>;
 
 impl<R: Replica> Driver<R> {
     /// Call this before an entry's callers get their replies, which frees the memory charged to them.
@@ -81,14 +99,14 @@ impl<R: Replica> Driver<R> {
         self.memory.machine.resize(bytes);
     }
 
-    /// Queues a request and charges `growth` until its reply, or rejects it if memory is full.
+    /// Queues a request and holds its charge until its reply, or rejects it if memory is full.
     pub(crate) fn enqueue_within_memory(
         &mut self,
         request: R::Request,
         mut caller: Caller<R>,
-        growth: Growth,
+        admitted: Admitted,
     ) {
-        match self.admit(growth) {
+        match admitted {
             Ok(charge) => {
                 caller.hold(charge);
                 self.enqueue(request, Some(caller));
@@ -121,14 +139,37 @@ impl<R: Replica> Driver<R> {
         (!self.is_memory_short()).then_some(charge)
     }
 
+    /// [`MemoryAccount::excess_percent`] of this node or of a follower, whichever is higher.
+    pub(crate) fn excess_percent(&self) -> u64 {
+        let reported = self.full_replica().map_or(0, |report| report.excess_percent);
+        self.memory.account.excess_percent().max(reported)
+    }
+
+    /// Admits what [`Self::admit`] has rejected with `error`, if its owner with `owned_bytes` stays within
+    /// its share.
+    pub(crate) fn admit_to_share(&self, growth: Growth, owned_bytes: u64, error: RequestError) -> Admitted {
+        let share = self.memory.account.share(self.excess_percent());
+        share
+            .filter(|share| owned_bytes + growth.bytes() <= *share)
+            .ok_or(error)?;
+        self.admit(Growth::Draining(growth.bytes()))
+    }
+
+    /// Like [`MemoryAccount::admit_definition`], with the followers' reports.
+    pub(crate) fn admit_definition(&self, growth: Growth) -> Admitted {
+        let owned = self.memory.account.stored_bytes_of(RowKind::Definitions);
+        self.admit(growth)
+            .or_else(|error| self.admit_to_share(growth, owned, error))
+    }
+
     /// Applies the limit for the kind of growth: requests that also free memory may use a reserve.
-    fn admit(&self, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
+    pub(crate) fn admit(&self, growth: Growth) -> Admitted {
         let full_node = match growth {
             Growth::None | Growth::Urgent(_) => None,
             Growth::Draining(_) | Growth::Temporary(_) => self.overfull_replica(),
             Growth::New(_) => self.full_replica(),
         };
-        if let Some(node) = full_node {
+        if let Some(Report { node, .. }) = full_node {
             let message = format!(
                 "the memory for stored state is full on node {node}, which holds a replica: {}; or raise memory_bytes_max there",
                 self.memory.account.advice()
@@ -142,11 +183,11 @@ impl<R: Replica> Driver<R> {
         self.memory.account.admit(self.memory.kind, growth)
     }
 
-    fn overfull_replica(&self) -> Option<u16> {
-        self.handle.common().link.overfull_replica.node()
+    fn overfull_replica(&self) -> Option<Report> {
+        self.full_replica().filter(|report| report.excess_percent >= 100)
     }
 
-    fn full_replica(&self) -> Option<u16> {
-        self.handle.common().link.full_replica.node()
+    fn full_replica(&self) -> Option<Report> {
+        self.handle.common().link.full_replica.report()
     }
 }

@@ -1,13 +1,20 @@
-//! What the node's stored state consists of: its kinds of rows, and the queues whose deliveries added to it.
+//! What the node's stored state consists of: kinds of rows, their owners, and each queue's deliveries.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::{BytesByKind, RowKind};
+use laneway_core::internal::{BytesByKind, BytesByStage, Owner, RowKind};
 use parking_lot::Mutex;
 
+use super::shares::total;
 use super::{MemoryAccount, MemoryKind};
+
+/// A partition leaves out the owners that hold less than this fraction of it.
+const OWNER_DIVISOR: u64 = 256;
+
+/// A partition updates the sums by owner every second, and when it has grown by this fraction of the limit.
+const STALE_DIVISOR: u64 = 1024;
 
 /// The sums of every [`PartitionUsage`].
 #[derive(Debug, Default)]
@@ -22,6 +29,9 @@ pub(crate) struct PartitionUsage {
     account: MemoryAccount,
     by_kind: BytesByKind,
     by_queue: BTreeMap<QueueId, u64>,
+    by_owner: Vec<(Owner, BytesByStage)>,
+    /// The partition's size from which `by_owner` is out of date.
+    stale_from: u64,
 }
 
 impl PartitionUsage {
@@ -30,6 +40,8 @@ impl PartitionUsage {
             account: account.clone(),
             by_kind: BytesByKind::default(),
             by_queue: BTreeMap::new(),
+            by_owner: Vec::new(),
+            stale_from: 0,
         }
     }
 
@@ -39,6 +51,22 @@ impl PartitionUsage {
             if old != new {
                 sum.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
             }
+        }
+    }
+
+    pub(crate) fn has_stale_owners(&self, bytes: u64) -> bool {
+        bytes >= self.stale_from
+    }
+
+    /// Call it after [`Self::set_kinds`].
+    pub(crate) fn set_owners(&mut self, all: &BTreeMap<Owner, BytesByStage>) {
+        let bytes: u64 = self.by_kind.iter().sum();
+        self.stale_from = bytes + self.account.stored_bytes_max() / STALE_DIVISOR;
+        let large = all.iter().filter(|(_, own)| total(own) > bytes / OWNER_DIVISOR);
+        let new: Vec<_> = large.map(|(owner, own)| (*owner, *own)).collect();
+        if new != self.by_owner {
+            self.account.0.owners.lock().replace(&self.by_owner, &new);
+            self.by_owner = new;
         }
     }
 
@@ -65,6 +93,7 @@ impl PartitionUsage {
 impl Drop for PartitionUsage {
     fn drop(&mut self) {
         self.set_kinds(BytesByKind::default());
+        self.set_owners(&BTreeMap::new());
         while let Some((&queue, _)) = self.by_queue.first_key_value() {
             self.set_queue(queue, 0);
         }
@@ -110,7 +139,9 @@ fn remedy(kind: RowKind) -> &'static str {
         RowKind::Messages => {
             "consume those that are delayed or have failed, or delete them with laneway ctl queue purge or dlq discard"
         }
-        RowKind::Jobs => "delete finished ones with laneway ctl job delete or workflow delete",
+        RowKind::Jobs => {
+            "run workers for those that wait, or delete finished ones with laneway ctl job delete or workflow delete"
+        }
         RowKind::State => {
             "find them with laneway ctl kv namespaces, and delete them with laneway ctl kv delete or timer cancel"
         }

@@ -133,6 +133,7 @@ impl Running {
 
     fn apply_command(&mut self, command: Command, stamps: Stamps, entry_blob: &EntryBlob<'_>) -> Reply {
         self.touch_consumed_by(&command);
+        self.earn_probes(&command);
         self.signal_writes_of(&command);
         self.record_group_deletion(&command);
         self.prepare_adopted_split(&command);

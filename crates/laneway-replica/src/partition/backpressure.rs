@@ -1,4 +1,5 @@
-//! Makes a queue *retry-only* while its deliveries fill the node's memory: it delivers no new messages.
+//! Makes a queue *retry-only* while its deliveries fill the node's memory: its only new messages are
+//! probes (`probes.rs`).
 //!
 //! A backlog takes only disk, but each message takes memory once it is in flight, in backoff or a dead
 //! letter. Nothing here is replicated. See `docs/adr/2026-12-31-retry-only-queues.md`.
@@ -7,16 +8,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
+use laneway_core::command::{Claim, Command};
 use laneway_core::ids::{LaneId, QueueId};
-use laneway_core::internal::RowKind;
 use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::{Owner, RowKind, Stage};
 use laneway_core::messages::Operation;
 use laneway_core::partition::PartitionMachine;
+use tokio::time::Instant;
 
 use super::oldest::receive_parts;
+use super::probes::{Pace, Probes, acked_queues};
 use super::{ClaimAsk, Running};
 use crate::driver::memory::Pressure;
 use crate::memory::MemoryAccount;
+use crate::memory::shares::total;
 use crate::memory::usage::PartitionUsage;
 
 /// Under high pressure, one queue's deliveries may take this fraction of stored state.
@@ -24,6 +29,17 @@ const HIGH_DIVISOR: u64 = 4;
 
 /// Under critical pressure, the queues divide this fraction of stored state among them.
 const CRITICAL_DIVISOR: u64 = 32;
+
+/// The pressure on a queue that fills the node is critical from this excess on, so that most of the reserve
+/// is left for the others.
+const FILLING_CRITICAL_PERCENT: u64 = 25;
+
+/// From this excess on, probes may add only another `1 / PROBE_ROOM_DIVISOR` of stored state.
+const TIGHT_PERCENT: u64 = 50;
+const PROBE_ROOM_DIVISOR: u64 = 256;
+
+/// The probes per second and partition of a queue that finishes work faster than its memory is freed.
+const SLOW_PER_SECOND: u32 = 16;
 
 /// The lanes that one review looks at, over all queues.
 const SCAN_LANES_MAX: usize = 16_384;
@@ -37,8 +53,11 @@ pub(super) struct Backpressure {
     retry_only: BTreeMap<QueueId, Retries>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Retries {
+    probes: Probes,
+    /// The size of the queue's deliveries at which its probes have no more room.
+    bytes_max: u64,
     /// Lanes that had a retry due at the last review, highest priority first.
     lanes: Vec<LaneId>,
     /// Where the next review continues. `None` is the first lane.
@@ -62,6 +81,7 @@ impl Running {
 
     /// Runs every second. It notices what other partitions added or freed, and finds the due retries.
     pub(super) fn review_backpressure(&mut self) {
+        self.backpressure.usage.set_owners(self.machine.memory_by_owner());
         let pressure = self.driver.memory_pressure();
         let mut queues: BTreeSet<_> = self.backpressure.usage.queues().collect();
         queues.extend(self.backpressure.retry_only.keys());
@@ -71,6 +91,9 @@ impl Running {
         }
         for &queue in &queues {
             self.update_retry_only(queue, pressure);
+        }
+        for retries in self.backpressure.retry_only.values_mut() {
+            retries.probes.tick(Instant::now());
         }
         let retry_only: Vec<_> = self.backpressure.retry_only.keys().copied().collect();
         for &queue in &retry_only {
@@ -84,34 +107,118 @@ impl Running {
     }
 
     pub(super) fn update_retry_only(&mut self, queue: QueueId, pressure: Pressure) {
-        if self.fills_memory(queue, pressure) {
-            self.backpressure.retry_only.entry(queue).or_default();
-        } else if self.backpressure.retry_only.remove(&queue).is_some() {
-            self.touch_queue(queue);
+        let own = if pressure == Pressure::Low {
+            0
+        } else {
+            self.machine.delivery_bytes(queue)
+        };
+        let bytes = self.backpressure.usage.set_queue(queue, own);
+        let Some(per_second) = self.probe_rate(queue, bytes, pressure) else {
+            if self.backpressure.retry_only.remove(&queue).is_some() {
+                self.touch_queue(queue);
+            }
+            return;
+        };
+        let bytes_max = bytes + self.context.memory.stored_bytes() / PROBE_ROOM_DIVISOR;
+        let pace = |bytes_max| Pace {
+            per_second,
+            has_room: bytes < bytes_max,
+        };
+        let retries = self
+            .backpressure
+            .retry_only
+            .entry(queue)
+            .or_insert_with(|| Retries {
+                probes: Probes::new(pace(bytes_max), Instant::now()),
+                bytes_max,
+                lanes: Vec::new(),
+                next: None,
+            });
+        if self.driver.excess_percent() < TIGHT_PERCENT {
+            retries.bytes_max = bytes_max;
+        }
+        retries.probes.pace = pace(retries.bytes_max);
+    }
+
+    /// The most probes per second of a queue whose deliveries take `bytes`, or `None` if it delivers freely.
+    /// Fractions are of what is stored and not of the limit, because the full node may be a smaller follower.
+    fn probe_rate(&self, queue: QueueId, bytes: u64, pressure: Pressure) -> Option<u32> {
+        if pressure == Pressure::Low {
+            return None;
+        }
+        let account = &self.context.memory;
+        let stored = account.stored_bytes();
+        // Successful acks leave responses, which belong to no queue and expire by themselves.
+        let responses = account.stored_bytes_of(RowKind::KeptResponses);
+        if pressure == Pressure::Critical && responses > stored / HIGH_DIVISOR {
+            return Some(0);
+        }
+        let excess = self.driver.excess_percent();
+        let owned = account.owned_bytes(Owner::Queue(queue));
+        let fills_node =
+            excess >= FILLING_CRITICAL_PERCENT && account.share(0).is_some_and(|share| total(&owned) > share);
+        // Once the whole reserve is used, draining slowly would protect nobody.
+        if fills_node
+            && (TIGHT_PERCENT..100).contains(&excess)
+            && responses + owned[Stage::Packable as usize] > stored / CRITICAL_DIVISOR
+        {
+            return Some(SLOW_PER_SECOND);
+        }
+        let bytes_max = if pressure == Pressure::Critical || fills_node {
+            stored / CRITICAL_DIVISOR / self.backpressure.usage.queues_on_node().max(1)
+        } else {
+            stored / HIGH_DIVISOR
+        };
+        (bytes > bytes_max).then_some(u32::MAX)
+    }
+
+    /// Call before applying `command`.
+    pub(super) fn earn_probes(&mut self, command: &Command) {
+        if self.backpressure.retry_only.is_empty() || !self.driver.is_leader() {
+            return;
+        }
+        for queue in acked_queues(&self.machine, command) {
+            if let Some(retries) = self.backpressure.retry_only.get_mut(&queue) {
+                let was_stopped = retries.probes.available() == 0;
+                retries.probes.on_ack(Instant::now());
+                if was_stopped {
+                    self.touch_queue(queue);
+                }
+            }
         }
     }
 
-    /// Shares are of what is stored and not of the limit, because the full node may be a smaller follower.
-    fn fills_memory(&mut self, queue: QueueId, pressure: Pressure) -> bool {
-        let usage = &mut self.backpressure.usage;
-        if pressure == Pressure::Low {
-            usage.set_queue(queue, 0);
-            return false;
-        }
-        let bytes = usage.set_queue(queue, self.machine.delivery_bytes(queue));
-        let account = &self.context.memory;
-        let stored = account.stored_bytes();
-        if pressure == Pressure::High {
-            return bytes > stored / HIGH_DIVISOR;
-        }
-        // Successful acks leave responses, which belong to no queue and expire by themselves.
-        bytes > stored / CRITICAL_DIVISOR / usage.queues_on_node().max(1)
-            || account.stored_bytes_of(RowKind::KeptResponses) > stored / HIGH_DIVISOR
+    /// How many new messages the queue may deliver now.
+    pub(super) fn allowance(&self, queue: QueueId) -> u32 {
+        let retries = self
+            .backpressure
+            .retry_only
+            .get(&queue)
+            .filter(|_| self.driver.is_leader());
+        retries.map_or(u32::MAX, |retries| retries.probes.available())
+    }
+
+    fn take_probes(&mut self, queue: QueueId, wanted: u32) -> u32 {
+        let retries = self.backpressure.retry_only.get_mut(&queue);
+        retries.map_or(wanted, |retries| retries.probes.take(wanted))
+    }
+
+    /// Limits a claim on a retry-only queue to its probes. Each lane takes one.
+    pub(super) fn limit_to_probes(&mut self, claim: &mut Claim) {
+        let ready = match claim.lane {
+            Some(_) => 1,
+            None => self.machine.ready_lanes(claim.queue, &claim.group).max(1),
+        };
+        let wanted = claim.lanes_max.min(u16::try_from(ready).unwrap_or(u16::MAX));
+        claim.messages_max = claim.messages_max.min(self.allowance(claim.queue));
+        claim.lanes_max = u16::try_from(self.take_probes(claim.queue, wanted.into())).unwrap_or(wanted);
     }
 
     fn find_retries(&mut self, queue: QueueId, scan_max: usize) {
         let machine = &self.machine;
-        let retries = self.backpressure.retry_only.entry(queue).or_default();
+        let Some(retries) = self.backpressure.retry_only.get_mut(&queue) else {
+            return;
+        };
         let mut candidates = machine.retry_candidates(queue, retries.next.unwrap_or(LaneId(0)));
         let scanned = candidates.by_ref().take(scan_max);
         let due = scanned.filter(|lane| machine.has_retry_due(queue, *lane, None));
@@ -132,7 +239,7 @@ impl Running {
     /// The highest priority that a receive would get now, or `None` if it would get nothing.
     #[doc(hidden)]
     pub fn top_priority(&self, queue: QueueId) -> Option<u8> {
-        if self.is_retry_only(queue) {
+        if self.allowance(queue) == 0 {
             priority(&self.machine, self.retry_lanes(queue, None).next()?)
         } else {
             self.machine.messages().top_priority(queue)
@@ -152,11 +259,23 @@ impl Running {
         lanes.last().copied()
     }
 
-    /// Limits a receive on a retry-only queue to the retries. Returns the number of lanes that it names.
-    pub(super) fn choose_retries(&self, queue: QueueId, operation: &mut Operation) -> usize {
+    /// Limits a receive on a retry-only queue to its probes, or else to the retries. Returns the number of
+    /// lanes that it names.
+    pub(super) fn choose_retries(&mut self, queue: QueueId, operation: &mut Operation) -> usize {
         let Some((receive, grant, worker)) = receive_parts(operation) else {
             return 0;
         };
+        let tables = self.machine.messages();
+        let visible = tables
+            .top_priority(queue)
+            .map_or(0, |_| tables.counts(queue).visible);
+        let wanted = receive
+            .messages_max
+            .min(u32::try_from(visible).unwrap_or(u32::MAX));
+        if let probes @ 1.. = self.take_probes(queue, wanted) {
+            receive.messages_max = probes;
+            return 0;
+        }
         let lanes: Vec<_> = self.retry_lanes(queue, None).collect();
         let count = lanes.len();
         if self.handle.is_at_level_6.load(Ordering::Relaxed) {

@@ -19,8 +19,13 @@ const SMALL_NACK_MESSAGES: usize = 100;
 
 impl Running {
     pub(super) fn charge_memory(&mut self) {
-        self.driver.charge_machine(self.machine.measure_memory());
-        self.backpressure.usage.set_kinds(self.machine.memory_by_kind());
+        let bytes = self.machine.measure_memory();
+        self.driver.charge_machine(bytes);
+        let usage = &mut self.backpressure.usage;
+        usage.set_kinds(self.machine.memory_by_kind());
+        if usage.has_stale_owners(bytes) {
+            usage.set_owners(self.machine.memory_by_owner());
+        }
         let dormant = self.machine.dormant_lanes() as u64;
         self.handle.dormant_lanes.store(dormant, Ordering::Relaxed);
     }

@@ -309,7 +309,8 @@ impl Running {
                 None => return empty(None),
             },
         };
-        if self.is_retry_only(ask.queue) {
+        let allowance = self.allowance(ask.queue);
+        if allowance == 0 {
             lane = self.choose_retry_lane(ask, lane);
             if lane.is_none() {
                 return empty(None);
@@ -327,7 +328,7 @@ impl Running {
         } else {
             usize::MAX
         };
-        Plan::Propose(Command::Claim(Claim {
+        let mut claim = Claim {
             lease_id: ask.lease_id,
             queue: ask.queue,
             group: ask.group.to_string(),
@@ -337,7 +338,11 @@ impl Running {
             lease_ms: ask.lease_ms,
             // The gateway acks after reading the payloads. An ack here would lose an unreadable batch.
             auto_ack: false,
-        }))
+        };
+        if allowance > 0 && self.is_retry_only(ask.queue) {
+            self.limit_to_probes(&mut claim);
+        }
+        Plan::Propose(Command::Claim(claim))
     }
 }
 

@@ -99,7 +99,7 @@ impl Running {
 
     fn ready_count(&self, key: &ReadyKey) -> usize {
         let (machine, queue) = (&self.machine, key.queue);
-        if self.is_retry_only(queue) {
+        if self.allowance(queue) == 0 {
             return match &key.consumer {
                 Consumer::Messages => self.retry_lanes(queue, None).count(),
                 Consumer::Group(group) => self.retry_lanes(queue, Some(group)).count(),

@@ -108,8 +108,8 @@ impl Replica for Running {
             drop(caller.answer(Err(overloaded("writes"))));
         } else {
             caller.hold(self.admit_texts(&mut request.ask));
-            let growth = self.growth(&request).and(self.dead_letter_growth(&request.ask));
-            self.driver.enqueue_within_memory(request, caller, growth);
+            let admitted = self.admit(&request);
+            self.driver.enqueue_within_memory(request, caller, admitted);
         }
     }
 

@@ -34,8 +34,8 @@ impl Replicas {
     }
 
     /// Makes the group reject new data for a short time, because its replica on `node` has no memory for it.
-    /// If that node `is_overfull`, the group also rejects the rows that a transaction with acks would add.
-    pub fn note_full_replica(&self, group: PartitionId, node: u16, is_overfull: bool) {
+    /// `excess_percent` is that node's [`MemoryAccount::excess_percent`].
+    pub fn note_full_replica(&self, group: PartitionId, node: u16, excess_percent: u64) {
         let link = if group == PartitionId::CATALOG {
             &self.catalog.common().link
         } else if let Some(partition) = self.partition(group) {
@@ -43,9 +43,6 @@ impl Replicas {
         } else {
             return;
         };
-        link.full_replica.note(node);
-        if is_overfull {
-            link.overfull_replica.note(node);
-        }
+        link.full_replica.note(node, excess_percent);
     }
 }

@@ -71,10 +71,17 @@ fn summary(overview: &OverviewReport) -> String {
             "\n{name:?} is both a lane queue and a message queue, and they share no messages"
         );
     }
+    for queue in &overview.full_queues {
+        let _ = write!(
+            totals,
+            "\n{} queue {:?} has used its share of memory, so sends to it get 429: start or fix its consumers",
+            queue.summary.kind, queue.summary.name
+        );
+    }
     for queue in &overview.retry_only_queues {
         let _ = write!(
             totals,
-            "\n{} queue {:?} delivers only retries, because deliveries fill a node's memory: fix its consumers, then run `laneway ctl dlq retry --all` or `dlq discard` if it has dead letters. If none fail, it resumes when the kept responses expire, by default in a minute",
+            "\n{} queue {:?} delivers only retries, because deliveries fill a node's memory: fix its consumers, and it resumes by itself. `laneway ctl dlq retry --all` or `dlq discard` frees its dead letters. If none fail, it resumes when the kept responses expire, by default in a minute",
             queue.summary.kind, queue.summary.name
         );
     }
@@ -86,6 +93,7 @@ fn summary(overview: &OverviewReport) -> String {
     }
     if overview.attention.queues.is_empty() {
         let verdict = if overview.full_nodes.is_empty()
+            && overview.full_queues.is_empty()
             && overview.retry_only_queues.is_empty()
             && overview.large_histories.is_empty()
         {

@@ -301,7 +301,16 @@ async fn full_node_says_what_fills_it_at_its_start_and_in_the_overview() {
         shown.contains("the memory of node 1 is full") && shown.contains("\nlanes "),
         "{shown}"
     );
-    assert!(http.page("/console/views/overview").await.contains("Memory full"));
+    assert!(
+        shown.contains("lane queue \"q0\" has used its share of memory"),
+        "{shown}"
+    );
+    assert!(
+        warning["full_queues"].as_str().unwrap().contains("q0"),
+        "{warning}"
+    );
+    let page = http.page("/console/views/overview").await;
+    assert!(page.contains("Memory full") && page.contains("Share of memory used"));
 }
 
 /// Only Linux applies `ulimit -d` to mapped memory.

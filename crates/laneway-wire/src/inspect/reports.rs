@@ -109,6 +109,10 @@ pub struct OverviewReport {
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub full_nodes: Vec<FullNode>,
+    /// Up to 100 queues that have used their share of a full node's memory. At its limit, sends to them get
+    /// 429. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub full_queues: Vec<QueueReport>,
     /// Up to 100 queues that deliver only retries, because deliveries fill a node's memory. Absent if there
     /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -3042,6 +3042,7 @@ class ClusterOverview(TypedDict):
     busiest: list[QueueSummary]
     deadLetters: int
     fullNodes: NotRequired[list[FullNode]]
+    fullQueues: NotRequired[list[QueueSummary]]
     inFlight: int
     largeHistories: NotRequired[list[LargeHistory]]
     missingPartitions: NotRequired[list[str]]

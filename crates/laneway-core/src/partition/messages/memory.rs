@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 
 use super::MessageTables;
-use crate::ids::QueueId;
-use crate::memory::{Growth, ROW_BYTES, RowKind, WeighedKey, content_bytes, count, row_bytes};
+use crate::ids::{LaneId, QueueId};
+use crate::memory::{Growth, ROW_BYTES, RowKind, Stage, WeighedKey, Weight, content_bytes, count, row_bytes};
 use crate::messages::controls::{ControlItem, ControlOp};
-use crate::messages::jobs::{Keep, PACKED_JOB_BYTES};
+use crate::messages::jobs::{ATTEMPTS_KEPT, JobDetails, JobEnd, JobRecord, Keep, PACKED_JOB_BYTES};
 use crate::messages::metadata::Setting;
 use crate::messages::workflows::WorkflowCommand;
-use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch, SendItem, SendLane};
+use crate::messages::{
+    Delivery, MessageCommand, MessageKey, MessageLane, Operation, SendBatch, SendItem, SendLane,
+};
 use crate::parking::MessageAction;
 use crate::state::MessagePart;
 
@@ -36,6 +38,9 @@ const RECORD_BYTES: u64 = 528;
 /// A record's details, without their texts.
 const DETAILS_BYTES: u64 = 160;
 const ATTEMPT_BYTES: u64 = 64;
+
+/// What a further failed attempt adds to a job's record and history, with a shortened error.
+const RETRY_BYTES: u64 = 512;
 
 /// A pack with its index entries, without its jobs.
 const PACK_BYTES: u64 = 384;
@@ -65,66 +70,73 @@ impl WeighedKey for MessageKey {
 }
 
 impl MessageTables {
-    /// The estimated memory of a row with its index entries, or 0 if it does not exist.
-    pub(in crate::partition) fn weight(&self, key: MessageKey) -> u64 {
+    /// Every row is listed, so that a new one has to name its owner.
+    pub(in crate::partition) fn weight(&self, key: MessageKey) -> Weight {
         match key {
-            MessageKey::LaneCounter => 0,
+            MessageKey::LaneCounter => Weight::default(),
             MessageKey::Queue(id) => {
                 let state = self.queues.get(&id);
-                state.map_or(0, |state| QUEUE_BYTES + content_bytes(state))
+                Weight::unowned(state.map_or(0, |state| QUEUE_BYTES + content_bytes(state)))
             }
             MessageKey::Lane(id) => {
                 let lane = self.lanes.get(&id);
-                lane.map_or(0, |lane| lane_bytes(&lane.name.group))
+                lane.map_or_else(Weight::default, |lane| lane.weight(lane_bytes(&lane.name.group)))
             }
-            MessageKey::Page(page) => self.pages.get(&page).map_or(0, |records| {
-                // A page keeps its capacity while its messages are settled.
-                let slots = count(records.capacity() * size_of::<Delivery>());
-                let record = |record: &Delivery| {
-                    let moved = record.age.map_or(0, |_| MOVED_INDEX_BYTES);
-                    DELIVERY_INDEX_BYTES + moved + content_bytes(&record.last_error)
-                };
-                2 * ROW_BYTES + slots + records.iter().map(record).sum::<u64>()
-            }),
-            MessageKey::Acks(key) => row_bytes(self.acks.rows().get(&key)),
-            MessageKey::Reply(key) => row_bytes(self.replies.rows().get(&key)),
-            MessageKey::Parking(id) => row_bytes(self.parking.get(&id)),
-            MessageKey::Controls(key) => self.controls.get(&key).map_or(0, |_| CONTROLS_BYTES),
-            MessageKey::ControlState(key) => row_bytes(self.control_states.get(&key)),
-            MessageKey::KeyRate(key) => row_bytes(self.key_rates.get(&key)),
-            MessageKey::Source(key) => row_bytes(self.sources.get(&key)),
-            MessageKey::JobRecord(id) => self.records.get(&id).map_or(0, |record| {
-                let names = count(record.project.len() + record.queue_name.len());
-                let details = record.details.as_ref().map_or(0, |details| {
-                    DETAILS_BYTES + ATTEMPT_BYTES * count(details.attempts.len()) + content_bytes(details)
+            MessageKey::Page(page) => {
+                let bytes = self.pages.get(&page).map_or(0, |records| {
+                    // A page keeps its capacity while its messages are settled.
+                    let slots = count(records.capacity() * size_of::<Delivery>());
+                    let record = |record: &Delivery| {
+                        let moved = record.age.map_or(0, |_| MOVED_INDEX_BYTES);
+                        DELIVERY_INDEX_BYTES + moved + content_bytes(&record.last_error)
+                    };
+                    2 * ROW_BYTES + slots + records.iter().map(record).sum::<u64>()
                 });
-                RECORD_BYTES
-                    + names
-                    + details
-                    + content_bytes(&record.error)
-                    + record.member.map_or(0, |_| MEMBER_BYTES)
-            }),
-            MessageKey::JobPack(number) => {
-                let pack = self.packs.get(&number);
-                pack.map_or(0, |pack| PACK_BYTES + PACKED_JOB_BYTES * count(pack.jobs.len()))
+                self.weight_in(page.lane, bytes)
             }
-            MessageKey::Workflow(id) => self.workflows.get(&id).map_or(0, |workflow| {
-                2 * ROW_BYTES + row_bytes(Some(workflow)) + STEP_BYTES * count(workflow.steps.len())
+            MessageKey::Acks(key) => Weight::unowned(row_bytes(self.acks.rows().get(&key))),
+            MessageKey::Reply(key) => Weight::unowned(row_bytes(self.replies.rows().get(&key))),
+            MessageKey::Parking(id) => self.weight_in(id, row_bytes(self.parking.get(&id))),
+            MessageKey::Controls(key) => {
+                self.weight_in(key.lane, self.controls.get(&key).map_or(0, |_| CONTROLS_BYTES))
+            }
+            MessageKey::ControlState(key) => Weight::unowned(row_bytes(self.control_states.get(&key))),
+            MessageKey::KeyRate(key) => {
+                Weight::of_queue(key.queue, Stage::Waiting, row_bytes(self.key_rates.get(&key)))
+            }
+            MessageKey::Source(key) => Weight::unowned(row_bytes(self.sources.get(&key))),
+            MessageKey::JobRecord(id) => self
+                .records
+                .get(&id)
+                .map_or_else(Weight::default, |record| record.weight()),
+            MessageKey::JobPack(number) => self.packs.get(&number).map_or_else(Weight::default, |pack| {
+                let bytes = PACK_BYTES + PACKED_JOB_BYTES * count(pack.jobs.len());
+                Weight::of_queue(pack.queue, Stage::Finished, bytes)
             }),
+            // Its jobs may be in several queues, and count towards those.
+            MessageKey::Workflow(id) => Weight::unowned(self.workflows.get(&id).map_or(0, |workflow| {
+                2 * ROW_BYTES + row_bytes(Some(workflow)) + STEP_BYTES * count(workflow.steps.len())
+            })),
         }
     }
 
-    /// The memory of a queue's messages that are in flight, have failed, or are in its dead-letter queue.
+    /// The weight of a row that has its lane's owner. Such a row must be removed before the lane.
+    fn weight_in(&self, lane: LaneId, bytes: u64) -> Weight {
+        if bytes > 0
+            && let Some(lane) = self.lanes.get(&lane)
+        {
+            lane.weight(bytes)
+        } else {
+            Weight::unowned(bytes)
+        }
+    }
+
+    /// The memory of the delivery records of a queue's messages that are in flight or have failed.
     pub(in crate::partition) fn delivery_bytes(&self, queue: QueueId) -> u64 {
-        let Some((row, index)) = self.queue(queue).zip(self.index.queues.get(&queue)) else {
-            return 0;
-        };
-        let policy = row.settings.dead_letter.as_ref();
-        let target = policy.and_then(|policy| self.index.queues.get(&policy.queue.queue_id()));
-        let dead = target.and_then(|target| target.by_source.get(&queue));
-        index.stuck.bytes()
-            + DELIVERY_BYTES * index.counts.in_flight
-            + (DELIVERY_BYTES + MOVED_INDEX_BYTES) * dead.map_or(0, |counts| counts.tracked)
+        let index = self.index.queues.get(&queue);
+        index.map_or(0, |index| {
+            index.stuck.bytes() + DELIVERY_BYTES * index.counts.in_flight
+        })
     }
 
     /// The `expiresAfter` of the queue that the command sends to.
@@ -167,6 +179,50 @@ impl MessageTables {
 
     pub(in crate::partition) fn has_kept_replies(&self) -> bool {
         !self.acks.rows().is_empty() || !self.replies.rows().is_empty()
+    }
+}
+
+impl MessageLane {
+    /// Dead letters count towards the queue that they came from.
+    fn weight(&self, bytes: u64) -> Weight {
+        match self.name.source {
+            Some(source) => Weight::of_queue(source, Stage::Dead, bytes),
+            None => Weight::of_queue(self.queue, Stage::Waiting, bytes),
+        }
+    }
+}
+
+impl JobRecord {
+    fn weight(&self) -> Weight {
+        let details = self.details.as_deref();
+        let has_started = |it: &JobDetails| it.attempts.last().is_some_and(|last| last.started >= it.ready);
+        let stage = match self.end {
+            None if details.is_some_and(has_started) => Stage::Started,
+            None => Stage::Waiting,
+            Some((_, JobEnd::DeadLettered)) => Stage::Dead,
+            Some(_) if self.member.is_none() && self.position.is_none() => Stage::Packable,
+            Some(_) => Stage::Finished,
+        };
+        let details_bytes =
+            |it: &JobDetails| DETAILS_BYTES + ATTEMPT_BYTES * count(it.attempts.len()) + content_bytes(it);
+        let bytes = RECORD_BYTES
+            + count(self.project.len() + self.queue_name.len())
+            + details.map_or(0, details_bytes)
+            + details
+                .filter(|_| stage == Stage::Started)
+                .map_or(0, room_to_retry)
+            + content_bytes(&self.error)
+            + self.member.map_or(0, |_| MEMBER_BYTES);
+        Weight::of_queue(self.queue, stage, bytes)
+    }
+}
+
+/// A job that has failed holds room for its remaining attempts, because retries are never held back.
+fn room_to_retry(details: &JobDetails) -> u64 {
+    let ended = details.attempts.iter().filter(|attempt| attempt.end.is_some());
+    match ended.count() {
+        0 => 0,
+        failed => RETRY_BYTES * count(ATTEMPTS_KEPT.saturating_sub(failed)),
     }
 }
 

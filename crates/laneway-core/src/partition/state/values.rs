@@ -10,7 +10,7 @@ use super::StateTable;
 use crate::command::Block;
 use crate::controls::REASON_EXPIRED;
 use crate::ids::{LaneId, Offset, QueueId, Slot};
-use crate::memory::row_bytes;
+use crate::memory::{Weight, row_bytes};
 use crate::partition::{LoadError, PartitionMachine};
 use crate::reply::StoreChange;
 use crate::rows::{Row, RowKey};
@@ -39,7 +39,9 @@ impl Values<'_> {
             RowKey::State(StateKey::Slot(slot)),
             self.table.row(StateKey::Slot(slot)),
         );
-        self.tracker.gauge.touch(key, || row_bytes(row.as_ref()));
+        self.tracker
+            .gauge
+            .touch(key, || Weight::unowned(row_bytes(row.as_ref())));
         self.tracker
             .touch(key, || row.is_some(), || row.clone().map(Row::State));
         self.table.slots.entry(slot).or_default()

@@ -161,3 +161,68 @@ async fn a_full_node_admits_only_a_queue_that_expires_soon() {
     assert!(!is_admitted(&replies).await);
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn queue_without_retries_probes_once_and_then_twice_for_each_ack() {
+    let cluster = start(&[TOTAL_BYTES]).await;
+    let node = cluster.node(0);
+    let queue = Client::create(node, "q", QueueType::Fifo, QueuePatch::default()).await;
+    queue.send((0..30).map(|number| grouped(number, 1))).await;
+    queue.settle(&queue.receive(30).await, |_| backoff(3_600)).await;
+    queue
+        .send((0..30).map(|_| NewMessage {
+            dedup_id: Some(fresh_key()),
+            ..grouped(1, 2)
+        }))
+        .await;
+    let _taken = fill(node, TOTAL_BYTES / 12);
+    await_retry_only(node, &["q"]).await;
+    assert!(queue.receive(100).await.is_empty());
+
+    let long_poll = ReceiveRequest {
+        wait_seconds: Some(20),
+        ..up_to(100)
+    };
+    let mut batch = queue.api.receive(&queue.queue, long_poll, None).await.unwrap();
+    for count in [1, 2, 4, 8] {
+        assert_eq!(batch.len(), count);
+        queue.settle(&batch, ack).await;
+        // A repeated ack earns nothing.
+        queue.settle(&batch, ack).await;
+        batch = queue.receive(100).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lane_queue_resumes_while_its_dead_letters_stay() {
+    let cluster = start(&[TOTAL_BYTES]).await;
+    let node = cluster.node(0);
+    let items = |lane, count| {
+        (0..count)
+            .map(|id: u32| item("q", lane, &id.to_string(), "1"))
+            .collect()
+    };
+    push(node, items("dead", 150)).await;
+    let dead = pop(node, "q").await;
+    support::ack(
+        node,
+        ack_item(dead.lanes[0].lane, "149", AckStatus::DeadLetter, dead.lease_id),
+    )
+    .await;
+    push(node, items("new", 10)).await;
+    let _taken = fill(node, 0);
+    await_retry_only(node, &["q"]).await;
+
+    let mut batch = eventually(async || Some(pop(node, "q").await).filter(|it| !it.lanes.is_empty())).await;
+    for (count, last) in [(1, "0"), (2, "2"), (3, "5"), (4, "9")] {
+        assert_eq!(payloads(&batch).len(), count);
+        support::ack(
+            node,
+            ack_item(batch.lanes[0].lane, last, AckStatus::Completed, batch.lease_id),
+        )
+        .await;
+        batch = pop(node, "q").await;
+    }
+    cluster.stop().await;
+}

@@ -13,7 +13,7 @@ use crate::time::WallTime;
 /// Whoever awaits a result reads it before it is packed.
 const AGE_SECONDS_MIN: u64 = 2;
 
-/// So many records are packed at once. After `PATIENCE_SECONDS`, fewer are.
+/// So many records are packed at once. After `PATIENCE_SECONDS`, or if memory is short, fewer are.
 const JOBS_ENOUGH: usize = 64;
 const JOBS_MIN: usize = 8;
 const PATIENCE_SECONDS: u64 = 600;
@@ -35,12 +35,12 @@ impl Packed<'_> {
 #[doc(hidden)]
 impl MessageTables {
     /// The jobs of each pack that is worth making now.
-    pub fn packs_due(&self, now: WallTime) -> impl Iterator<Item = Vec<JobKey>> {
+    pub fn packs_due(&self, now: WallTime, is_memory_short: bool) -> impl Iterator<Item = Vec<JobKey>> {
         let groups = self.index.jobs.groups.iter();
         groups.filter_map(move |(group, keys)| {
             let (_, keep_seconds) = group.packing?;
             let (oldest, _) = keys.first()?;
-            let is_patient = now < oldest.plus_seconds(PATIENCE_SECONDS);
+            let is_patient = !is_memory_short && now < oldest.plus_seconds(PATIENCE_SECONDS);
             let wanted = if is_patient { JOBS_ENOUGH } else { JOBS_MIN };
             // A round is about to remove an expired one, and the pack would then be refused.
             if keys.len() < wanted || oldest.plus_seconds(keep_seconds.into()) <= now {

@@ -101,7 +101,7 @@ impl Driver {
     }
 
     fn next_pack(&self) -> Option<Vec<JobKey>> {
-        self.tables().packs_due(self.wall()).next()
+        self.tables().packs_due(self.wall(), false).next()
     }
 
     fn listed(&self, mut filter: JobFilter) -> Vec<JobKey> {

@@ -1,0 +1,375 @@
+//! A queue or namespace that fills the memory stops only itself, and a queue recovers by itself.
+
+use std::collections::BTreeSet;
+
+use laneway_core::command::Block;
+use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
+use laneway_node::internal::Outgoing;
+use laneway_node::internal::jobs::{JobEnd, JobId};
+use laneway_node::internal::state::{Fetch, StateOp, StateRequest};
+use laneway_node::{ClusterChange, FeatureLevel, NodeSettings, RequestError, TransactRequest};
+
+use super::*;
+use crate::test_util::until;
+
+/// Stored state gets half of this, and the reserve is a quarter.
+const TOTAL_BYTES: u64 = 2 << 20;
+
+const BATCH: u32 = 10;
+
+/// A cluster with the queue `q`, which has a bad day, and its neighbour.
+struct Site {
+    cluster: TestCluster,
+    totals: Vec<u64>,
+    queue: Client,
+    dead: Client,
+    neighbour: Client,
+    /// The accepted jobs of `q`, by number.
+    jobs: Vec<JobId>,
+    acked: BTreeSet<u32>,
+}
+
+async fn start_node(cluster: &mut TestCluster, at: usize, total: u64, level: FeatureLevel) {
+    let mut settings = NodeSettings::default();
+    settings.memory_bytes_max = total;
+    settings.feature_level_max = level;
+    let node = cluster.try_start_with(at, cluster.options(at), settings).await;
+    cluster.nodes[at] = Some(node.unwrap());
+}
+
+/// Uses few slots, because each takes memory, and the nodes are tiny.
+async fn send_jobs(queue: &Client, first: u32, count: u32) -> Result<Vec<JobId>, Error> {
+    let job = |number| Outgoing {
+        message: numbered(number),
+        keep_seconds: Some(86_400),
+        ..Outgoing::default()
+    };
+    let key = format!("laneway-slot-{}.{}", first / count % 4 * 17, fresh_key());
+    let sent = queue
+        .api
+        .send_outgoing(
+            &queue.queue,
+            (first..first + count).map(job).collect(),
+            Some(&key),
+        )
+        .await?;
+    sent.into_iter()
+        .map(|result| result.map(|accepted| accepted.job.unwrap()))
+        .collect()
+}
+
+async fn write(node: &Node, key: Key, action: Action) -> Result<(), RequestError> {
+    let operation = Operation {
+        key,
+        action,
+        required: true,
+    };
+    let state = StateRequest {
+        operations: vec![StateOp::new(operation, b"1", Fetch::Nothing)],
+        ..StateRequest::default()
+    };
+    node.state()
+        .transact(&TransactRequest::default(), &state)
+        .await?
+        .outcome
+        .unwrap();
+    Ok(())
+}
+
+async fn put(node: &Node, namespace: &str, name: &str, ttl_seconds: Option<u64>) -> Result<(), RequestError> {
+    let value = NewValue::Frame(Block { at: 0, bytes: 0 });
+    write(
+        node,
+        Key::new(Kind::Kv, namespace, name),
+        Action::Put {
+            value,
+            ttl_seconds,
+            expect: None,
+        },
+    )
+    .await
+}
+
+fn fail() -> SettleAction {
+    SettleAction::Nack {
+        delay_seconds: Some(5),
+        error: Some("e".repeat(200)),
+    }
+}
+
+/// Receives and settles one batch without idempotency keys, as a worker does. Returns its numbers.
+async fn work(queue: &Client, action: &SettleAction) -> Vec<u32> {
+    let batch = queue.api.receive(&queue.queue, up_to(BATCH), None).await.unwrap();
+    if !batch.is_empty() {
+        let receipts = batch
+            .iter()
+            .map(|it| (it.receipt.to_string(), action.clone()))
+            .collect();
+        let request = SettleRequest {
+            receipts,
+            lenient: false,
+        };
+        let results = queue.api.settle(&queue.queue, request, None).await.unwrap();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+    }
+    batch.iter().map(|it| number(&it.message)).collect()
+}
+
+impl Site {
+    async fn start(totals: &[u64], level: FeatureLevel) -> Self {
+        let mut cluster = TestCluster::new(totals.len(), |options| options.partitions = 2);
+        for (at, total) in totals.iter().enumerate() {
+            start_node(&mut cluster, at, *total, level).await;
+        }
+        cluster.ready().await;
+        let node = cluster.node(0);
+        until(async || node.finalize_upgrade().await == Ok(level)).await;
+        let (queue, dead) = Client::with_dlq(node, "q", QueueType::Standard, 5).await;
+        let neighbour = Client::create(node, "neighbour", QueueType::Standard, QueuePatch::default()).await;
+        Self {
+            cluster,
+            totals: totals.to_vec(),
+            queue,
+            dead,
+            neighbour,
+            jobs: Vec::new(),
+            acked: BTreeSet::new(),
+        }
+    }
+
+    fn node(&self) -> &Node {
+        self.cluster.node(0)
+    }
+
+    async fn crash_and_restart(&mut self, at: usize) {
+        self.cluster.crash(at).await;
+        start_node(&mut self.cluster, at, self.totals[at], FeatureLevel::LATEST).await;
+        self.cluster.ready().await;
+        for client in [&mut self.queue, &mut self.dead, &mut self.neighbour] {
+            *client = client.via(self.cluster.node(0));
+        }
+    }
+
+    /// Nothing here is retried.
+    async fn check_neighbour(&self) {
+        send_jobs(&self.neighbour, 0, 1).await.unwrap();
+        assert_eq!(work(&self.neighbour, &SettleAction::Ack).await, [0]);
+        put(self.node(), "neighbour", &fresh_key(), Some(3_600))
+            .await
+            .unwrap();
+        let acquire = Action::AcquireCounted {
+            owner: None,
+            ttl_seconds: 1,
+            limit: 1,
+        };
+        write(self.node(), Key::permit(&fresh_key(), None), acquire)
+            .await
+            .unwrap();
+    }
+
+    async fn send(&mut self) -> Result<(), Error> {
+        let first = u32::try_from(self.jobs.len()).unwrap();
+        self.jobs.extend(send_jobs(&self.queue, first, 2 * BATCH).await?);
+        Ok(())
+    }
+
+    /// Sends until a pause no longer makes room. Returns the refusal.
+    async fn fill(&mut self) -> Error {
+        loop {
+            while self.send().await.is_ok() {
+                advance(100).await;
+            }
+            self.check_neighbour().await;
+            advance(3_000).await;
+            if let Err(refusal) = self.send().await {
+                return refusal;
+            }
+        }
+    }
+
+    /// Works for five seconds, at up to 200 jobs a second.
+    async fn work(&mut self, action: &SettleAction) {
+        let mut millis = 0;
+        while millis < 5_000 {
+            let numbers = work(&self.queue, action).await;
+            let pause = if numbers.is_empty() { 500 } else { 50 };
+            if *action == SettleAction::Ack {
+                self.acked.extend(numbers);
+            }
+            advance(pause).await;
+            millis += pause;
+        }
+    }
+
+    async fn work_beside_neighbour(&mut self, action: &SettleAction, rounds: u32) {
+        for _ in 0..rounds {
+            self.work(action).await;
+            self.check_neighbour().await;
+            eprintln!(
+                "DBG {} {} {:?} {:?}",
+                self.jobs.len(),
+                self.cluster.node(2).memory().excess_percent(),
+                self.queue.counts().await,
+                self.node()
+                    .inspector()
+                    .warnings(DEFAULT_PROJECT)
+                    .await
+                    .full_nodes
+                    .first()
+                    .map(|it| &it.kinds)
+            );
+        }
+    }
+
+    /// Whether jobs are left. A queue that stalls fails the test.
+    async fn has_jobs(&self, round: u32) -> bool {
+        let counts = self.queue.counts().await;
+        assert!(round < 200, "{counts:?}");
+        counts.visible + counts.in_flight + counts.delayed > 0
+    }
+
+    async fn check_every_job_ended(&self) {
+        let dead = BTreeSet::from_iter(numbers(&self.dead.peek_all(100, None).await));
+        assert!(!dead.is_empty() && !self.acked.is_empty());
+        for (number, id) in (0..).zip(&self.jobs) {
+            let is_dead = dead.contains(&number);
+            assert_ne!(is_dead, self.acked.contains(&number), "job {number}");
+            if is_dead || number % 50 == 0 {
+                let job = self
+                    .queue
+                    .api
+                    .job(DEFAULT_PROJECT, *id, 0, Box::pin(std::future::pending()));
+                let (_, end) = job.await.unwrap().job.record.end.unwrap();
+                assert_eq!(
+                    end,
+                    if is_dead {
+                        JobEnd::DeadLettered
+                    } else {
+                        JobEnd::Succeeded
+                    }
+                );
+            }
+        }
+    }
+
+    async fn check_only_q_is_listed(&self) {
+        let warnings = self.node().inspector().warnings(DEFAULT_PROJECT).await;
+        assert!(
+            warnings.full_queues.iter().map(|(_, name)| name).eq(["q"]),
+            "{warnings:?}"
+        );
+        assert!(
+            self.node()
+                .inspector()
+                .warnings("shop")
+                .await
+                .full_queues
+                .is_empty()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn worst_day_ends_every_job_and_spares_the_neighbour() {
+    let mut site = Site::start(&[TOTAL_BYTES; 3], FeatureLevel::LATEST).await;
+    let refusal = site.fill().await.message;
+    assert!(
+        refusal.starts_with(r#"queue "q" has used its share of memory"#),
+        "{refusal}"
+    );
+    site.crash_and_restart(0).await;
+    site.check_neighbour().await;
+    site.check_only_q_is_listed().await;
+
+    site.work_beside_neighbour(&fail(), 3).await;
+    Client::create(site.node(), "new", QueueType::Standard, QueuePatch::default()).await;
+    site.crash_and_restart(1).await;
+    site.work_beside_neighbour(&fail(), 15).await;
+
+    site.work_beside_neighbour(&SettleAction::Ack, 1).await;
+    site.crash_and_restart(2).await;
+    let mut round = 0;
+    while site.has_jobs(round).await {
+        site.work_beside_neighbour(&SettleAction::Ack, 1).await;
+        round += 1;
+    }
+    site.check_every_job_ended().await;
+    site.cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn smaller_follower_stops_only_the_queue_that_fills_it() {
+    let mut site = Site::start(
+        &[8 * TOTAL_BYTES, 8 * TOTAL_BYTES, TOTAL_BYTES],
+        FeatureLevel::LATEST,
+    )
+    .await;
+    until(async || {
+        site.node()
+            .change_cluster(ClusterChange::TransferLeader(None, 1))
+            .await
+            .is_ok()
+    })
+    .await;
+    let refusal = site.fill().await.message;
+    assert!(
+        refusal.contains("its share") && refusal.contains("on node 3"),
+        "{refusal}"
+    );
+    site.check_only_q_is_listed().await;
+    site.work_beside_neighbour(&fail(), 6).await;
+    site.cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_of_level_6_far_beyond_its_share_opens_whole_and_drains() {
+    let mut site = Site::start(&[8 * TOTAL_BYTES], FeatureLevel::RELEASE_0_6).await;
+    for _ in 0..5 {
+        site.send().await.unwrap();
+    }
+    until(async || {
+        work(&site.queue, &fail()).await;
+        site.dead.counts().await.visible == 100
+    })
+    .await;
+    for _ in 0..60 {
+        site.send().await.unwrap();
+    }
+    site.totals[0] = TOTAL_BYTES / 2;
+    site.crash_and_restart(0).await;
+    assert_eq!(site.queue.counts().await.visible, 1_200);
+    assert!(site.node().memory().is_overfull());
+    let mut round = 0;
+    while site.has_jobs(round).await {
+        site.work(&SettleAction::Ack).await;
+        round += 1;
+    }
+    site.check_every_job_ended().await;
+    site.cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn namespace_may_fill_the_limit_and_a_second_one_still_leaves_room() {
+    let site = Site::start(&[TOTAL_BYTES], FeatureLevel::LATEST).await;
+    let memory = site.node().memory();
+    for namespace in ["first", "second"] {
+        let mut number = 0;
+        let refusal = loop {
+            number += 1;
+            advance(500).await;
+            if let Err(error) = put(site.node(), namespace, &format!("{number:02000}"), None).await {
+                break error.message;
+            }
+        };
+        assert!(
+            refusal.starts_with(&format!("namespace {namespace:?} has used its share")),
+            "{refusal}"
+        );
+        assert!(memory.stored_bytes() > memory.stored_bytes_max() / 100 * 99 && !memory.is_overfull());
+        site.check_neighbour().await;
+    }
+    put(site.node(), "first", &format!("{:02000}", 1), None)
+        .await
+        .unwrap();
+    site.cluster.stop().await;
+}

@@ -1,0 +1,177 @@
+//! Lets a retry-only queue (`backpressure.rs`) find out that its consumers work again. A *probe* is a new
+//! message that it delivers anyway: one from time to time, and more for each ack.
+
+use std::time::Duration;
+
+use laneway_core::command::{Ack, AckStatus, Command};
+use laneway_core::ids::QueueId;
+use laneway_core::internal::state::StateCommand;
+use laneway_core::messages::{MessageCommand, Receipt, SettleAction};
+use laneway_core::partition::PartitionMachine;
+use tokio::time::Instant;
+
+const INTERVAL_MIN: Duration = Duration::from_secs(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(300);
+
+/// The interval is this fraction of the time since the last ack, because each failed probe takes memory.
+const INTERVAL_DIVISOR: u32 = 8;
+
+/// The most probes that a queue saves up in one partition.
+const SAVED_MAX: u32 = 100;
+
+/// What the memory allows a queue's probes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pace {
+    pub(super) per_second: u32,
+    /// Without room, an ack only replaces its own probe and the interval has no upper limit. So failures
+    /// add next to nothing, and yet the queue never stops for good.
+    pub(super) has_room: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Probes {
+    pub(super) pace: Pace,
+    saved: u32,
+    used_this_second: u32,
+    last_ack: Instant,
+    last_timed: Instant,
+}
+
+impl Probes {
+    pub(super) fn new(pace: Pace, now: Instant) -> Self {
+        Self {
+            pace,
+            saved: 0,
+            used_this_second: 0,
+            last_ack: now,
+            last_timed: now,
+        }
+    }
+
+    pub(super) fn available(&self) -> u32 {
+        self.saved
+            .min(self.pace.per_second.saturating_sub(self.used_this_second))
+    }
+
+    /// Uses up to `wanted` probes, and returns their number.
+    pub(super) fn take(&mut self, wanted: u32) -> u32 {
+        let count = wanted.min(self.available());
+        self.saved -= count;
+        self.used_this_second += count;
+        count
+    }
+
+    pub(super) fn on_ack(&mut self, now: Instant) {
+        self.saved = SAVED_MAX.min(self.saved + 1 + u32::from(self.pace.has_room));
+        self.last_ack = now;
+    }
+
+    /// Call it every second.
+    pub(super) fn tick(&mut self, now: Instant) {
+        self.used_this_second = 0;
+        let mut interval = INTERVAL_MIN.max((now - self.last_ack) / INTERVAL_DIVISOR);
+        if self.pace.has_room {
+            interval = interval.min(INTERVAL_MAX);
+        }
+        let is_in_use = self.saved == 0 || self.last_ack > self.last_timed;
+        if is_in_use && now - self.last_timed >= interval {
+            self.saved = SAVED_MAX.min(self.saved + 1);
+            self.last_timed = now;
+        }
+    }
+}
+
+/// The queue of each message, or of each lane's batch, that `command` is about to ack. A repeated or
+/// superseded ack does not count.
+pub(super) fn acked_queues(machine: &PartitionMachine, command: &Command) -> Vec<QueueId> {
+    let of_receipt = |queue: QueueId, receipt: &Receipt| {
+        let message = machine.messages().message_at(queue, receipt.position)?;
+        (message.receipt() == *receipt).then_some(queue)
+    };
+    let of_lane = |ack: &Ack| {
+        let end = machine.group(ack.lane, &ack.group)?.lease?.batch_end;
+        let mut offsets = ack.items.iter().flat_map(|item| &item.candidates);
+        let completes = offsets.any(|offset| offset.plus(1) == end)
+            && ack.items.iter().all(|item| item.status == AckStatus::Completed);
+        machine
+            .lane(ack.lane)
+            .filter(|_| completes)
+            .map(|lane| lane.queue)
+    };
+    let mut queues = Vec::new();
+    let lane_acks: &[Ack] = match command {
+        Command::Ack(ack) => std::slice::from_ref(ack),
+        Command::Bundle(bundle) => &bundle.acks,
+        Command::BundleV2(bundle) => &bundle.command.acks,
+        Command::PrepareBundle(prepare) => &prepare.bundle.acks,
+        Command::PrepareBundleV2(prepare) => &prepare.command.bundle.acks,
+        Command::State(StateCommand::Transact(transaction)) => &transaction.lanes.bundle().acks,
+        Command::State(StateCommand::TransactMessages(transaction, parts)) => {
+            for part in parts {
+                queues.extend(
+                    part.acks
+                        .iter()
+                        .filter_map(|receipt| of_receipt(part.queue, receipt)),
+                );
+            }
+            &transaction.lanes.bundle().acks
+        }
+        Command::Messages(MessageCommand::Queue { queue, operation, .. }) => {
+            let receipts = operation
+                .as_settle()
+                .into_iter()
+                .flat_map(|settle| &settle.receipts);
+            let acks = receipts.filter(|(_, action)| *action == SettleAction::Ack);
+            queues.extend(acks.filter_map(|(receipt, _)| of_receipt(*queue, receipt)));
+            &[]
+        }
+        _ => &[],
+    };
+    queues.extend(lane_acks.iter().filter_map(of_lane));
+    queues
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The probes of a consumer that acks none for this long.
+    fn failed_probes(has_room: bool, seconds: u64) -> u32 {
+        let start = Instant::now();
+        let mut probes = Probes::new(
+            Pace {
+                per_second: u32::MAX,
+                has_room,
+            },
+            start,
+        );
+        let taken = (1..=seconds).map(|second| {
+            probes.tick(start + Duration::from_secs(second));
+            probes.take(100)
+        });
+        taken.sum()
+    }
+
+    #[test]
+    fn failing_probes_become_rare_but_never_end() {
+        assert_eq!(failed_probes(true, 60), 6);
+        assert_eq!(failed_probes(true, 7_200) - failed_probes(true, 3_600), 12);
+        let second_day = failed_probes(false, 2 * 86_400) - failed_probes(false, 86_400);
+        assert!((5..=6).contains(&second_day), "{second_day}");
+    }
+
+    #[test]
+    fn acks_earn_probes_within_the_pace() {
+        for (has_room, per_second, acks, earned) in [
+            (true, 999, 3, 6),
+            (false, 999, 3, 3),
+            (true, 4, 3, 4),
+            (true, 999, 80, 100),
+        ] {
+            let now = Instant::now();
+            let mut probes = Probes::new(Pace { per_second, has_room }, now);
+            (0..acks).for_each(|_| probes.on_ack(now));
+            assert_eq!([probes.take(999), probes.take(999)], [earned, 0]);
+        }
+    }
+}
