@@ -263,6 +263,7 @@ fn received_job(context: JobContext) -> wire::ReceivedJob {
     (job.id, job.step) = (context.reference().to_string(), context.step);
     (job.max_attempts, job.has_backoff) = (context.retry.attempts_max, context.retry.backoff.is_some());
     job.confirm_start = context.confirm_start;
+    job.unstarted = (context.unstarted > 0).then_some(context.unstarted);
     job.workflow = context.workflow.map(|id| id.to_string());
     job.progress = context.progress.as_deref().and_then(json::raw);
     job

@@ -94,6 +94,10 @@ pub struct ReceivedJob {
     /// receive had the header `x-laneway-confirms-start: 1`. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirm_start: bool,
+    /// How many earlier receives failed with an error that begins with `unknown job "`, as its timeline
+    /// shows. A worker adds them to a limit that only it knows. Absent if there were none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unstarted: Option<u32>,
 }
 
 /// Body of an ack.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::{JobId, JobRef, JobRetry};
+use laneway_core::internal::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry};
 use laneway_core::internal::workflows::WorkflowId;
 use laneway_core::messages::Received;
+use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -16,6 +17,7 @@ use crate::messages::header::HEADER_NAME;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::Stored;
 use crate::messages::{Attribute, ReceivedMessage};
+use crate::routing::features::feature_level;
 
 /// A received message, with its job if it is one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +39,9 @@ pub struct JobContext {
     /// The worker must confirm the start before it runs the job. The gateway sets it.
     #[serde(skip)]
     pub confirm_start: bool,
+    /// The earlier receives by workers that did not know the job.
+    #[serde(skip)]
+    pub unstarted: u32,
 }
 
 impl JobContext {
@@ -48,6 +53,12 @@ impl JobContext {
 /// The type of an attribute that also has the fields of feature level 5, which no job has before.
 const DETAILED: &str = "5";
 
+/// The type of an attribute that also has `unstarted`, which is 0 before feature level 7.
+const WITH_UNSTARTED: &str = "7";
+
+/// How the libraries of every release begin the error for a job that they have no function for.
+const UNKNOWN_JOB: &str = "unknown job \"";
+
 /// Peers of 0.4 know only the message, so its encoding carries the job as a last attribute with a reserved
 /// name.
 impl Serialize for Delivered {
@@ -56,7 +67,12 @@ impl Serialize for Delivered {
             return self.received.serialize(serializer);
         };
         let mut received = self.received.clone();
-        let (data_type, value) = if job.chosen_id.is_some() || job.retry != JobRetry::default() {
+        let (data_type, value) = if job.unstarted > 0 {
+            (
+                WITH_UNSTARTED,
+                codec::encode(&(job, job.chosen_id, job.retry, job.unstarted)),
+            )
+        } else if job.chosen_id.is_some() || job.retry != JobRetry::default() {
             (DETAILED, codec::encode(&(job, job.chosen_id, job.retry)))
         } else {
             ("", codec::encode(job))
@@ -76,13 +92,18 @@ impl<'de> Deserialize<'de> for Delivered {
         let attributes = &mut received.message.attributes;
         let last = attributes.pop_if(|last| last.data_type.is_some() && last.name == HEADER_NAME);
         let job = last.and_then(|last| {
-            if last.data_type.as_deref() != Some(DETAILED) {
-                return codec::decode(&last.value).ok();
-            }
-            let (job, chosen_id, retry) = codec::decode(&last.value).ok()?;
+            let (job, chosen_id, retry, unstarted) = match last.data_type.as_deref() {
+                Some(WITH_UNSTARTED) => codec::decode(&last.value).ok()?,
+                Some(DETAILED) => {
+                    let (job, chosen_id, retry) = codec::decode(&last.value).ok()?;
+                    (job, chosen_id, retry, 0)
+                }
+                _ => return codec::decode(&last.value).ok(),
+            };
             Some(JobContext {
                 chosen_id,
                 retry,
+                unstarted,
                 ..job
             })
         });
@@ -122,17 +143,43 @@ impl Leader<'_> {
             stored[at] = None;
         }
         let jobs = self.with_values(jobs, u64::MAX, false).await?;
-        let contexts = jobs
+        let counts_unstarted = feature_level(self.replicas) >= FeatureLevel::RELEASE_0_7;
+        let contexts = indexes
             .into_iter()
-            .map(|JobStatus { job, progress, .. }| JobContext {
-                id: job.id,
-                workflow: job.record.member.map(|member| member.workflow),
-                chosen_id: job.record.spec().and_then(|spec| spec.chosen_id),
-                retry: job.record.spec().map(|spec| spec.retry).unwrap_or_default(),
-                confirm_start: false,
-                step: job.step,
-                progress,
+            .zip(jobs)
+            .map(|(at, JobStatus { job, progress, .. })| {
+                let details = job.record.details.as_ref().filter(|_| counts_unstarted);
+                let receives = received.messages[at].receive_count;
+                let context = JobContext {
+                    id: job.id,
+                    workflow: job.record.member.map(|member| member.workflow),
+                    chosen_id: job.record.spec().and_then(|spec| spec.chosen_id),
+                    retry: job.record.spec().map(|spec| spec.retry).unwrap_or_default(),
+                    confirm_start: false,
+                    unstarted: details.map_or(0, |details| count_unstarted(&details.attempts, receives)),
+                    step: job.step,
+                    progress,
+                };
+                (at, context)
             });
-        Ok(indexes.into_iter().zip(contexts).collect())
+        Ok(contexts.collect())
     }
+}
+
+/// `timeline` ends with the running attempt, and may begin before a replay, which restarts `receives`.
+///
+/// If it shows a worker that did not know the job, the receives that it has dropped count as unstarted too.
+/// That errs towards running the job, and the queue's limit still ends it.
+fn count_unstarted(timeline: &[Attempt], receives: u32) -> u32 {
+    let earlier = receives.saturating_sub(1);
+    let (mut unstarted, mut was_unknown) = (earlier, false);
+    for (attempt, _) in timeline.iter().rev().skip(1).zip(0..earlier) {
+        match &attempt.end {
+            Some((_, AttemptEnd::Failed(Some(error)))) if error.starts_with(UNKNOWN_JOB) => {
+                was_unknown = true
+            }
+            _ => unstarted -= 1,
+        }
+    }
+    if was_unknown { unstarted } else { 0 }
 }
