@@ -55,6 +55,8 @@ settings! {
         /// send keys.
         Keys = "laneway.keys", (3, "limits");
         DeadLetterOnExpiry = "laneway.deadLetterOnExpiry", (3, "deadLetterOnExpiry");
+        /// Like `DeadLetterOnExpiry`, but a message whose own time to live ends is still dropped.
+        DeadLetterOnRetention = "laneway.deadLetterOnRetention", (7, "deadLetterOnRetention");
         Encrypted = "laneway.encrypted", (3, "encryptionEnabled");
         /// The queue has had a message with a priority. It stays on.
         Priorities = "laneway.priorities", (3, "priority");

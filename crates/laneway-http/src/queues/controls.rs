@@ -42,9 +42,11 @@ pub(super) async fn write(
     }
     if patch.dead_letter == Some(None) {
         patch.set_flag(Flag::DeadLetterOnExpiry, false);
+        patch.set_flag(Flag::DeadLetterOnRetention, false);
     }
     for (flag, given) in [
         (Flag::DeadLetterOnExpiry, spec.dead_letter_on_expiry),
+        (Flag::DeadLetterOnRetention, spec.dead_letter_on_retention),
         (Flag::Encrypted, spec.encryption_enabled),
     ] {
         if let Some(is_on) = given {
@@ -145,6 +147,9 @@ pub(super) async fn check(
         (_, Some(true)) if !has_redrive => {
             "deadLetterOnExpiry needs redrive, which names the dead-letter queue"
         }
+        _ if patch.flag(Flag::DeadLetterOnRetention) == Some(true) && !has_redrive => {
+            "deadLetterOnRetention needs redrive, which names the dead-letter queue"
+        }
         _ if (will_park, will_expire) == (Some(true), Some(true)) => {
             "deadLetterOnExpiry cannot be combined with onExhausted park"
         }
@@ -167,6 +172,7 @@ pub(super) fn describe(
     info.on_exhausted = queue.is_fifo().then_some(on_exhausted);
     info.limits = Some(limits(call, queue)).filter(|limits| *limits != wire::QueueLimits::default());
     info.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
+    info.dead_letter_on_retention = queue.has(Flag::DeadLetterOnRetention);
     info.encryption_enabled = queue.is_encrypted();
     info.expires_after = queue.get(Setting::EXPIRES_AFTER);
     info.jobs = counts.map(control_counts);

@@ -69,7 +69,10 @@ impl Leader<'_> {
             let mut age = Some(stored.tagged(kept, level).unwrap_or(kept));
             // An expired message would be too old for the dead-letter queue too.
             let has_expired = source.has(Flag::DeadLetterOnExpiry) && info.reason == REASON_EXPIRED;
-            if source.settings.dead_letter_resets_age || has_expired {
+            // A job that fails after a long wait must also last as a dead letter.
+            let resets_age =
+                source.settings.dead_letter_resets_age || source.has(Flag::DeadLetterOnRetention);
+            if resets_age || has_expired {
                 let (since, rank) = (info.at, Offset(messages.len() as u64));
                 stored.envelope.retained_since = None;
                 age = stored.tagged(Age { since, rank }, level).filter(|_| has_room);

@@ -89,6 +89,11 @@ pub struct QueueSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub dead_letter_on_expiry: Option<bool>,
+    /// Moves messages that pass `retention` to the dead-letter queue, but not those whose `ttl` ends. Every
+    /// dead letter's retention then starts again. Needs `redrive`, and moves nothing while the queue parks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
+    pub dead_letter_on_retention: Option<bool>,
     /// Encrypts the bodies that are sent from now on. The nodes need an encryption key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
@@ -187,6 +192,9 @@ pub struct QueueInfo {
     /// Whether expired messages move to the dead-letter queue.
     #[serde(default)]
     pub dead_letter_on_expiry: bool,
+    /// Whether messages that pass `retention` move to the dead-letter queue. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dead_letter_on_retention: bool,
     /// Whether new bodies are encrypted.
     #[serde(default)]
     pub encryption_enabled: bool,

@@ -341,6 +341,7 @@ async fn bad_input_names_its_field_and_changes_nothing() {
         (json!({"limits": {"maxInFlight": 0}}), "limits.maxInFlight"),
         (json!({"limits": {"burst": 1}}), "burst"),
         (json!({"deadLetterOnExpiry": true}), "deadLetterOnExpiry"),
+        (json!({"deadLetterOnRetention": true}), "deadLetterOnRetention"),
     ] {
         let response = call(broker, "PATCH /q", settings).await;
         assert_error(&response, 400, "invalid_request");

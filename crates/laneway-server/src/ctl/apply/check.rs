@@ -205,6 +205,9 @@ pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome)
         Kind::Queue if (parks || expires) && !has("redrive") => {
             "redrive is required for deadLetterOnExpiry and onExhausted park"
         }
+        Kind::Queue if turns("deadLetterOnRetention", true.into()) && !has("redrive") => {
+            "redrive is required for deadLetterOnRetention"
+        }
         Kind::Queue if get("onExhausted") == "park" && get("deadLetterOnExpiry") == true => {
             "deadLetterOnExpiry cannot be combined with onExhausted park"
         }

@@ -81,6 +81,9 @@ pub(crate) struct Settings {
     /// Message queue: move expired messages to the --dlq instead of dropping them.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     dead_letter_on_expiry: Option<bool>,
+    /// Message queue: move messages that pass --retention to the --dlq, and drop those whose ttl ends.
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    dead_letter_on_retention: Option<bool>,
     /// Message queue: delete the queue and its messages once nobody has received from it for this long.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     expires_after: Option<u32>,
@@ -128,6 +131,9 @@ impl Settings {
             bail!(Exit::Usage(
                 "the limits and --dead-letter-on-expiry are for message queues; a lane queue has laneway ctl group rate and --max-wait-time"
             ));
+        }
+        if self.dead_letter_on_retention.is_some() {
+            bail!(Exit::Usage("--dead-letter-on-retention is for message queues"));
         }
         if self.expires_after.is_some() || self.no_expires_after {
             bail!(Exit::Usage(
@@ -183,6 +189,7 @@ impl Settings {
         spec.on_exhausted = self.on_exhausted;
         spec.limits = self.limits.over(current.and_then(|queue| queue.limits));
         spec.dead_letter_on_expiry = self.dead_letter_on_expiry;
+        spec.dead_letter_on_retention = self.dead_letter_on_retention;
         spec.encryption_enabled = self.encryption;
         spec.expires_after = match self.expires_after {
             Some(seconds) => Given::Value(seconds),
@@ -287,6 +294,11 @@ fn describe(queue: &QueueInfo, dlq: &str) -> String {
         (
             "dead-letter on expiry",
             queue.dead_letter_on_expiry,
+            "true".to_owned(),
+        ),
+        (
+            "dead-letter on retention",
+            queue.dead_letter_on_retention,
             "true".to_owned(),
         ),
         ("encryption", queue.encryption_enabled, "true".to_owned()),

@@ -105,7 +105,7 @@ impl MessageModel {
             .visibility_seconds
             .unwrap_or(queue.settings.visibility_seconds);
         let (skipped, now) = (std::mem::take(&mut self.choices.skipped), self.now.wall);
-        self.expire_idle(queue, |message| {
+        self.expire_by_ttl(queue, |message| {
             skipped.contains(&message.position) && message.is_past_ttl(now)
         });
         for at in 0..self.messages.len() {

@@ -141,7 +141,7 @@ impl MessageModel {
             }
             ControlOp::Expire => {
                 let is_due = |message: &Message| message.expiry_time().is_some_and(|time| time <= now);
-                self.expire_idle(queue, is_due);
+                self.expire_by_ttl(queue, is_due);
                 for message in self.messages.iter_mut().filter(|it| it.queue == id && is_due(it)) {
                     message.job.spared_until = now.plus_seconds(1);
                 }
@@ -347,12 +347,19 @@ impl MessageModel {
     }
 
     pub(super) fn dead_letters_expired(&self, queue: &Queue) -> bool {
-        queue.has(Flag::DeadLetterOnExpiry) && self.dead_letter_queue(queue).is_some() && !queue.parks()
+        (queue.has(Flag::DeadLetterOnExpiry) || queue.has(Flag::DeadLetterOnRetention))
+            && self.dead_letter_queue(queue).is_some()
+            && !queue.parks()
+    }
+
+    pub(super) fn expire_by_ttl(&mut self, queue: &Queue, is_chosen: impl Fn(&Message) -> bool) {
+        let moves = queue.has(Flag::DeadLetterOnExpiry) && self.dead_letters_expired(queue);
+        self.expire_idle(queue, moves, is_chosen);
     }
 
     /// Drops the chosen messages or marks them for the dead-letter queue. One that is in flight may finish.
-    pub(super) fn expire_idle(&mut self, queue: &Queue, is_chosen: impl Fn(&Message) -> bool) {
-        let (id, moves) = (queue.queue_id(), self.dead_letters_expired(queue));
+    fn expire_idle(&mut self, queue: &Queue, moves: bool, is_chosen: impl Fn(&Message) -> bool) {
+        let id = queue.queue_id();
         for at in (0..self.messages.len()).rev() {
             let message = &mut self.messages[at];
             if message.queue != id || !message.is_idle() || !is_chosen(message) {
@@ -370,7 +377,7 @@ impl MessageModel {
     fn apply_retention(&mut self, queue: &Queue, prefixes: &[ExpiredPrefix]) {
         let is_old = self.past_retention(queue, prefixes);
         if self.dead_letters_expired(queue) {
-            self.expire_idle(queue, is_old);
+            self.expire_idle(queue, true, is_old);
         } else {
             let dropped = self.remove(queue.queue_id(), JobEnd::Expired, is_old);
             self.job_queues.entry(queue.queue_id()).or_default().expired += dropped;

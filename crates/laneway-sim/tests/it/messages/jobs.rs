@@ -136,6 +136,7 @@ impl Generator {
         };
         patch.set_limits(limit(), Some(limit()));
         patch.set_flag(Flag::DeadLetterOnExpiry, self.rng.random());
+        patch.set_flag(Flag::DeadLetterOnRetention, self.rng.random());
         patch.set_flag(Flag::Priorities, self.rng.random());
     }
 

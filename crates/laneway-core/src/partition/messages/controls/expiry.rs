@@ -11,12 +11,17 @@ use crate::time::WallTime;
 const MESSAGES_MAX: usize = 4_096;
 
 impl MessageTables {
+    /// Whether messages that pass the retention move to the dead-letter queue.
     pub(in crate::partition::messages) fn dead_letters_expired(&self, queue: QueueId) -> bool {
         let row = &self.queues[&queue].queue;
         let target = row.settings.dead_letter.as_ref();
         target.is_some_and(|policy| self.queues.contains_key(&policy.queue.queue_id()))
-            && row.has(Flag::DeadLetterOnExpiry)
+            && (row.has(Flag::DeadLetterOnExpiry) || row.has(Flag::DeadLetterOnRetention))
             && !row.parks()
+    }
+
+    fn dead_letters_past_ttl(&self, queue: QueueId) -> bool {
+        self.queues[&queue].queue.has(Flag::DeadLetterOnExpiry) && self.dead_letters_expired(queue)
     }
 }
 
@@ -27,7 +32,7 @@ impl Engine<'_> {
         let due = checks.take_while(|(check, _)| *check <= now).take(MESSAGES_MAX);
         let mut positions: Vec<_> = due.map(|(_, position)| *position).collect();
         positions.sort_unstable();
-        self.expire_messages(queue, positions.clone());
+        self.expire_messages(queue, positions.clone(), self.tables.dead_letters_past_ttl(queue));
         // A message in flight may finish. It expires if it comes back.
         for position in positions {
             if let Some(&row) = self.tables.controls.get(&position) {
@@ -48,9 +53,11 @@ impl Engine<'_> {
             expires.is_some_and(|expires| expires <= self.now.wall)
         };
         let overdue: Vec<_> = positions.iter().filter(is_overdue).copied().collect();
-        let any = !overdue.is_empty();
-        self.expire_messages(queue, overdue);
-        any
+        if overdue.is_empty() {
+            return false;
+        }
+        self.expire_messages(queue, overdue, self.tables.dead_letters_past_ttl(queue));
+        true
     }
 
     pub(super) fn expire_counted(&mut self, queue: QueueId, prefixes: &[ExpiredPrefix]) {
@@ -99,16 +106,15 @@ impl Engine<'_> {
         positions.sort_unstable();
         positions.dedup();
         self.expire_prefixes(queue, &empty, cutoff);
-        self.expire_messages(queue, positions);
+        self.expire_messages(queue, positions, true);
     }
 
     /// Drops the messages that are not in flight, or marks them for the dead-letter queue.
-    fn expire_messages(&mut self, queue: QueueId, mut positions: Vec<Position>) {
+    fn expire_messages(&mut self, queue: QueueId, mut positions: Vec<Position>, moves: bool) {
         positions.retain(|position| self.tables.idle_message(queue, *position).is_ok());
         if positions.is_empty() {
             return;
         }
-        let moves = self.tables.dead_letters_expired(queue);
         self.edit_messages(&positions, |_, record| {
             if moves {
                 (record.state, record.last_error) = (DeliveryState::Exhausted, Some(REASON_EXPIRED.into()));

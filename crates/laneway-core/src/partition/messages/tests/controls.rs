@@ -172,9 +172,12 @@ fn one_successor_waits_behind_a_unique_message_in_flight() {
 
 #[test]
 fn expired_message_is_never_delivered_but_one_in_flight_may_finish() {
-    for moves in [false, true] {
+    for (moves, on_retention) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut driver = Driver::new(QueueType::Standard);
-        driver.patch(|patch| patch.set_flag(Flag::DeadLetterOnExpiry, moves));
+        driver.patch(|patch| {
+            patch.set_flag(Flag::DeadLetterOnExpiry, moves);
+            patch.set_flag(Flag::DeadLetterOnRetention, on_retention);
+        });
         for seed in 0..3 {
             driver.send_job(ControlItem {
                 seed,
