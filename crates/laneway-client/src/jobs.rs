@@ -3,6 +3,7 @@
 pub(crate) mod error_rules;
 pub(crate) mod handle;
 pub(crate) mod named;
+pub(crate) mod queue;
 pub(crate) mod records;
 pub(crate) mod waits;
 pub(crate) mod workflow;

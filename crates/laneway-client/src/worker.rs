@@ -64,6 +64,8 @@ pub struct Worker {
     /// Set by a worker for named jobs.
     confirms_start: bool,
     can_dead_letter: bool,
+    /// The queue is known to limit its messages in flight.
+    limits_in_flight: bool,
     lost_receives: Arc<LostReceives>,
     /// Set once it runs.
     identity: Option<Arc<str>>,
@@ -86,6 +88,7 @@ impl Queue {
             attempt_limits: BTreeMap::new(),
             confirms_start: false,
             can_dead_letter: false,
+            limits_in_flight: false,
             lost_receives: Arc::default(),
             identity: None,
             confirmed_acks: None,

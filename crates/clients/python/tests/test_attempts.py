@@ -10,6 +10,7 @@ from test_job_functions import error_of, working
 from test_work_command import Shop, each_mode
 
 from laneway import AsyncClient, Client, JobError, api
+from laneway._job_functions import unknown_job
 
 pytestmark = pytest.mark.usefixtures("short_polls")
 
@@ -139,3 +140,67 @@ def test_a_spent_task_that_cannot_be_cancelled_is_held(proxy, client, name):
             task.send().result(WAIT)
             assert handle.status()["state"] == "running"
         assert handle.status()["attempts"] == 1
+
+
+@pytest.mark.parametrize(("unknown", "limit"), [(3, 3), (6, 1), (5, 4)])
+def test_the_workers_limit_skips_workers_that_did_not_know_the_job(client, name, unknown, limit):
+    queue, runs = client.message_queue(name), []
+    handle = queue.declare("new", backoff=0)(lambda: None).send()
+    receive = api.post_v1_queues_id_receive(name, body={"visibilityTimeout": 600, "waitTime": 5})
+    for _ in range(unknown):
+        [message] = wait_until(lambda: client.call(receive)["messages"])
+        nack = {"receipt": message["receipt"], "error": unknown_job("new").text}
+        client.call(api.post_v1_queues_id_nack(name, body={"receipts": [nack]}))
+
+    @queue.job(max_attempts=limit)
+    def new(job):
+        runs.append(job.max_attempts - job.attempt)
+        raise ValueError("boom")
+
+    with working(queue):
+        assert error_of(handle).error == "ValueError: boom"
+        queue.replay()
+        error_of(handle)
+    assert runs == list(reversed(range(limit))) * 2
+
+
+def test_an_outage_longer_than_the_lease_fails_and_repeats_no_only_attempt(proxy, proxied, client, name):
+    queue, runs = proxied.message_queue(name), []
+    down, overdue, is_over = threading.Event(), threading.Event(), threading.Event()
+
+    def respond(request):
+        if down.is_set() and not is_over.is_set() and "/receive" not in request.path:
+            if "/start" in request.path:
+                # It is committed, and its response is lost.
+                request.forward()
+            return UNAVAILABLE
+        # As without a quorum, the lease ends only by the worker's clock.
+        request.body = request.body.replace(b'"visibilityTimeout":1', b'"visibilityTimeout":600')
+        request.headers.pop("Content-Length", None)
+        return request.forward()
+
+    @queue.job(max_attempts=1)
+    def once(job, when):
+        runs.append(when)
+        (down if when == "returns" else is_over).wait(WAIT)
+        return job.cancelled
+
+    @queue.job
+    def other(job):
+        wait_until(lambda: job.cancelled or overdue.is_set())
+        overdue.set()
+
+    direct, proxy.respond = client.message_queue(name), respond
+    send = direct.declare("once", max_attempts=1)(lambda when: None).send
+    handles = [send("returns"), send("runs")]
+    with working(queue, concurrency=4, lease_seconds=1):
+        wait_until(lambda: len(runs) == 2)
+        down.set()
+        handles.append(send("starts"))
+        wait_until(lambda: handles[2].status()["state"] == "running")
+        cancelled = direct.declare("other")(lambda: None).send()
+        wait_until(lambda: sum("/release" in each.path for each in proxy.requests) >= 2)
+        is_over.set()
+        assert [each.result(WAIT) for each in handles] == [False] * 3
+        cancelled.result(WAIT)
+    assert (sorted(runs), cancelled.status()["attempts"]) == (["returns", "runs", "starts"], 1)

@@ -6,6 +6,7 @@ import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid 
 import type { MessageQueueInfo } from './info.js';
 import type { JobResult } from './job/as-json.js';
 import type { Job } from './job/context.js';
+import { RETENTION_SECONDS_MAX, createWithDefaults } from './job/defaults.js';
 import { JobDefinition, type JobOptions } from './job/definition.js';
 import { JobQueue } from './job/queue.js';
 import { DECLARE_OPTIONS, type DeclareOptions, JobSender, type Send, type StandardSchema } from './job/sender.js';
@@ -26,8 +27,6 @@ import type { Worker } from './worker.js';
 import { MessageSource } from './worker/message-source.js';
 import { WANT_HINTS } from './worker/source.js';
 
-const RETENTION_SECONDS_MAX = 14 * 24 * 3600;
-
 /** The declared attempts and backoff of the job whose arguments are being sent. */
 const declaredRetries = new WeakMap<RawJson, Retries>();
 
@@ -46,7 +45,7 @@ export interface MessageQueueSettings {
   maxReceives?: number;
   /** The delay after a first failure, which doubles with each further one. The default is none. */
   retryDelayMs?: number;
-  /** How long a message is kept. The default is 4 days. */
+  /** How long a message is kept. The default is 4 days, or 14 if jobs are declared. */
   retentionMs?: number;
   /** FIFO only: the payload's hash is the default `dedupId`. */
   contentBasedDeduplication?: boolean;
@@ -56,6 +55,8 @@ export interface MessageQueueSettings {
   onExhausted?: 'deadLetter' | 'park';
   /** Moves expired messages to the dead-letter queue. It needs `deadLetterQueue`. */
   deadLetterOnExpiry?: boolean;
+  /** Moves those that pass `retentionMs` there, and still drops those whose `ttlMs` ends. */
+  deadLetterOnRetention?: boolean;
   /** Encrypts the bodies that are sent from now on. The nodes need an encryption key. */
   encryptionEnabled?: boolean;
 }
@@ -172,6 +173,9 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   /**
    * Creates the queue, or changes the given settings of an existing one. `fifo` cannot change.
    *
+   * If jobs are declared for it, a new queue keeps them for 14 days, and then makes them dead letters. Without a
+   * `deadLetterQueue` it also gets 10 attempts, a backoff and the queue `<name>-dead`.
+   *
    * ```js
    * const reports = client.messageQueue('reports');
    * await reports.create({ limits: { rate: { count: 100, perSeconds: 60 }, perKey: { maxInFlight: 2 } } });
@@ -189,6 +193,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       'limits',
       'onExhausted',
       'deadLetterOnExpiry',
+      'deadLetterOnRetention',
       'encryptionEnabled',
     ]);
     const { fifo, deadLetterQueue, maxReceives, retryDelayMs, retentionMs, contentBasedDeduplication } = settings;
@@ -215,13 +220,18 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       limits: limits && encodeLimits(limits, true),
       onExhausted,
       deadLetterOnExpiry,
+      deadLetterOnRetention: settings.deadLetterOnRetention,
       encryptionEnabled,
     };
+    // The broker checks these settings as those of a new queue first.
+    if (body.deadLetterOnRetention) body.redrive ??= existing?.redrive ?? undefined;
+    const create = (name: string, request: QueueRequest): Promise<boolean> => this.#createOrMatch(name, type, request);
+    const needsDefaults = !existing && this.#jobs.jobs.size + this.#jobs.foreign.size > 0;
     // A dead letter keeps its age, so its queue gets the longest retention.
-    if (deadLetterQueue) await this.#createOrMatch(deadLetterQueue, type, { retention: RETENTION_SECONDS_MAX });
+    if (deadLetterQueue) await create(deadLetterQueue, { retention: RETENTION_SECONDS_MAX });
     await setLimits(this.transport, limits, this.warnOnce, async (withBurst) => {
       if (limits && !withBurst) body.limits = encodeLimits(limits, withBurst);
-      if (await this.#createOrMatch(this.name, type, body)) return;
+      if (await (needsDefaults ? createWithDefaults(create, this.name, body) : create(this.name, body))) return;
       if (Object.values(body).some((value) => value !== undefined))
         await this.transport.call('PATCH /v1/queues/{id}', { parameter: this.name, body });
     });

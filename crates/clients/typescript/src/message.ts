@@ -51,6 +51,8 @@ export class Delivery<R> implements Message {
   confirmStart: (() => Promise<void>) | undefined;
   /** Whether `confirmStart` was called and has not succeeded. */
   isConfirming = false;
+  /** No other worker can get this job, so it runs on until the broker says that its lease has ended. */
+  outlastsOutage = false;
   /**
    * The timer of the handler's timeout.
    * @internal

@@ -1475,6 +1475,7 @@ export interface components {
       contentBasedDeduplication: boolean;
       createdAt: string;
       deadLetterOnExpiry?: boolean;
+      deadLetterOnRetention?: boolean;
       dedupScope: components['schemas']['DedupScope'];
       delay: number;
       encryptionEnabled?: boolean;
@@ -1616,6 +1617,7 @@ export interface components {
     QueueRequest: {
       contentBasedDeduplication?: boolean | null;
       deadLetterOnExpiry?: boolean | null;
+      deadLetterOnRetention?: boolean | null;
       dedupScope?: components['schemas']['DedupScope'] | null;
       delay?: number | null;
       encryptionEnabled?: boolean | null;
@@ -1766,6 +1768,7 @@ export interface components {
       maxAttempts?: number | null;
       progress?: unknown;
       step?: string | null;
+      unstarted?: number | null;
       workflow?: string | null;
     };
     ReceivedMessage: {

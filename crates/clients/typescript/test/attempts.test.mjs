@@ -92,4 +92,54 @@ describe('attempts', { concurrency: true }, () => {
     await assert.rejects(plain.result(), { error: 'no attempts left: the job allows 2' });
     assert.equal(await raised.result(), 3);
   });
+
+  test("the worker's limit skips the workers that did not know the job", async (t) => {
+    const client = connect(t);
+    const queue = client.messageQueue('deployed');
+    const handle = await queue.declare('new', { backoff: { delayMs: 0 } }).send();
+    const path = { id: queue.name };
+    let nacks = 0;
+    await until(async () => {
+      const body = { visibilityTimeout: 600 };
+      const [message] = (await client.call('POST /v1/queues/{id}/receive', { path, body })).messages;
+      if (!message) return false;
+      const receipts = [{ receipt: message.receipt, error: 'unknown job "new"' }];
+      await client.call('POST /v1/queues/{id}/nack', { path, body: { receipts } });
+      return ++nacks === 3;
+    });
+
+    const left = [];
+    const fail = (_, job) => {
+      left.push(job.maxAttempts - job.attempt);
+      throw new Error('boom');
+    };
+    queue.job('new', fail, { maxAttempts: 3 });
+    void queue.jobWorker().run();
+    await assert.rejects(handle.result(), { error: /boom/ });
+    assert.deepEqual(left, [2, 1, 0]);
+  });
+
+  test('an only attempt outlasts an outage that cancels other jobs', async (t) => {
+    const proxy = await startProxy(t, (request) => {
+      // As without a quorum, the lease ends only by the worker's clock.
+      request.body = request.body.replace('"visibilityTimeout":1,', '"visibilityTimeout":600,');
+      request.headers['content-length'] = Buffer.byteLength(request.body);
+      return request.path.endsWith('/visibility') ? NO_LEADER : undefined;
+    });
+    const queue = connect(t, { urls: proxy.url }).messageQueue('outage');
+    let runs = 0;
+    let wasCancelled = false;
+    const other = queue.job('other', async (_, job) => {
+      await until(() => (wasCancelled ||= job.signal.aborted));
+    });
+    const outlast = async () => {
+      runs++;
+      await other.send();
+      await until(() => wasCancelled);
+      return runs;
+    };
+    const handle = await queue.job('once', outlast, { maxAttempts: 1 }).send();
+    void queue.jobWorker({ concurrency: 2, leaseSeconds: 1 }).run();
+    assert.equal(await handle.result(), 1);
+  });
 });

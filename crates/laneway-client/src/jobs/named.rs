@@ -1,40 +1,32 @@
 //! Named jobs. The attribute `job` has the name and the body has the arguments, as in the other libraries.
 
-use std::collections::BTreeSet;
 use std::error::Error;
 use std::marker::PhantomData;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use laneway_wire::Given;
-use laneway_wire::queues::{Backoff, QueueSettings, RedrivePolicy, RetryPolicy};
 use laneway_wire::schedules::ScheduleMessage;
 use laneway_wire::workflows::WorkflowJob;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
-use tokio::time::Instant;
 
 use super::error_rules::ErrorRules;
 use super::handle::JobHandle;
 use crate::encode::to_json;
-use crate::failover::{RETRY_TIMEOUT, random_uuid};
+use crate::failover::random_uuid;
 use crate::handle::{Kind, whole_seconds};
 use crate::producer::exponential_backoff;
-use crate::{Client, Cluster, LanewayError, NewMessage, Producer, Queue};
+use crate::{Cluster, LanewayError, NewMessage, Producer, Queue};
 
 pub(crate) const NAME_ATTRIBUTE: &str = "job";
 
 const KEEP: Duration = Duration::from_secs(24 * 3600);
 
-const ATTEMPTS_MAX: u32 = 10;
-const BACKOFF_SECONDS_MAX: u32 = 3600;
-const DEAD_LETTER_SECONDS: u32 = 14 * 24 * 3600;
-
 /// A job of one queue, with arguments `A` and a result `R`. Cheap to clone; share one, so that sends travel
 /// together.
 ///
-/// A missing queue is created with exponential backoff, 10 attempts and the dead-letter queue `<queue>-dead`.
+/// A missing queue is created with the defaults of [`Queue::create_for_jobs`].
 #[derive(Debug)]
 pub struct NamedJob<A, R> {
     pub(crate) queue: Queue,
@@ -75,51 +67,6 @@ impl Queue {
                 "jobs need a message queue: use Cluster::message_queue",
             )),
         }
-    }
-
-    /// Never changes a queue that exists. Returns false if that is known to have no dead-letter queue.
-    pub(crate) async fn create_if_missing(&self, deadline: Option<Instant>) -> Result<bool, LanewayError> {
-        let name = &format!("name:{}", self.name);
-        let read = |client: Client| async move { client.message_queue(name).describe().await };
-        match self.cluster.retry(None, deadline, read).await {
-            Ok(queue) => return Ok(queue.redrive.is_some()),
-            Err(error) if is_missing(&error) => {}
-            // A key may use a queue that it cannot read, so other errors are left to the caller's own
-            // request.
-            Err(_) => return Ok(true),
-        }
-        for settings in &safe_settings(&self.name) {
-            let create = |client: Client| async move { client.declare_message_queue(settings).await };
-            if let Err(error) = self.cluster.retry(None, deadline, create).await
-                && error.code() != "queue_exists"
-            {
-                return Err(error);
-            }
-        }
-        Ok(true)
-    }
-}
-
-impl Cluster {
-    /// Makes a request for jobs of these queues. If one is missing, it creates that and makes the request
-    /// again.
-    pub(crate) async fn creating_queues<T, F>(
-        &self,
-        queues: BTreeSet<&str>,
-        request: impl Fn() -> F,
-    ) -> Result<T, LanewayError>
-    where
-        F: Future<Output = Result<T, LanewayError>>,
-    {
-        match request().await {
-            Err(error) if is_missing(&error) => {}
-            result => return result,
-        }
-        let deadline = Some(Instant::now() + RETRY_TIMEOUT);
-        for name in queues {
-            Box::pin(self.message_queue(name).create_if_missing(deadline)).await?;
-        }
-        request().await
     }
 }
 
@@ -316,25 +263,4 @@ pub(crate) fn decode_arguments<A: DeserializeOwned>(body: &str) -> serde_json::R
         Err(_) if size_of::<A>() == 0 && body == "{}" => serde_json::from_str("null"),
         result => result,
     }
-}
-
-fn is_missing(error: &LanewayError) -> bool {
-    error.code() == "queue_not_found"
-}
-
-/// The dead-letter queue, and then the queue.
-fn safe_settings(name: &str) -> [QueueSettings; 2] {
-    let (mut dead, mut queue) = (QueueSettings::default(), QueueSettings::default());
-    (dead.name, dead.retention) = (Some(format!("{name}-dead")), Some(DEAD_LETTER_SECONDS));
-    queue.name = Some(name.to_owned());
-    queue.retry = Given::Value(RetryPolicy {
-        delay: Some(1),
-        backoff: Some(Backoff::Exponential),
-        max_delay: Some(BACKOFF_SECONDS_MAX),
-    });
-    queue.redrive = Given::Value(RedrivePolicy {
-        dead_letter_queue: format!("name:{name}-dead"),
-        max_receive_count: ATTEMPTS_MAX,
-    });
-    [dead, queue]
 }

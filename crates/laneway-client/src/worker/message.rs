@@ -52,6 +52,8 @@ pub(super) struct Lease {
     /// The running handler has begun a commit, which may itself end the lease.
     pub(super) in_transaction: AtomicBool,
     pub(super) is_settled: AtomicBool,
+    /// No other worker can get the running job, so it goes on until the broker says that the lease has ended.
+    pub(super) outlasts_outage: AtomicBool,
     pub(super) lost: watch::Sender<bool>,
     pub(super) reports: Reports,
     /// Takes the place of the broker for a test's message.
@@ -70,6 +72,7 @@ impl Lease {
             handled: AtomicUsize::new(0),
             committed: AtomicUsize::new(0),
             in_transaction: AtomicBool::new(false),
+            outlasts_outage: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
             lost: watch::Sender::new(false),
             reports: Reports::default(),

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, TryFutureExt, ready};
+use laneway_wire::queues::{OnExhausted, QueueInfo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -118,18 +119,22 @@ impl JobWorker {
         worker.queue.check_for_jobs()?;
         worker.validate()?;
         let mut stop = pin!(stop);
-        let can_dead_letter = tokio::select! {
+        let info = tokio::select! {
             created = Box::pin(worker.queue.create_if_missing(None)) => created?,
             () = &mut stop => return Ok(()),
         };
+        let can_dead_letter = info.as_ref().is_none_or(|info| info.redrive.is_some());
+        if let Some(info) = info {
+            warn_of_deletion(&info);
+            let limits = info.limits.unwrap_or_default();
+            let per_key = limits.per_key.and_then(|key| key.max_in_flight);
+            worker.limits_in_flight = limits.max_in_flight.or(per_key).is_some();
+        }
         worker.confirms_start = true;
         worker.can_dead_letter = can_dead_letter;
-        if !can_dead_letter {
-            // The broker's hints allow prefetching here, but a crash would use up the limited attempts.
-            if !std::mem::take(&mut worker.attempt_limits).is_empty() {
-                worker.prefetch.get_or_insert(0);
-            }
-            tracing::warn!(queue = %worker.queue.name, "the queue has no dead-letter queue, so failing jobs keep retrying");
+        // The broker's hints allow prefetching here, but a crash would use up the limited attempts.
+        if !can_dead_letter && !std::mem::take(&mut worker.attempt_limits).is_empty() {
+            worker.prefetch.get_or_insert(0);
         }
         let dispatch = move |message: Message| {
             let name = message
@@ -156,6 +161,19 @@ impl std::fmt::Debug for JobWorker {
             .field("worker", &self.worker)
             .field("jobs", &self.handlers.keys())
             .finish_non_exhaustive()
+    }
+}
+
+fn warn_of_deletion(queue: &QueueInfo) {
+    let moves = queue.dead_letter_on_retention || queue.dead_letter_on_expiry;
+    if queue.redrive.is_none() {
+        tracing::warn!(queue = %queue.name, "the queue has no dead-letter queue, so failing jobs keep retrying, and its retention deletes jobs");
+    } else if !moves && queue.on_exhausted != Some(OnExhausted::Park) {
+        tracing::warn!(
+            queue = %queue.name,
+            retention_seconds = queue.retention,
+            "the queue deletes jobs that wait longer than its retention; set deadLetterOnRetention to keep them"
+        );
     }
 }
 

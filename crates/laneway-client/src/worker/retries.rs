@@ -10,6 +10,8 @@ pub(super) const RETRY_REASON: &str = "the handler asked for a retry";
 #[derive(Clone, Copy, Default)]
 pub(super) struct Retries {
     pub(super) attempt: u32,
+    /// The attempts, with this one, by workers that knew the job.
+    starts: u32,
     /// The limit that the job was sent with, which the broker enforces.
     sent_limit: Option<u32>,
     /// The limit that the worker declares and enforces, if the job was sent without one.
@@ -25,7 +27,9 @@ impl Content {
             .attributes
             .get(NAME_ATTRIBUTE)
             .filter(|_| sent_limit.is_none());
+        let unstarted = self.job.as_ref().and_then(|job| job.unstarted);
         Retries {
+            starts: self.attempt.saturating_sub(unstarted.unwrap_or(0)),
             attempt: self.attempt,
             sent_limit,
             declared_limit: name.and_then(|name| worker.attempt_limits.get(name)).copied(),
@@ -38,7 +42,7 @@ impl Retries {
     /// Turns the failure of the last attempt that the worker allows into a dead letter.
     pub(super) fn enforce(self, failure: Failure) -> Failure {
         match failure {
-            _ if self.declared_limit.is_none_or(|limit| self.attempt < limit) => failure,
+            _ if self.declared_limit.is_none_or(|limit| self.starts < limit) => failure,
             Failure::Error(text) => Failure::DeadLetter(text),
             Failure::RetryAfter(_) => Failure::DeadLetter(RETRY_REASON.to_owned()),
             failure => failure,
@@ -49,7 +53,7 @@ impl Retries {
     pub(super) fn exhausted(self) -> Option<Failure> {
         let limit = self
             .declared_limit
-            .filter(|limit| self.attempt > (*limit).max(1))?;
+            .filter(|limit| self.starts > (*limit).max(1))?;
         Some(Failure::DeadLetter(format!(
             "no attempts left: the job allows {limit}"
         )))

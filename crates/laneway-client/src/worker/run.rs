@@ -130,14 +130,20 @@ impl Shared {
                 let (held, started): (Vec<_>, _) = (held.map(Arc::as_ref).collect(), Instant::now());
                 self.worker.renew(client, &held).await.map(|()| started)
             };
+            let mut renewal = pin!(cluster.retry(None, None, renew));
             // The broker's clock for the lease started a little earlier than this one.
-            match timeout_at(renewed + length.mul_f64(0.95), cluster.retry(None, None, renew)).await {
-                Ok(Ok(started)) => renewed = started,
-                Ok(Err(error)) => return error,
+            let result = match timeout_at(renewed + length.mul_f64(0.95), &mut renewal).await {
+                Ok(result) => result,
                 Err(_) => {
-                    leases.iter().for_each(|lease| lease.lose());
-                    return std::future::pending().await;
+                    let lost = leases.iter().filter(|lease| !lease.outlasts_outage.load(SeqCst));
+                    lost.for_each(|lease| lease.lose());
+                    // Lease time stops without a quorum, so the broker may still hold them.
+                    renewal.await
                 }
+            };
+            match result {
+                Ok(started) => renewed = started,
+                Err(error) => return error,
             }
         }
     }
@@ -279,6 +285,7 @@ impl Runner {
                 return Some(failure);
             }
             lease.reports.values().confirmation = None;
+            lease.outlasts_outage.store(self.may_outlast_outage(), SeqCst);
             let message = Message {
                 content,
                 lease: Arc::clone(&lease),
@@ -324,6 +331,15 @@ impl Runner {
             }
         }
         None
+    }
+
+    /// In a group or under a limit on messages in flight, the next job could start beside this one.
+    fn may_outlast_outage(&self) -> bool {
+        let worker = &self.shared.worker;
+        self.retries.allows_one_attempt()
+            && worker.can_dead_letter
+            && !worker.limits_in_flight
+            && self.lease.lane.is_none()
     }
 
     /// Gives up a cancelled handler's message. That uses no attempt, unless the job must not run twice.

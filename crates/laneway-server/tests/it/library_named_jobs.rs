@@ -539,3 +539,27 @@ async fn middleware_that_skips_a_send_cannot_report_success() {
         assert_eq!(result.unwrap_err().code(), "invalid_argument");
     }
 }
+
+#[tokio::test]
+async fn only_a_new_queue_gets_the_defaults_for_jobs() {
+    let (_dir, _broker, client, cluster) = start().await;
+    cluster
+        .message_queue("sent")
+        .job::<(), ()>("job")
+        .send(&())
+        .await
+        .unwrap();
+    create_plain(&client, "plain").await;
+    let mut settings = QueueSettings::default();
+    settings.delay = Some(7);
+    for (name, days, attempts) in [("sent", 14, Some(10)), ("new", 14, Some(10)), ("plain", 4, None)] {
+        let info = cluster
+            .message_queue(name)
+            .create_for_jobs(&settings)
+            .await
+            .unwrap();
+        assert_eq!((info.delay, info.retention), (7, days * 86_400), "{name}");
+        assert_eq!(info.redrive.map(|it| it.max_receive_count), attempts, "{name}");
+        assert_eq!(info.dead_letter_on_retention, attempts.is_some(), "{name}");
+    }
+}

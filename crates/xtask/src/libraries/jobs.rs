@@ -18,6 +18,8 @@ pub(super) fn jobs(subject: &Subject) -> Result<()> {
     let (queue, dead) = (api.get(&path)?, api.get(&format!("{path}-dead"))?);
     ensure!(
         queue["retry"] == json!({ "delay": 1, "backoff": "exponential", "maxDelay": 3600 })
+            && queue["retention"] == 14 * 86_400
+            && queue["deadLetterOnRetention"] == true
             && queue["redrive"] == json!({ "deadLetterQueue": dead["id"], "maxReceiveCount": 10 }),
         "the queue is {queue}"
     );

@@ -11,10 +11,22 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
 
-from . import _dead_letters, _durations, _handlers, _jobs, _json, _lookup, _middleware, _tracing, _workflows
+from . import (
+    _dead_letters,
+    _durations,
+    _handlers,
+    _job_queues,
+    _jobs,
+    _json,
+    _lookup,
+    _middleware,
+    _tracing,
+    _workflows,
+)
 from ._dispatcher import StartHandler, check_handler
 from ._errors import LanewayError, NotFoundError
 from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
+from ._job_queues import RETENTION_MAX
 from ._job_worker import JobRunner
 from ._jobs import Limits, Rate
 from ._kv import AsyncKv
@@ -56,12 +68,6 @@ M = TypeVar("M", bound=Middleware)
 
 Start = Literal["oldest", "new"]
 
-# The broker's limit.
-_RETENTION_MAX = 14 * 24 * 3600
-# For a queue that a job creates. The attempts span about eight minutes.
-_JOB_RETRY: wire.RetryPolicy = {"delay": 1, "backoff": "exponential", "maxDelay": 3600}
-JOB_ATTEMPTS = 10
-
 
 class LaneQueueSettings(TypedDict, total=False):
     retry_limit: int
@@ -98,6 +104,8 @@ class MessageQueueSettings(TypedDict, total=False):
     """With `park`, a message that has spent its attempts stops its FIFO group until that is resumed."""
     dead_letter_on_expiry: bool
     """Moves expired messages to `dead_letter_queue`."""
+    dead_letter_on_retention: bool
+    """Moves those that pass `retention` there, and still drops those whose `ttl` ends."""
     encryption_enabled: bool
     """Encrypts the bodies that are sent from now on. The nodes need an encryption key."""
 
@@ -548,6 +556,9 @@ class AsyncMessageQueue(BaseMessageQueue):
 
     async def create(self, **settings: Unpack[MessageQueueSettings]) -> None:
         """Creates the queue, or changes the given settings of an existing one."""
+        await self._create(settings, has_jobs=self.name in self._client._jobs)
+
+    async def _create(self, settings: MessageQueueSettings, has_jobs: bool) -> None:
         check_names(settings, MessageQueueSettings)
         body: wire.QueueRequest = {}
         if "retention" in settings:
@@ -566,6 +577,8 @@ class AsyncMessageQueue(BaseMessageQueue):
             body["onExhausted"] = settings["on_exhausted"]
         if "dead_letter_on_expiry" in settings:
             body["deadLetterOnExpiry"] = settings["dead_letter_on_expiry"]
+        if "dead_letter_on_retention" in settings:
+            body["deadLetterOnRetention"] = settings["dead_letter_on_retention"]
         if "encryption_enabled" in settings:
             body["encryptionEnabled"] = settings["encryption_enabled"]
         if "max_receives" in settings and "dead_letter_queue" not in settings:
@@ -582,38 +595,40 @@ class AsyncMessageQueue(BaseMessageQueue):
         if "dead_letter_queue" in settings:
             dead = settings["dead_letter_queue"]
             # A dead letter keeps its age, so its queue gets the longest retention.
-            await self._client.message_queue(dead)._create_or_match(fifo, {"retention": _RETENTION_MAX})
+            await self._client.message_queue(dead)._create_or_match(fifo, {"retention": RETENTION_MAX})
             receives = redrive["maxReceiveCount"] if (redrive := existing.get("redrive")) else 5
             receives = settings.get("max_receives", receives)
             body["redrive"] = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": receives}
+        elif settings.get("dead_letter_on_retention") and existing.get("redrive"):
+            # The broker checks these settings as those of a new queue first.
+            body["redrive"] = existing["redrive"]
 
         async def write(with_burst: bool) -> None:
             if limits and not with_burst:
                 body["limits"] = _jobs.encode_limits(limits, with_burst)
-            if not await self._create_or_match(fifo, body) and body:
+            if has_jobs and not existing:
+                is_created = await _job_queues.create(self, fifo, body)
+            else:
+                is_created = await self._create_or_match(fifo, body)
+            if not is_created and body:
                 await self._transport.call("PATCH", self._path, body)
 
         await _jobs.set_limits(self._transport, self.name, limits, write)
 
-    async def _create_for_jobs(self, retries: bool = True) -> int | None:
-        """Creates the queue with a backoff, an attempt limit and a dead-letter queue, unless it exists.
-
-        Returns its attempt limit: 0 if it has no dead-letter queue, and `None` if that is unknown.
-        """
+    async def _create_for_jobs(self, retries: bool = True) -> Mapping[str, Any] | None:
+        """Creates the queue with the defaults for jobs, unless it exists. Returns its `info`, if allowed."""
         try:
-            info = await (self._transport.call if retries else self._transport.request)("GET", self._path)
-            return int(info["redrive"]["maxReceiveCount"]) if info["redrive"] else 0
+            return dict(
+                await (self._transport.call if retries else self._transport.request)("GET", self._path)
+            )
         except LanewayError as error:
             # A key may be allowed to use a queue, and not to read its settings.
             if error.status == 403:
                 return None
             if error.status != 404:
                 raise
-        dead = f"{self.name}-dead"
-        await self._client.message_queue(dead)._create_or_match(False, {"retention": _RETENTION_MAX})
-        redrive: wire.RedrivePolicy = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": JOB_ATTEMPTS}
-        await self._create_or_match(False, {"retry": _JOB_RETRY, "redrive": redrive})
-        return JOB_ATTEMPTS
+        await _job_queues.create(self, False, await _job_queues.create_dead_letter_queue(self, False))
+        return await self.info()
 
     async def _create_or_match(self, fifo: bool, settings: wire.QueueRequest) -> bool:
         """Returns false if a queue of this type exists with other settings."""

@@ -296,7 +296,7 @@ def fail(message: Message, error: BaseException, backoff: float | None) -> Settl
     elif message._backoff:
         backoff = _retries.delay_after(message.attempt, message._backoff)
     failure = _settlement_of(message, error, backoff)
-    is_spent = message._attempts_max and message.attempt >= message._attempts_max
+    is_spent = message._attempts_max and message._starts >= message._attempts_max
     if failure.verb == "nack" and (is_spent or message._gives_up):
         failure.verb, failure.delay = "dead-letter", None
     # The broker would deliver it again at once.

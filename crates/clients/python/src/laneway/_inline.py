@@ -17,11 +17,11 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 from . import _django
-from ._async import JOB_ATTEMPTS
 from ._dispatcher import fail
 from ._errors import InvalidRequestError, LanewayError, NotFoundError
 from ._inline_jobs import UNFINISHED, Job, SentMessage, Step, Workflow, now
 from ._job_functions import Declared, with_handlers
+from ._job_queues import JOB_ATTEMPTS
 from ._message import Message
 from ._sync_jobs import run_coroutine
 from ._transport import Settings, StandIn, Transport

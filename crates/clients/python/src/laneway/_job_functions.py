@@ -290,7 +290,8 @@ class Declared(Generic[P]):
         message._can_dead_letter |= self._always_ends and bool(record)
         message._backoff = self._retries.get("backoff")
         if self._attempts_max and not record.get("maxAttempts") and message._can_dead_letter:
-            message._last_attempt = min(self._attempts_max, message._last_attempt or self._attempts_max)
+            last = self._attempts_max + (record.get("unstarted") or 0)
+            message._last_attempt = min(last, message._last_attempt or last)
 
     @contextmanager
     def _sorting_errors(self, message: Message) -> Iterator[None]:

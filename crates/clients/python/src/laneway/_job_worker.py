@@ -13,7 +13,7 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from . import _job_schedules, _json
+from . import _job_queues, _job_schedules, _json
 from ._dispatcher import Failed, StartHandler
 from ._errors import LanewayError, Postpone
 from ._job_functions import Declared, function_for
@@ -45,6 +45,7 @@ class JobSource(MessageSource):
         self._is_prepared = False
         # The queue's limit: 0 without a dead-letter queue, and `None` if it is unknown.
         self.attempts_max: int | None = None
+        self.limits_in_flight = False
         self.prunes_schedules = False
         self._lease = 0
         # The progress that is still to be sent.
@@ -94,7 +95,7 @@ class JobSource(MessageSource):
     async def _lacks_dead_letter_queue(self) -> bool:
         # It may have got one since, and a cancellation would delete the dead letter.
         if self.attempts_max == 0:
-            self.attempts_max = await self._client.message_queue(self.queue)._create_for_jobs(retries=False)
+            await self._read_queue()
         return self.attempts_max == 0
 
     async def cancel(self, message: Message) -> bool:
@@ -106,14 +107,20 @@ class JobSource(MessageSource):
             return False
         return True
 
+    async def _read_queue(self) -> Mapping[str, Any] | None:
+        if info := await self._client.message_queue(self.queue)._create_for_jobs(retries=False):
+            self.attempts_max = info["redrive"]["maxReceiveCount"] if info["redrive"] else 0
+            self.limits_in_flight = _job_queues.limits_in_flight(info)
+        return info
+
     async def _prepare(self) -> None:
-        self.attempts_max = await self._client.message_queue(self.queue)._create_for_jobs(retries=False)
-        if self.attempts_max == 0:
-            _log.warning("the queue %r has no dead-letter queue, so failing jobs keep retrying", self.queue)
+        info = await self._read_queue()
         for job in self._jobs.values():
             if job._is_scheduled:
                 await _job_schedules.put(self._client, job)
         await _job_schedules.review(self._client, self.queue, self._jobs, self.prunes_schedules)
+        if info and (risk := _job_queues.deletion_risk(info)):
+            _log.warning("the queue %r %s", self.queue, risk)
         self._is_prepared = True
 
     def report(self, message: Message, progress: bytes) -> None:
@@ -238,8 +245,11 @@ class JobRunner:
         record, limit = message._job or {}, message._attempts_max
         # The broker does not know a limit that only the worker declares, and a crash reports no failure.
         is_enforced_here = job._always_ends or not record.get("maxAttempts")
-        if limit and message.attempt > limit and message._can_dead_letter and is_enforced_here:
+        if limit and message._starts > limit and message._can_dead_letter and is_enforced_here:
             return asyncio.create_task(self._end_spent(job, message))
+        # In a group or under a limit on messages in flight, the next job could start beside this one.
+        is_independent = message.lane is None and not self.source.limits_in_flight
+        message._outlasts_outage = limit == 1 and message._can_dead_letter and is_independent
         if record.get("confirmStart") and job._is_async:
             message._confirm_start = partial(self._starts.confirm, message)
         elif record.get("confirmStart"):

@@ -59,6 +59,8 @@ class Lease:
             batch = self.batches[message] = lanes[message.lane]
             batch.messages.append(message)
             message._lost = batch.lost
+        # No renewal has succeeded for the length of the lease.
+        self.is_overdue = False
         self._loop = asyncio.get_running_loop()
         self._expiry = self._loop.call_later(seconds, self._expire)
         self._renewal = asyncio.create_task(self._renew())
@@ -84,8 +86,10 @@ class Lease:
                 "again; move such work to another process or raise lease_seconds",
                 self._source.queue,
             )
+        self.is_overdue = True
         for message in list(self._messages):
-            self._lose(message)
+            if not message._outlasts_outage:
+                self._lose(message)
 
     async def _renew(self) -> None:
         failures, interval = 0, min(self._seconds / 3, _INTERVAL_MAX)
@@ -102,6 +106,7 @@ class Lease:
                 failures += 1
             else:
                 failures = 0
+                self.is_overdue = False
                 self._expiry.cancel()
                 self._expiry = self._loop.call_at(started + self._seconds, self._expire)
             for message, rejection in zip(messages, rejections, strict=True):

@@ -53,6 +53,8 @@ class Message:
     _confirm_start: Callable[[], Any] | None = None
     # Its timeout starts again after that confirmation, and this is infinite meanwhile.
     _timeout_from = 0.0
+    # No other worker can get it, so it runs on until the broker says that its lease has ended.
+    _outlasts_outage = False
     _sentry_scopes: tuple[Any, Any] | None = None
 
     def __init__(
@@ -99,6 +101,12 @@ class Message:
                 self._data, ensure_ascii=False, separators=(",", ":"), default=_json.plain
             )
         return self._body
+
+    @property
+    def _starts(self) -> int:
+        """The attempts that count towards `_attempts_max`. A limit that the broker knows counts all."""
+        record = self._job or {}
+        return self.attempt - (0 if record.get("maxAttempts") else record.get("unstarted") or 0)
 
     @property
     def lease_lost(self) -> bool:

@@ -774,12 +774,16 @@ class MessageQueue(BaseMessageQueue):
         * `dead_letter_queue` gets a message after `max_receives` attempts, 5 by default. A missing one is
           created, and keeps messages for 14 days. `max_receives` needs one.
         * `dead_letter_on_expiry` moves expired messages there too.
+        * `dead_letter_on_retention` moves only those that pass `retention`, and not those whose `ttl` ends.
         * `retry_delay` is the delay after a first failure, which doubles with each further one.
         * `on_exhausted="park"` stops a FIFO group instead of making a dead letter.
         * `retention` is how long a message is kept. The default is 4 days.
         * `content_based_deduplication` makes the payload's hash the default `dedup_id` in a FIFO queue.
         * `limits` takes `laneway.Limits`.
         * `encryption_enabled` encrypts the bodies that are sent from now on.
+
+        If jobs are declared for it, a new queue keeps them for 14 days, and then makes them dead letters.
+        Without `dead_letter_queue` it also gets ten attempts, a backoff and the queue `NAME-dead`.
 
         ```python
         reports = client.message_queue("reports")
@@ -788,7 +792,8 @@ class MessageQueue(BaseMessageQueue):
         assert reports.info()["name"] == "reports"
         ```
         """
-        self._client._run(lambda client: client.message_queue(self.name).create(**settings))
+        has_jobs = self.name in self._client._jobs
+        self._client._run(lambda client: client.message_queue(self.name)._create(settings, has_jobs))
 
     def info(self) -> views.Queue:
         """The broker's description of the queue, with its settings and `approximate` counts."""

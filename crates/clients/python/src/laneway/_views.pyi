@@ -95,7 +95,13 @@ class _Queue(Dict[Any]):
     @overload
     def __getitem__(
         self,
-        key: Literal["contentBasedDeduplication", "deadLetterOnExpiry", "encryptionEnabled", "paused"],
+        key: Literal[
+            "contentBasedDeduplication",
+            "deadLetterOnExpiry",
+            "deadLetterOnRetention",
+            "encryptionEnabled",
+            "paused",
+        ],
         /,
     ) -> bool: ...
     @overload

@@ -1238,6 +1238,7 @@ class ReceivedJob(TypedDict):
     maxAttempts: NotRequired[int | None]
     progress: NotRequired[Any]
     step: NotRequired[str | None]
+    unstarted: NotRequired[int | None]
     workflow: NotRequired[str | None]
 
 
@@ -2650,6 +2651,7 @@ class QueueLimits(TypedDict):
 class QueueRequest(TypedDict):
     contentBasedDeduplication: NotRequired[bool | None]
     deadLetterOnExpiry: NotRequired[bool | None]
+    deadLetterOnRetention: NotRequired[bool | None]
     dedupScope: NotRequired[DedupScope | None]
     delay: NotRequired[int | None]
     encryptionEnabled: NotRequired[bool | None]
@@ -3122,6 +3124,7 @@ class Queue(TypedDict):
     contentBasedDeduplication: bool
     createdAt: str
     deadLetterOnExpiry: NotRequired[bool]
+    deadLetterOnRetention: NotRequired[bool]
     dedupScope: DedupScope
     delay: int
     encryptionEnabled: NotRequired[bool]

@@ -17,8 +17,9 @@ from ._dispatcher import Dispatcher, Failed, StartHandler, check_handler, check_
 from ._errors import RETRY_DELAY_MAX, LanewayError
 from ._leases import Lease
 from ._message import Message
+from ._overdue import OverdueSettlements
 from ._signals import is_from_signal_handler
-from ._sources import BatchLimit, Settlement, Source
+from ._sources import BatchLimit, Rejections, Settlement, Source
 from ._transport import backoff
 
 _log = logging.getLogger("laneway")
@@ -115,6 +116,7 @@ class AsyncWorker:
         # Every message from its receive until the broker has confirmed its settlement.
         self._leases: dict[Message, Lease] = {}
         self._outbox: list[Settlement] = []
+        self._overdue = OverdueSettlements(self._settle, source.batch_max, self._on_decided)
         self._batch_limit = BatchLimit(source.batch_max)
         self._poll: asyncio.Task[None] | None = None
         self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -168,13 +170,16 @@ class AsyncWorker:
             self._are_handlers_done = True
             self._wake.set()
             # Time for one attempt at a hung node, and one at another.
-            await asyncio.wait([pump], timeout=_POLL_SECONDS + 2 * self._request_timeout)
+            deadline = monotonic() + _POLL_SECONDS + 2 * self._request_timeout
+            await asyncio.wait([pump], timeout=deadline - monotonic())
+            if self._overdue.sender:
+                await asyncio.wait([self._overdue.sender], timeout=deadline - monotonic())
         finally:
             if self._leases:
                 _log.warning("%d message(s) return only when their leases end", len(self._leases))
             for message, lease in self._leases.items():
                 lease.remove(message)
-            tasks = [pump, self._poll] if self._poll else [pump]
+            tasks = [task for task in (pump, self._poll, self._overdue.sender) if task]
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -266,6 +271,10 @@ class AsyncWorker:
             self._failures = 0
         return bool(messages)
 
+    async def _settle(self, settlements: Sequence[Settlement]) -> Rejections:
+        rejections, _ = await self._source.exchange(settlements, 0, self._lease_seconds, 0, False)
+        return rejections
+
     def _shrink(self, settlement: Settlement) -> list[Settlement]:
         """What to send in place of a settlement that is too large by itself."""
         message = settlement.message
@@ -294,27 +303,34 @@ class AsyncWorker:
         """Returns an error if some settlements must be sent again."""
         again, error = [], None
         for settlement, rejection in zip(settlements, rejections, strict=True):
-            message = settlement.message
             if rejection and rejection.retryable:
                 again.append(settlement)
                 error = rejection
-                continue
-            if rejection and settlement.verb != "release":
-                _log.warning("the %s of %r was rejected: %s", settlement.verb, message, rejection)
-                batch = self._leases[message].batches[message]
-                if rejection.code in ("lease_lost", "receipt_expired") and batch.messages:
-                    self._lose(batch.messages[0])
-            self._forget(message)
+            else:
+                self._on_decided(settlement, rejection)
         self._put_back(again)
         return error
 
+    def _on_decided(self, settlement: Settlement, rejection: LanewayError | None) -> None:
+        message = settlement.message
+        if rejection and settlement.verb != "release":
+            _log.warning("the %s of %r was rejected: %s", settlement.verb, message, rejection)
+            batch = self._leases[message].batches[message]
+            if rejection.code in ("lease_lost", "receipt_expired") and batch.messages:
+                self._lose(batch.messages[0])
+        self._forget(message)
+
     def _put_back(self, settlements: list[Settlement]) -> None:
-        """Queues settlements for another attempt, unless their lease has ended."""
+        """Queues settlements for another attempt."""
         again = []
         for settlement in settlements:
-            if self._leases[settlement.message].holds(settlement.message):
+            lease = self._leases[settlement.message]
+            if lease.holds(settlement.message) and not lease.is_overdue:
                 again.append(settlement)
+            elif settlement.verb == "ack" or not settlement.message._popped:
+                self._overdue.add(settlement)
             else:
+                # In a lane queue it could overtake an ack, and fail the messages before its own.
                 self._forget(settlement.message)
         self._outbox[:0] = again
 

@@ -127,10 +127,11 @@ export class RunningJob implements Job {
 
 /**
  * The limit that was sent with the job wins. An older sender or broker sets none.
+ * The declared limit grows by the attempts of workers that did not know the job.
  * @internal
  */
 export function maxAttemptsOf({ retries }: Declared, { job }: Delivery<string>): number | undefined {
-  return job?.maxAttempts ?? retries.maxAttempts;
+  return job?.maxAttempts ?? (retries.maxAttempts && retries.maxAttempts + (job?.unstarted ?? 0));
 }
 
 /** @internal */

@@ -11,14 +11,10 @@ import type { ScheduleSettings } from '../schedule.js';
 import { testMode } from '../testing/switches.js';
 import type { QueueRequest } from '../wire.js';
 import type { Job } from './context.js';
+import { createDeadLetterQueue, createWithDefaults } from './defaults.js';
 
 /** How long a job's record lasts by default. */
 export const KEEP_MS = 24 * 3_600_000;
-/** Those of a queue that the library creates. */
-export const ATTEMPTS = 10;
-const RETRY = { delay: 1, backoff: 'exponential', maxDelay: 3600 } as const;
-/** A dead letter keeps its age, so its queue gets the longest retention. */
-const DEAD_RETENTION_SECONDS = 14 * 24 * 3600;
 
 /** @internal */
 export type Attempt = Partial<Pick<Delivery<string>, 'body' | 'data' | 'confirmStart' | 'scope'>>;
@@ -44,6 +40,8 @@ export class JobQueue {
   readonly foreign = new Set<string>();
   /** False once a worker has seen that it has no dead-letter queue. */
   canDeadLetter = true;
+  /** True once a worker has seen that it limits its messages in flight. */
+  limitsInFlight = false;
   #creating: Promise<void> | undefined;
 
   constructor(context: Context, name: string) {
@@ -100,10 +98,8 @@ export class JobQueue {
       await this.context.transport.call('GET /v1/queues/{id}', { parameter: this.name });
     } catch (error) {
       if (!isMissingQueue(error)) throw error;
-      const dead = `${this.name}-dead`;
-      await this.#post({ name: dead, retention: DEAD_RETENTION_SECONDS });
-      const redrive = { deadLetterQueue: `name:${dead}`, maxReceiveCount: ATTEMPTS };
-      await this.#post({ name: this.name, retry: RETRY, redrive });
+      const create = (name: string, settings: QueueRequest): Promise<void> => this.#post({ name, ...settings });
+      await createWithDefaults(create, this.name, await createDeadLetterQueue(create, this.name));
     }
   }
 

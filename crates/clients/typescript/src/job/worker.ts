@@ -10,6 +10,7 @@ import {
   invalid,
   textOf,
 } from '../errors.js';
+import type { MessageQueueInfo } from '../info.js';
 import type { Delivery, Message } from '../message.js';
 import { WORK_OPTIONS, type WorkOptions, createWorker } from '../queue.js';
 import { delayMsAfter } from '../retries.js';
@@ -18,6 +19,7 @@ import { insteadOf } from '../worker/details.js';
 import { MessageSource } from '../worker/message-source.js';
 import type { Receive, Received } from '../worker/source.js';
 import { RunningJob, maxAttemptsOf } from './context.js';
+import { deletionRisk } from './defaults.js';
 import { type Declared, type JobQueue, isForbidden, isMissingQueue } from './queue.js';
 import { putSchedules, reportStaleSchedules } from './schedules.js';
 import { Starts } from './starts.js';
@@ -54,6 +56,9 @@ export function createJobWorker(
     const job = findJob(queue, delivery);
     try {
       checkAttempts(queue, job, delivery);
+      // In a group or under a limit on messages in flight, the next job could start beside this one.
+      const isIndependent = delivery.lane === undefined && !queue.limitsInFlight;
+      delivery.outlastsOutage = allowsOneAttempt(job, delivery) && queue.canDeadLetter && isIndependent;
       const result = await execute(job, delivery, job.timeoutMs ?? timeoutMs);
       // A handler that returns because its signal has aborted has not done its work.
       delivery.throwIfCancelled();
@@ -70,8 +75,12 @@ export function createJobWorker(
 /** The broker does not know the limit of a job that was sent without it, and an attempt that kills its worker reports nothing. */
 function checkAttempts(queue: JobQueue, { retries }: Declared, { attempt, job }: Delivery<string>): void {
   const { maxAttempts = Infinity } = retries;
-  if (queue.canDeadLetter && !job?.maxAttempts && attempt > maxAttempts)
+  if (queue.canDeadLetter && !job?.maxAttempts && attempt - (job?.unstarted ?? 0) > maxAttempts)
     throw new DeadLetter(`no attempts left: the job allows ${maxAttempts}`);
+}
+
+function allowsOneAttempt({ retries }: Declared, { job }: Delivery<string>): boolean {
+  return (job?.maxAttempts ?? retries.maxAttempts) === 1;
 }
 
 /** Applies the job's declaration to a failed attempt, and returns the error that settles it. */
@@ -79,15 +88,15 @@ function failureOf(queue: JobQueue, job: Declared, delivery: Delivery<string>, e
   if (error instanceof Postpone) return error;
   // The handler has not run, so the job keeps its attempt.
   if (delivery.isConfirming && delivery.signal.aborted) return new Postpone(UNCONFIRMED_DELAY_MS);
-  const limit = maxAttemptsOf(job, delivery);
-  if (limit === 1 && (delivery.signal.reason as LanewayError | undefined)?.code === 'shutdown')
+  if (allowsOneAttempt(job, delivery) && (delivery.signal.reason as LanewayError | undefined)?.code === 'shutdown')
     return new Interrupted();
   const { maxAttempts = Infinity, backoff } = job.retries;
   delivery.retryDelayMs = backoff && delayMsAfter(delivery.attempt, backoff);
   // The broker would deliver a dead letter again at once.
   if (!queue.canDeadLetter) return error instanceof DeadLetter ? insteadOf(error, new Error(textOf(error))) : error;
   // A send's own limit is left to the broker.
-  const isSpent = limit === maxAttempts && delivery.attempt >= maxAttempts;
+  const isDeclared = (delivery.job?.maxAttempts ?? maxAttempts) === maxAttempts;
+  const isSpent = isDeclared && delivery.attempt >= (maxAttemptsOf(job, delivery) ?? Infinity);
   return isSpent ? insteadOf(error, new DeadLetter(textOf(error))) : error;
 }
 
@@ -133,9 +142,8 @@ class JobSource extends MessageSource {
 
   async #prepare(): Promise<void> {
     const { context, jobs } = this.#queue;
-    const limit = await this.#queueLimit();
-    if (!this.#queue.canDeadLetter)
-      context.warn(`the queue ${JSON.stringify(this.queue)} has no dead-letter queue, so failing jobs keep retrying`);
+    const info = await this.#readQueue();
+    const limit = info?.redrive?.maxReceiveCount;
     for (const [name, { retries }] of jobs) {
       if (limit !== undefined && (retries.maxAttempts ?? 0) > limit && !(await this.#queue.takesRetries()))
         context.warn(
@@ -144,21 +152,24 @@ class JobSource extends MessageSource {
     }
     await putSchedules(this.#queue);
     await reportStaleSchedules(this.#queue, this.#prunesSchedules);
+    const risk = info && deletionRisk(info);
+    if (risk) context.warn(`the queue ${JSON.stringify(this.queue)} ${risk}`);
     this.#isPrepared = true;
   }
 
   /** Creates the queue if it is missing. */
-  async #queueLimit(): Promise<number | undefined> {
+  async #readQueue(): Promise<MessageQueueInfo | undefined> {
     try {
-      const { redrive } = await this.#queue.context.transport.request('GET /v1/queues/{id}', { parameter: this.queue });
-      this.#queue.canDeadLetter = Boolean(redrive);
-      return redrive?.maxReceiveCount;
+      const info = await this.#queue.context.transport.request('GET /v1/queues/{id}', { parameter: this.queue });
+      this.#queue.canDeadLetter = Boolean(info.redrive);
+      this.#queue.limitsInFlight = Boolean(info.limits?.maxInFlight ?? info.limits?.perKey?.maxInFlight);
+      return info;
     } catch (error) {
       // A worker's key may have the permission to receive, and not the one to read settings.
       if (isForbidden(error)) return undefined;
       if (!isMissingQueue(error)) throw error;
       await this.#queue.createIfMissing();
-      return this.#queueLimit();
+      return this.#readQueue();
     }
   }
 }

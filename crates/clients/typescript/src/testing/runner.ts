@@ -4,7 +4,8 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 
 import { DeadLetter, LanewayError, Postpone } from '../errors.js';
 import { maxAttemptsOf } from '../job/context.js';
-import { ATTEMPTS, type Declared, type JobQueue } from '../job/queue.js';
+import { ATTEMPTS } from '../job/defaults.js';
+import type { Declared, JobQueue } from '../job/queue.js';
 import { inThisProcess } from '../job/worker.js';
 import { Delivery } from '../message.js';
 import { originalOf } from '../worker/details.js';

@@ -53,7 +53,7 @@ export class Leases<R> {
   tick(now: number): void {
     const due = new Map<object, Batch<R>[]>();
     for (const [batch, receive] of this.#held) {
-      if (now + TICK_MS >= batch.expiresAt) this.#events.lost(batch);
+      if (now + TICK_MS >= batch.expiresAt && !batch.current?.outlastsOutage) this.#events.lost(batch);
       const hasProgress = batch.current?.progress !== undefined && !batch.cancelled && !batch.settling;
       if (now < batch.renewAt && !(hasProgress && now >= batch.progressAt)) continue;
       if (hasProgress) batch.progressAt = now + PROGRESS_INTERVAL_MS;

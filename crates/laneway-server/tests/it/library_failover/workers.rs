@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use laneway_client::wire::workflows::JobState;
 use laneway_client::{Client, Cluster};
-use tokio::sync::{Barrier, mpsc};
+use serde_json::json;
+use tokio::sync::{Barrier, Notify, mpsc};
 
 use super::{HOUR, ends, message, only};
 use crate::broker::until;
@@ -165,4 +166,64 @@ async fn last_progress_does_not_overtake_a_slow_earlier_one() {
     });
     let test = async { assert_eq!(job.send(&()).await.unwrap().result().await.unwrap(), 100) };
     working(worker, test).await;
+}
+
+#[tokio::test]
+async fn declared_limit_skips_the_workers_that_did_not_know_the_job() {
+    let (_dir, broker, _, cluster) = start().await;
+    let queue = cluster.message_queue("q");
+    let job = queue.job::<(), ()>("new").backoff(Duration::ZERO, Duration::ZERO);
+    let handle = job.send(&()).await.unwrap();
+    let api = Http::new(&broker.url, "");
+    for _ in 0..3 {
+        let receive = r#"POST /v1/queues/q/receive {"visibilityTimeout":600,"waitTime":5}"#;
+        let received = api.until(200, "receipt", receive).await;
+        let nack = json!({"receipt": received["messages"][0]["receipt"], "error": "unknown job \"new\""});
+        api.expect(
+            200,
+            &format!("POST /v1/queues/q/nack {}", json!({"receipts": [nack]})),
+        )
+        .await;
+    }
+    let worker = queue.worker().lease(HOUR);
+    let worker = worker.job(&job.max_attempts(3), async |_, ()| Err("boom".into()));
+    let test = async {
+        let record = failed(&handle).await;
+        assert_eq!((record.attempts, &*record.error.unwrap()), (6, "boom"));
+    };
+    working(worker, test).await;
+}
+
+#[tokio::test]
+async fn only_attempt_outlasts_an_outage_that_cancels_other_jobs() {
+    let (_dir, broker, _, direct) = start().await;
+    let (proxy, cluster) = proxied(&broker.url).await;
+    let job = direct.message_queue("q").job::<bool, ()>("job");
+    job.clone().max_attempts(1).send(&true).await.unwrap();
+    proxy.set_rule(only("/visibility", Action::Hold));
+    let (resume, (events, mut seen)) = (Arc::new(Notify::new()), mpsc::unbounded_channel());
+    let resumed = Arc::clone(&resume);
+    let worker = cluster.message_queue("q").worker().concurrency(2);
+    let worker = worker
+        .lease(Duration::from_secs(2))
+        .shutdown_timeout(Duration::ZERO);
+    let worker = worker.job(&job, move |_, is_once| {
+        let (resumed, events) = (Arc::clone(&resumed), events.clone());
+        async move {
+            if !is_once {
+                return pending().await;
+            }
+            events.send("started")?;
+            resumed.notified().await;
+            Ok(events.send("returned")?)
+        }
+    });
+    let test = async {
+        assert_eq!(seen.recv().await, Some("started"));
+        job.send(&false).await.unwrap();
+        until(async || proxy.count("/release") > 0).await;
+        resume.notify_one();
+        assert_eq!(seen.recv().await, Some("returned"));
+    };
+    working(worker, Box::pin(test)).await;
 }

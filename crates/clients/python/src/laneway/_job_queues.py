@@ -1,0 +1,69 @@
+"""The defaults of a queue for jobs, and what a worker needs to know of an existing one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from ._errors import LanewayError
+
+if TYPE_CHECKING:
+    from . import _wire as wire
+    from ._async import AsyncMessageQueue
+
+# The broker's limit.
+RETENTION_MAX = 14 * 24 * 3600
+# The attempts span about eight minutes.
+_RETRY: wire.RetryPolicy = {"delay": 1, "backoff": "exponential", "maxDelay": 3600}
+JOB_ATTEMPTS = 10
+
+
+async def create_dead_letter_queue(queue: AsyncMessageQueue, fifo: bool) -> wire.QueueRequest:
+    """Returns the settings with which `queue` retries its jobs and then moves them there."""
+    dead = f"{queue.name}-dead"
+    await queue._client.message_queue(dead)._create_or_match(fifo, {"retention": RETENTION_MAX})
+    return {"retry": _RETRY, "redrive": {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": JOB_ATTEMPTS}}
+
+
+async def create(queue: AsyncMessageQueue, fifo: bool, given: wire.QueueRequest) -> bool:
+    """Fills in the defaults. Returns false if the queue exists with other settings."""
+    settings: wire.QueueRequest = {"retention": RETENTION_MAX}
+    if "redrive" not in given:
+        try:
+            settings |= await create_dead_letter_queue(queue, fifo)
+        except LanewayError as error:
+            # A long name or the key's scope may allow only the queue itself. Its workers warn.
+            if not _is_refusal(error):
+                raise
+    settings |= given
+    if "redrive" in settings and not given.keys() & {"deadLetterOnExpiry", "deadLetterOnRetention"}:
+        try:
+            return await queue._create_or_match(fifo, {**settings, "deadLetterOnRetention": True})
+        except LanewayError as error:
+            # The setting needs feature level 7.
+            if not _is_refusal(error):
+                raise
+    return await queue._create_or_match(fifo, settings)
+
+
+def _is_refusal(error: LanewayError) -> bool:
+    return error.status in (400, 403, 409) or error.code == "queue_exists"
+
+
+def deletion_risk(info: Mapping[str, Any]) -> str | None:
+    """The end of a warning, if the queue deletes jobs that a setting would keep."""
+    if not info["redrive"]:
+        return "has no dead-letter queue, so failing jobs keep retrying, and its retention deletes jobs"
+    if (
+        info.get("deadLetterOnRetention")
+        or info.get("deadLetterOnExpiry")
+        or info.get("onExhausted") == "park"
+    ):
+        return None
+    hours = info["retention"] / 3600
+    return f"deletes jobs that wait for {hours:.3g} hours; set dead_letter_on_retention to keep them"
+
+
+def limits_in_flight(info: Mapping[str, Any]) -> bool:
+    limits = info.get("limits") or {}
+    return bool(limits.get("maxInFlight") or (limits.get("perKey") or {}).get("maxInFlight"))

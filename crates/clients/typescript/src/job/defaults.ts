@@ -1,0 +1,54 @@
+/** The defaults of a queue for jobs. */
+
+import { LanewayError } from '../errors.js';
+import type { MessageQueueInfo } from '../info.js';
+import type { QueueRequest } from '../wire.js';
+
+export const RETENTION_SECONDS_MAX = 14 * 24 * 3600;
+export const ATTEMPTS = 10;
+const RETRY = { delay: 1, backoff: 'exponential', maxDelay: 3600 } as const;
+
+type Create<T> = (name: string, settings: QueueRequest) => Promise<T>;
+
+/** Returns the settings with which the queue `name` retries its jobs and then moves them there. */
+export async function createDeadLetterQueue(create: Create<unknown>, name: string): Promise<QueueRequest> {
+  await create(`${name}-dead`, { retention: RETENTION_SECONDS_MAX });
+  return { retry: RETRY, redrive: { deadLetterQueue: `name:${name}-dead`, maxReceiveCount: ATTEMPTS } };
+}
+
+export async function createWithDefaults<T>(create: Create<T>, name: string, given: QueueRequest): Promise<T> {
+  const settings = { ...given, retention: given.retention ?? RETENTION_SECONDS_MAX };
+  if (!settings.redrive) {
+    try {
+      const { retry, redrive } = await createDeadLetterQueue(create, name);
+      settings.retry ??= retry;
+      settings.redrive = redrive;
+    } catch (error) {
+      // A long name or the key's scope may allow only the queue itself. Its workers warn.
+      if (!isRefusal(error)) throw error;
+    }
+  }
+  if (settings.redrive && (given.deadLetterOnExpiry ?? given.deadLetterOnRetention) === undefined) {
+    try {
+      return await create(name, { ...settings, deadLetterOnRetention: true });
+    } catch (error) {
+      // The setting needs feature level 7.
+      if (!isRefusal(error)) throw error;
+    }
+  }
+  return create(name, settings);
+}
+
+function isRefusal(error: unknown): boolean {
+  return (
+    error instanceof LanewayError && ([400, 403, 409].includes(error.status ?? 0) || error.code === 'queue_exists')
+  );
+}
+
+/** The end of a warning, if the queue deletes jobs that a setting would keep. */
+export function deletionRisk(info: MessageQueueInfo): string | undefined {
+  if (!info.redrive) return 'has no dead-letter queue, so failing jobs keep retrying, and its retention deletes jobs';
+  if (info.deadLetterOnRetention || info.deadLetterOnExpiry || info.onExhausted === 'park') return undefined;
+  const hours = Number((info.retention / 3600).toPrecision(3));
+  return `deletes jobs that wait for ${hours} hours; set deadLetterOnRetention to keep them`;
+}

@@ -1,0 +1,59 @@
+// A queue for jobs gets defaults under which no job is deleted unnoticed.
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+
+import { connect, startProxy } from './support.mjs';
+
+const DAY = 86_400;
+
+async function summary(queue) {
+  const { retention, deadLetterOnRetention = false, redrive } = await queue.info();
+  return [retention, deadLetterOnRetention, redrive?.maxReceiveCount];
+}
+
+test('a send creates a queue that keeps its jobs, as far as the broker can', async (t) => {
+  const refusal = { status: 400, body: {} };
+  const older = await startProxy(t, ({ body }) => (body.includes('deadLetterOnRetention') ? refusal : undefined));
+  for (const isNew of [true, false]) {
+    const queue = connect(t, isNew ? {} : { urls: older.url }).messageQueue(`sent-${isNew}`);
+    await queue.declare('job').send();
+    assert.deepEqual(await summary(queue), [14 * DAY, isNew, 10]);
+  }
+});
+
+test('a job ends in a queue that was created with limits', async (t) => {
+  const queue = connect(t).messageQueue('limited');
+  const once = queue.job('once', () => Promise.reject(new Error('boom')), { maxAttempts: 1 });
+  await queue.create({ limits: { maxInFlight: 2 } });
+  assert.deepEqual(await summary(queue), [14 * DAY, true, 10]);
+  void queue.jobWorker().run();
+  await assert.rejects((await once.send()).result(), { reason: 'deadLettered' });
+});
+
+test('create fills in only what is missing and possible', async (t) => {
+  for (const [name, settings, expected] of [
+    ['ordered', { fifo: true }, [14 * DAY, true, 10]],
+    ['brief', { retentionMs: 60_000, deadLetterOnRetention: false }, [60, false, 10]],
+    ['own', { deadLetterQueue: 'shared-dead' }, [14 * DAY, true, 5]],
+    ['x'.repeat(80), {}, [14 * DAY, false, undefined]],
+  ]) {
+    const queue = connect(t).messageQueue(name);
+    queue.declare('job');
+    await queue.create(settings);
+    assert.deepEqual(await summary(queue), expected, name);
+  }
+});
+
+test('an existing queue stays as it is, and its worker warns once', async (t) => {
+  const warnings = [];
+  const queue = connect(t, { logger: { warn: (text) => warnings.push(text) } }).messageQueue('existing');
+  await queue.create({ deadLetterQueue: 'existing-dead' });
+  const job = queue.job('job', () => {});
+  await queue.create();
+  void queue.jobWorker().run();
+  await (await job.send()).result();
+  assert.deepEqual(await summary(queue), [4 * DAY, false, 5]);
+  assert.equal(warnings.filter((text) => text.includes('deletes jobs that wait for 96 hours')).length, 1);
+  await queue.create({ deadLetterOnRetention: true });
+  assert.deepEqual(await summary(queue), [4 * DAY, true, 5]);
+});

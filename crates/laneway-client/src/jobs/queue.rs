@@ -1,0 +1,138 @@
+//! Creates a queue with the defaults for jobs.
+
+use std::collections::BTreeSet;
+
+use laneway_wire::Given;
+use laneway_wire::queues::{Backoff, QueueInfo, QueueSettings, RedrivePolicy, RetryPolicy};
+use tokio::time::Instant;
+
+use crate::failover::RETRY_TIMEOUT;
+use crate::{Client, Cluster, LanewayError, Queue};
+
+const ATTEMPTS_MAX: u32 = 10;
+const BACKOFF_SECONDS_MAX: u32 = 3600;
+const RETENTION_SECONDS: u32 = 14 * 24 * 3600;
+
+impl Queue {
+    /// Creates this message queue, or changes the given settings of an existing one. It ignores their `name`.
+    ///
+    /// A new queue gets the defaults for jobs where `settings` has no value. Jobs wait for 14 days, and then
+    /// become dead letters. Without `redrive`, they get 10 attempts, exponential backoff and the dead-letter
+    /// queue `<queue>-dead`.
+    pub async fn create_for_jobs(&self, settings: &QueueSettings) -> Result<QueueInfo, LanewayError> {
+        self.check_for_jobs()?;
+        let deadline = Some(Instant::now() + RETRY_TIMEOUT);
+        if self
+            .describe(deadline)
+            .await
+            .is_err_and(|error| is_missing(&error))
+            && let Some(created) = Box::pin(self.create_with_defaults(settings.clone(), deadline)).await?
+        {
+            return Ok(created);
+        }
+        let mut settings = settings.clone();
+        settings.name = None;
+        let (name, settings) = (&format!("name:{}", self.name), &settings);
+        let change = |client: Client| async move { client.message_queue(name).configure(settings).await };
+        self.cluster.retry(None, deadline, change).await
+    }
+
+    /// Never changes a queue that exists. Returns the queue, unless it cannot be read.
+    pub(crate) async fn create_if_missing(
+        &self,
+        deadline: Option<Instant>,
+    ) -> Result<Option<QueueInfo>, LanewayError> {
+        match self.describe(deadline).await {
+            Err(error) if is_missing(&error) => {}
+            // A key may use a queue that it cannot read, so other errors are left to the caller's own
+            // request.
+            result => return Ok(result.ok()),
+        }
+        Box::pin(self.create_with_defaults(QueueSettings::default(), deadline)).await
+    }
+
+    async fn describe(&self, deadline: Option<Instant>) -> Result<QueueInfo, LanewayError> {
+        let name = &format!("name:{}", self.name);
+        let read = |client: Client| async move { client.message_queue(name).describe().await };
+        self.cluster.retry(None, deadline, read).await
+    }
+
+    /// Returns `None` if the queue exists with other settings.
+    async fn create_with_defaults(
+        &self,
+        mut queue: QueueSettings,
+        deadline: Option<Instant>,
+    ) -> Result<Option<QueueInfo>, LanewayError> {
+        queue.name = Some(self.name.to_string());
+        queue.retention.get_or_insert(RETENTION_SECONDS);
+        if queue.redrive.is_absent() {
+            let mut dead = QueueSettings::default();
+            dead.name = Some(format!("{}-dead", self.name));
+            dead.kind = queue.kind;
+            dead.retention = Some(RETENTION_SECONDS);
+            self.declare(&dead, deadline).await?;
+            queue.redrive = Given::Value(RedrivePolicy {
+                dead_letter_queue: format!("name:{}-dead", self.name),
+                max_receive_count: ATTEMPTS_MAX,
+            });
+            if queue.retry.is_absent() {
+                queue.retry = Given::Value(RetryPolicy {
+                    delay: Some(1),
+                    backoff: Some(Backoff::Exponential),
+                    max_delay: Some(BACKOFF_SECONDS_MAX),
+                });
+            }
+        }
+        let is_chosen = queue.dead_letter_on_retention.is_some() || queue.dead_letter_on_expiry.is_some();
+        if !is_chosen && matches!(queue.redrive, Given::Value(_)) {
+            queue.dead_letter_on_retention = Some(true);
+            match self.declare(&queue, deadline).await {
+                // The setting needs feature level 7.
+                Err(error) if matches!(error.status(), Some(400 | 409)) => {
+                    queue.dead_letter_on_retention = None
+                }
+                result => return result,
+            }
+        }
+        self.declare(&queue, deadline).await
+    }
+
+    async fn declare(
+        &self,
+        settings: &QueueSettings,
+        deadline: Option<Instant>,
+    ) -> Result<Option<QueueInfo>, LanewayError> {
+        let create = |client: Client| async move { client.declare_message_queue(settings).await };
+        match self.cluster.retry(None, deadline, create).await {
+            Err(error) if error.code() == "queue_exists" => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
+
+impl Cluster {
+    /// Makes a request for jobs of these queues. If one is missing, it creates that and makes the request
+    /// again.
+    pub(crate) async fn creating_queues<T, F>(
+        &self,
+        queues: BTreeSet<&str>,
+        request: impl Fn() -> F,
+    ) -> Result<T, LanewayError>
+    where
+        F: Future<Output = Result<T, LanewayError>>,
+    {
+        match request().await {
+            Err(error) if is_missing(&error) => {}
+            result => return result,
+        }
+        let deadline = Some(Instant::now() + RETRY_TIMEOUT);
+        for name in queues {
+            Box::pin(self.message_queue(name).create_if_missing(deadline)).await?;
+        }
+        request().await
+    }
+}
+
+fn is_missing(error: &LanewayError) -> bool {
+    error.code() == "queue_not_found"
+}
