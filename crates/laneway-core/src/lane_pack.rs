@@ -1,7 +1,6 @@
 //! The stored form of dormant lanes: up to 256 lanes of one queue and slot, with a column for each field.
 //! Needs feature level 6. See `docs/adr/2026-12-31-dormant-lanes.md`.
 
-mod column;
 mod sizes;
 
 use std::ops::Range;
@@ -9,10 +8,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::column::Column;
 use crate::ids::{LaneId, OFFSET_MAX, Offset, QueueId};
 use crate::rows::{GroupState, LaneRow, Standing};
 use crate::time::WallTime;
-use column::Column;
 pub(crate) use sizes::PackSizes;
 
 pub(crate) const PACK_LANES_MAX: usize = 256;
@@ -70,16 +69,7 @@ impl LanePack {
 
     /// The position of the first lane from `id` on.
     pub(crate) fn position(&self, id: LaneId) -> usize {
-        let (mut low, mut high) = (0, self.len);
-        while low < high {
-            let middle = low.midpoint(high);
-            if self.id(middle) < id {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        low
+        self.id.count_below(self.len, id.0)
     }
 
     pub(crate) fn id(&self, at: usize) -> LaneId {

@@ -16,6 +16,7 @@
 
 pub mod access;
 pub mod catalog;
+mod column;
 pub mod command;
 pub mod controls;
 mod digest;

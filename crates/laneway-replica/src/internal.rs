@@ -61,7 +61,7 @@ pub trait PipelineFaults: fmt::Debug + Send + Sync {
     /// the log, as if Raft had rejected it. The leader learns of that only when the future ends.
     fn reject(&self, group: PartitionId, in_flight: usize) -> Option<BoxFuture<'static, ()>>;
 
-    /// Whether leaders make every lane dormant that can be, many times a second.
+    /// Whether leaders make every lane and job dormant that can be, many times a second.
     fn packs_lanes_eagerly(&self) -> bool {
         false
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controls::ControlOp;
-use super::jobs::{DeleteRecords, Keep, NewPack};
+use super::jobs::{DeleteRecords, Keep, NewPack, PackDormant};
 use super::workflows::WorkflowCommand;
 use super::{
     Age, DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, Idempotency, Position, Queue, Receipt, ResourceId,
@@ -39,6 +39,9 @@ pub enum MessageCommand {
     /// Needs feature level 5.
     #[doc(hidden)]
     PackJobs(Vec<NewPack>),
+    /// Needs feature level 7.
+    #[doc(hidden)]
+    PackDormant(PackDormant),
 }
 
 impl MessageCommand {
@@ -53,12 +56,16 @@ impl MessageCommand {
 
     /// The ranges of the entry's blob that the command stores.
     pub fn blocks_mut(&mut self) -> Vec<&mut Block> {
-        let operation = match self {
-            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) => return Vec::new(),
-            Self::Workflow(command) => return command.blocks_mut(),
-            Self::PackJobs(packs) => return packs.iter_mut().map(|pack| &mut pack.block).collect(),
-            Self::Queue { operation, .. } => operation,
-        };
+        match self {
+            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) => Vec::new(),
+            Self::Workflow(command) => command.blocks_mut(),
+            Self::PackJobs(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
+            Self::PackDormant(command) => command.attempts.iter_mut().map(|new| &mut new.block).collect(),
+            Self::Queue { operation, .. } => Self::blocks_of(operation),
+        }
+    }
+
+    fn blocks_of(operation: &mut Operation) -> Vec<&mut Block> {
         match operation {
             Operation::Send(send) | Operation::Control(ControlOp::Send(send, _)) => {
                 send.lanes.iter_mut().map(|lane| &mut lane.block).collect()

@@ -1,9 +1,11 @@
 //! The records of jobs. A job is a message with a record. They need feature level 4 unless noted.
 
 mod details;
+mod dormant;
 mod listing;
 mod packs;
 mod start;
+mod stored_attempts;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -13,9 +15,11 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::details::*;
+pub use self::dormant::*;
 pub use self::listing::*;
 pub use self::packs::*;
 pub use self::start::*;
+pub use self::stored_attempts::*;
 use super::controls::REASON_EXPIRED;
 use super::workflows::{Member, Phase};
 use super::{Delivery, Position, standard_slot};
@@ -204,9 +208,12 @@ pub struct JobRecord {
     /// From feature level 6. Only rows carry it, beside the record.
     #[serde(skip)]
     pub start: JobStart,
+    /// From feature level 7. Only rows carry it, so a reader joins the attempts before it replies.
+    #[serde(skip)]
+    pub stored_attempts: Option<Box<StoredAttempts>>,
 }
 
-/// Without the details and the start, so that a row has the same digest in every release.
+/// Without the fields of later feature levels, so that a row has the same digest in every release.
 impl Hash for JobRecord {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (
@@ -245,6 +252,12 @@ impl JobRecord {
         [self.progress, self.result, arguments]
     }
 
+    /// Its values, and the frame of its attempts.
+    pub(crate) fn frames(&self) -> impl Iterator<Item = Offset> + use<> {
+        let attempts = self.stored_attempts.as_ref().map(|stored| stored.frame);
+        self.values().into_iter().flatten().chain(attempts)
+    }
+
     pub(crate) fn values_size(&self) -> u64 {
         let arguments = self.details.as_ref().map(|details| details.argument_bytes);
         self.value_bytes.into_iter().chain(arguments).map(u64::from).sum()
@@ -253,7 +266,7 @@ impl JobRecord {
     /// What it counts towards its project's stored bytes.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let fixed = self.member.map_or(JOB_RECORD_BYTES, |_| MEMBER_RECORD_BYTES);
-        fixed + self.error.as_deref().map_or(0, str::len) as u64 + self.values_size()
+        fixed + self.error_bytes() + self.values_size()
     }
 
     /// Counts the receives of a message that is in the job's own queue.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controls::{ControlState, Controls, KeyRate, SlotKey};
-use super::jobs::{JobDetails, JobId, JobPack, JobRecord, JobStart};
+use super::jobs::{DormantPack, JobDetails, JobId, JobPack, JobRecord, JobStart, StoredAttempts};
 use super::workflows::{Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
@@ -94,6 +94,8 @@ pub enum MessageKey {
     Workflow(WorkflowId),
     #[doc(hidden)]
     JobPack(u32),
+    #[doc(hidden)]
+    DormantPack(u32),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -128,6 +130,16 @@ pub enum MessageRow {
     /// Under the key `JobRecord`, for a record whose start is not the default.
     #[doc(hidden)]
     StartingJob(Box<JobRecord>, Option<Box<JobDetails>>, JobStart),
+    #[doc(hidden)]
+    DormantPack(Box<DormantPack>),
+    /// Under the key `JobRecord`, for a record whose earlier attempts are on disk.
+    #[doc(hidden)]
+    ReplayedJob(
+        Box<JobRecord>,
+        Option<Box<JobDetails>>,
+        JobStart,
+        Box<StoredAttempts>,
+    ),
 }
 
 /// A queue in one partition.

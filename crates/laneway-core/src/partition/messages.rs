@@ -46,7 +46,7 @@ use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
-use crate::messages::jobs::{JobEnd, JobId, JobPack, JobRecord, Recipient};
+use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobPack, JobRecord, Recipient};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
@@ -81,6 +81,7 @@ pub struct MessageTables {
     records: BTreeMap<JobId, Box<JobRecord>>,
     workflows: BTreeMap<WorkflowId, Workflow>,
     packs: BTreeMap<u32, Box<JobPack>>,
+    dormant: BTreeMap<u32, Box<DormantPack>>,
     /// Derived: the weight of all corrected payloads.
     correction_bytes: u64,
     index: Index,
@@ -179,6 +180,7 @@ impl Engine<'_> {
             MessageCommand::Trim => self.trim(),
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
             MessageCommand::PackJobs(packs) => packs.iter().for_each(|pack| self.pack_jobs(pack)),
+            MessageCommand::PackDormant(command) => self.pack_dormant(&command),
             MessageCommand::Workflow(command) => return Ok(self.run_workflow(command)),
             MessageCommand::Queue {
                 queue,

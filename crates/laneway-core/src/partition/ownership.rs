@@ -44,7 +44,10 @@ impl PartitionMachine {
             }
             // These act only on the rows that are here.
             Command::Messages(
-                MessageCommand::PutQueue(_) | MessageCommand::Trim | MessageCommand::PackJobs(_),
+                MessageCommand::PutQueue(_)
+                | MessageCommand::Trim
+                | MessageCommand::PackJobs(_)
+                | MessageCommand::PackDormant(_),
             )
             | Command::State(StateCommand::Claim(_) | StateCommand::DropStreamState { .. })
             | Command::Claim(_)

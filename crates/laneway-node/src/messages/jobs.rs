@@ -3,6 +3,7 @@
 
 pub(crate) mod context;
 pub(crate) mod delete;
+mod dormant;
 pub(super) mod errors;
 pub(crate) mod find;
 pub(crate) mod list;

@@ -1,5 +1,6 @@
 //! Retention and dedup windows, on a node whose clock the test advances.
 
+mod dormant;
 mod expired;
 mod order;
 mod split;
@@ -22,7 +23,10 @@ impl Fixture {
     /// Queue `q` dead-letters to `dlq` after one receive. Both have one lane and keep messages for 1,000 s.
     async fn start() -> Self {
         let cluster = TestCluster::start_of(1, |options| options.partitions = 1).await;
-        let (node, clock) = (cluster.node(0).clone(), cluster.clock);
+        Self::on(cluster.node(0).clone(), cluster.clock).await
+    }
+
+    async fn on(node: Node, clock: Arc<TestClock>) -> Self {
         for (name, dead_letter) in [("dlq", None), ("q", Some((QueueKey::parse("dlq"), 1)))] {
             let settings = QueuePatch {
                 retention_seconds: Some(1_000),

@@ -56,6 +56,7 @@ struct Work {
     /// The time at which jobs or workflows needed a round, if they did.
     round: Option<WallTime>,
     has_records: bool,
+    has_packable_jobs: bool,
     parked: u64,
 }
 
@@ -65,6 +66,7 @@ impl Work {
             trim: tables.needs_trim() || tables.has_expired_pack(now.wall),
             round: tables.needs_workflow_round(now.wall).then_some(now.wall),
             has_records: tables.has_records(),
+            has_packable_jobs: tables.has_packable_jobs(),
             parked: tables.parked_workflows() as u64,
             ..Self::default()
         };
@@ -141,6 +143,10 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     }
     if let Some(now) = work.round {
         error = leader.run_rounds(now).await.err().or(error);
+    }
+    if work.has_packable_jobs && owner.router.feature_level() >= FeatureLevel::RELEASE_0_7 {
+        let packed = Box::pin(leader.pack_dormant(owner.dormant_policy()));
+        error = packed.await.err().or(error);
     }
     if work.has_records && owner.has_details() {
         error = Box::pin(leader.pack_jobs()).await.err().or(error);

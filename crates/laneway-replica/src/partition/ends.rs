@@ -65,7 +65,7 @@ impl Ends {
     /// `id` may be a workflow's, which is not noted.
     pub(super) fn note(&self, tables: &MessageTables, id: u128) {
         let mut notes = self.notes.lock();
-        if let Some(record) = tables.job_record(JobId(id))
+        if let Some(record) = tables.stored_job(JobId(id))
             && let Some((_, end)) = record.end
             && notes.len() < NOTES_MAX
         {

@@ -228,6 +228,7 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             .as_settle()
             .map_or(0, |settle| settle.receipts.iter().map(settle_bytes).sum()),
         MessageCommand::DeleteRecords(command) => size_of_val(command.ids.as_slice()),
+        MessageCommand::PackDormant(command) => size_of_val(command.spans.as_slice()),
         MessageCommand::PackJobs(packs) => packs
             .iter()
             .map(|pack| pack.jobs.len() * size_of::<JobKey>())

@@ -67,7 +67,9 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
         | Command::Extend(_)
         | Command::ReleaseClaim(_)
         | Command::Controls(ControlCommand::History(_))
-        | Command::Messages(MessageCommand::Workflow(_) | MessageCommand::PackJobs(_))
+        | Command::Messages(
+            MessageCommand::Workflow(_) | MessageCommand::PackJobs(_) | MessageCommand::PackDormant(_),
+        )
         | Command::PackLanes(_)
         | Command::Tick => true,
         Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(

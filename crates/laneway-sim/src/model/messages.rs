@@ -115,6 +115,8 @@ impl MessageModel {
             }
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
             MessageCommand::PackJobs(_) => self.pack_jobs(),
+            // Nobody can tell a dormant job from another.
+            MessageCommand::PackDormant(_) => {}
             MessageCommand::Workflow(command) => reply = self.run_workflow(command),
             MessageCommand::Queue { queue, operation, .. } if self.must_wait(queue, &operation) => {
                 return MessageReply::Rejected(Rejection::KeyPending);

@@ -34,7 +34,7 @@ fn run(scope: Scope, wanted: &[&str]) {
     let seeds = std::env::var("MESSAGE_MODEL_SEEDS")
         .map_or_else(|_| cases(2, SEEDS), |text| text.parse().expect("a number"));
     let mut seen = BTreeSet::new();
-    for seed in 0..SEEDS.max(seeds) {
+    for seed in 0..(4 * SEEDS).max(seeds) {
         // A short search goes on until it has seen every wanted reply.
         if seed < seeds || wanted.iter().any(|kind| !seen.contains(*kind)) {
             run_seed(seed, scope, &mut seen).unwrap_or_else(|failure| panic!("{failure}"));
@@ -71,6 +71,11 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
         {
             let outcome = generator.transact();
             seen.insert(outcome.map_err(|why| format!("seed {seed}, transaction at step {step}: {why}"))?);
+        }
+        if generator.has_workflows && (seed % 6 != 5 || step.is_multiple_of(21)) {
+            generator
+                .pack_dormant()
+                .map_err(|why| format!("seed {seed}, packing at step {step}: {why}"))?;
         }
         let command = generator.next_command();
         let pair = &mut generator.pair;
@@ -136,6 +141,11 @@ fn workflows_match_the_model() {
                 "Skipped",
                 "given back",
                 "packed",
+                "dormant None",
+                "dormant Some(DeadLettered)",
+                "dormant Some(Expired)",
+                "dormant Some(Purged)",
+                "replayed from disk",
                 "replayed",
                 "result",
                 "progress",

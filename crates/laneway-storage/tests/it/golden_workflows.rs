@@ -173,6 +173,7 @@ fn records() -> Vec<JobRecord> {
         }),
         details: None,
         start: JobStart::default(),
+        stored_attempts: None,
     };
     cases.map(record).into()
 }

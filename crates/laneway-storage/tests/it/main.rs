@@ -8,6 +8,7 @@ mod golden;
 mod golden_access;
 mod golden_controls;
 mod golden_dormant;
+mod golden_dormant_jobs;
 mod golden_groups;
 mod golden_history;
 mod golden_jobs;

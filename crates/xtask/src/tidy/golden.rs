@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 83] = [
+const FILES: [&str; 85] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -95,6 +95,8 @@ const FILES: [&str; 83] = [
     "catalog-access-rows-6.bin",
     "job-start-entry-1.bin",
     "job-start-row-1.bin",
+    "dormant-jobs-entry-1.bin",
+    "dormant-jobs-rows-1.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {

@@ -4,7 +4,7 @@ use super::MessageTables;
 use super::index::{Index, PageSummary, QueueIndex};
 use super::send::lane_id;
 use crate::ids::{LaneId, Offset, SLOTS};
-use crate::messages::jobs::JobStart;
+use crate::messages::jobs::{JobId, JobRecord, JobStart};
 use crate::messages::{DeliveryState, MessageKey, MessageLane, MessageRow, Position};
 use crate::partition::LoadError;
 use crate::partition::tables::beyond;
@@ -27,6 +27,7 @@ impl MessageTables {
             MessageKey::JobRecord(id) => self.records.contains_key(&id),
             MessageKey::Workflow(id) => self.workflows.contains_key(&id),
             MessageKey::JobPack(number) => self.packs.contains_key(&number),
+            MessageKey::DormantPack(number) => self.dormant.contains_key(&number),
         }
     }
 
@@ -52,6 +53,10 @@ impl MessageTables {
             MessageKey::JobRecord(id) => {
                 let mut record = self.records[&id].clone();
                 let start = std::mem::take(&mut record.start);
+                if let Some(stored) = record.stored_attempts.take() {
+                    let details = record.details.take();
+                    return MessageRow::ReplayedJob(record, details, start, stored);
+                }
                 match record.details.take() {
                     details if start != JobStart::default() => {
                         MessageRow::StartingJob(record, details, start)
@@ -61,6 +66,7 @@ impl MessageTables {
                 }
             }
             MessageKey::JobPack(number) => MessageRow::JobPack(self.packs[&number].clone()),
+            MessageKey::DormantPack(number) => MessageRow::DormantPack(self.dormant[&number].clone()),
             MessageKey::Workflow(id) => MessageRow::Workflow(Box::new(self.workflows[&id].clone())),
         })
     }
@@ -108,15 +114,9 @@ impl MessageTables {
             (MessageKey::Source(key), MessageRow::Source(row)) if key.slot.0 < SLOTS => {
                 _ = self.sources.insert(key, row)
             }
-            (MessageKey::JobRecord(id), MessageRow::JobRecord(row)) => _ = self.records.insert(id, row),
-            (MessageKey::JobRecord(id), MessageRow::DetailedJob(mut row, details)) => {
-                row.details = Some(details);
-                self.records.insert(id, row);
-            }
-            (MessageKey::JobRecord(id), MessageRow::StartingJob(mut row, details, start)) => {
-                row.details = details;
-                row.start = start;
-                self.records.insert(id, row);
+            (MessageKey::JobRecord(id), row) => return self.put_record(id, row),
+            (MessageKey::DormantPack(number), MessageRow::DormantPack(row)) if row.is_sound() => {
+                self.dormant.insert(number, row);
             }
             (MessageKey::JobPack(number), MessageRow::JobPack(row)) if row.is_sound() => {
                 self.packs.insert(number, row);
@@ -128,6 +128,34 @@ impl MessageTables {
             }
             (_, _) => return false,
         }
+        true
+    }
+
+    fn put_record(&mut self, id: JobId, row: MessageRow) -> bool {
+        let record = if let MessageRow::JobRecord(record) = row {
+            *record
+        } else if let MessageRow::DetailedJob(record, details) = row {
+            JobRecord {
+                details: Some(details),
+                ..*record
+            }
+        } else if let MessageRow::StartingJob(record, details, start) = row {
+            JobRecord {
+                details,
+                start,
+                ..*record
+            }
+        } else if let MessageRow::ReplayedJob(record, details, start, stored) = row {
+            JobRecord {
+                details,
+                start,
+                stored_attempts: Some(stored),
+                ..*record
+            }
+        } else {
+            return false;
+        };
+        self.records.insert(id, Box::new(record));
         true
     }
 
@@ -147,6 +175,7 @@ impl MessageTables {
             MessageKey::JobRecord(id) => _ = self.records.remove(&id),
             MessageKey::Workflow(id) => _ = self.workflows.remove(&id),
             MessageKey::JobPack(number) => _ = self.packs.remove(&number),
+            MessageKey::DormantPack(number) => _ = self.dormant.remove(&number),
         }
     }
 
@@ -184,6 +213,7 @@ impl MessageTables {
             .chain(keys!(&self.records, MessageKey::JobRecord))
             .chain(keys!(&self.workflows, MessageKey::Workflow))
             .chain(keys!(&self.packs, MessageKey::JobPack))
+            .chain(keys!(&self.dormant, MessageKey::DormantPack))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {

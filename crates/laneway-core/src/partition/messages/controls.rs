@@ -157,7 +157,7 @@ impl Engine<'_> {
     /// Removes the rows of messages that are gone, and ends their jobs.
     pub(super) fn forget_messages(&mut self, first: Position, end: Offset) {
         let range: Range<Position> = first..Position { offset: end, ..first };
-        while let Some((_, &id)) = self.tables.index.jobs.by_position.range(range.clone()).next() {
+        while let Some((_, id)) = self.tables.any_job_in(range.clone()) {
             self.end_job(id, self.job_end, None);
         }
         while let Some((&position, _)) = self.tables.controls.range(range.clone()).next() {

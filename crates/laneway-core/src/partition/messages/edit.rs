@@ -56,6 +56,7 @@ impl Engine<'_> {
     pub(super) fn edit_page(&mut self, page: Position, edit: impl FnOnce(&mut Vec<Delivery>)) {
         self.touch(MessageKey::Page(page));
         self.touch(MessageKey::Lane(page.lane));
+        let has_rows = !self.tables.controls.is_empty() || self.tables.has_job_messages();
         let activity = self.tables.page_activity(page);
         let lane = self
             .tables
@@ -68,7 +69,6 @@ impl Engine<'_> {
         edit(records);
         let (queue, is_scheduled) = (lane.queue, lane.name.is_scheduled());
         let mut gone = Vec::new();
-        let has_rows = !self.tables.controls.is_empty() || !self.tables.index.jobs.by_position.is_empty();
         if is_scheduled || has_rows || self.controls.has_histories() {
             let done = records
                 .iter()

@@ -1,22 +1,25 @@
 //! The records of jobs in a partition.
 //!
 //! **Invariants.** A record shares its slot with its message. A job that has not ended has a message.
-//! [`Engine::edit_record`] is the only way to change what an index sees. An id is in the records or in a
-//! pack, never in both. A job that has ended has the default start.
+//! [`Engine::edit_record`] is the only way to change what an index sees. An id is in the records or in
+//! one pack, never in both. A job that has ended has the default start.
 
 pub(super) mod attempts;
 mod delete;
+mod dormant;
 pub(super) mod index;
 mod lifecycle;
 mod list;
 mod packs;
 mod query;
 mod start;
+mod tags;
 
 use super::Engine;
 use crate::messages::MessageKey;
-use crate::messages::jobs::{JobDetails, JobId, JobRecord};
+use crate::messages::jobs::{JobId, JobRecord};
 use crate::messages::workflows::Phase;
+use crate::rows::RowKey;
 
 impl Engine<'_> {
     pub(super) fn insert_record(&mut self, id: JobId, record: JobRecord) {
@@ -31,6 +34,7 @@ impl Engine<'_> {
 
     /// Also decides the steps that the change affects.
     pub(super) fn edit_record(&mut self, id: JobId, edit: impl FnOnce(&mut JobRecord)) {
+        self.wake_job(id);
         self.touch(MessageKey::JobRecord(id));
         let (record, index) = (self.tables.records.get_mut(&id), &mut self.tables.index);
         let record = record.expect("the caller checked the record");
@@ -48,28 +52,39 @@ impl Engine<'_> {
         }
     }
 
-    /// For a change of a running job's attempts, which no index sees.
-    fn edit_details(&mut self, id: JobId, edit: impl FnOnce(&mut JobDetails)) {
-        if self.tables.records[&id].details.is_some() {
-            self.touch(MessageKey::JobRecord(id));
-            if let Some(details) = self
-                .tables
-                .records
-                .get_mut(&id)
-                .and_then(|it| it.details.as_mut())
-            {
-                edit(details);
-            }
+    /// For starting or undoing an attempt, which changes only whether the job may become dormant.
+    fn edit_attempts(&mut self, id: JobId, edit: impl FnOnce(&mut JobRecord)) {
+        self.wake_job(id);
+        if self.tables.records[&id].details.is_none() {
+            return;
         }
+        self.touch(MessageKey::JobRecord(id));
+        let record = self.tables.records.get_mut(&id).expect("it was found above");
+        let index = &mut self.tables.index.jobs.dormant;
+        index.count_packable(record.packable_span(), false);
+        edit(record);
+        index.count_packable(record.packable_span(), true);
     }
 
     /// Its message, if it still has one, stays as a plain message.
     pub(super) fn remove_record(&mut self, id: JobId) {
-        let record = &self.tables.records[&id];
-        self.tables.index.set_job(id, record, &self.tables.pages, false);
-        for offset in record.values().into_iter().flatten() {
+        self.wake_job(id);
+        for offset in self.take_record(id).frames() {
             self.values().release(id.slot(), offset);
         }
-        self.remove_row(MessageKey::JobRecord(id));
+    }
+
+    /// Removes a row, and leaves its values to the caller.
+    fn take_record(&mut self, id: JobId) -> Box<JobRecord> {
+        let key = MessageKey::JobRecord(id);
+        self.touch(key);
+        let record = self
+            .tables
+            .records
+            .remove(&id)
+            .expect("the caller checked the record");
+        self.tracker.removed(RowKey::Messages(key));
+        self.tables.index.set_job(id, &record, &self.tables.pages, false);
+        record
     }
 }

@@ -6,7 +6,9 @@ use super::MessageTables;
 use crate::ids::{LaneId, QueueId};
 use crate::memory::{Growth, ROW_BYTES, RowKind, Stage, WeighedKey, Weight, content_bytes, count, row_bytes};
 use crate::messages::controls::{ControlItem, ControlOp};
-use crate::messages::jobs::{ATTEMPTS_KEPT, JobDetails, JobEnd, JobRecord, Keep, PACKED_JOB_BYTES};
+use crate::messages::jobs::{
+    ATTEMPTS_KEPT, DormantPack, JobDetails, JobEnd, JobRecord, Keep, PACKED_JOB_BYTES,
+};
 use crate::messages::metadata::Setting;
 use crate::messages::workflows::WorkflowCommand;
 use crate::messages::{
@@ -45,6 +47,9 @@ const RETRY_BYTES: u64 = 512;
 /// A pack with its index entries, without its jobs.
 const PACK_BYTES: u64 = 384;
 
+/// A dormant job's entries in the index of ids and in the list of live values.
+const DORMANT_INDEX_BYTES: u64 = 18;
+
 /// The further index entries of a job in a workflow.
 const MEMBER_BYTES: u64 = 256;
 
@@ -64,7 +69,7 @@ impl WeighedKey for MessageKey {
             Self::Page(_) | Self::Controls(_) => RowKind::Messages,
             Self::Acks(_) | Self::Reply(_) => RowKind::KeptResponses,
             Self::Parking(_) => RowKind::Failures,
-            Self::JobRecord(_) | Self::Workflow(_) | Self::JobPack(_) => RowKind::Jobs,
+            Self::JobRecord(_) | Self::Workflow(_) | Self::JobPack(_) | Self::DormantPack(_) => RowKind::Jobs,
         }
     }
 }
@@ -113,6 +118,10 @@ impl MessageTables {
                 let bytes = PACK_BYTES + PACKED_JOB_BYTES * count(pack.jobs.len());
                 Weight::of_queue(pack.queue, Stage::Finished, bytes)
             }),
+            MessageKey::DormantPack(number) => self
+                .dormant
+                .get(&number)
+                .map_or_else(Weight::default, |pack| pack.weight()),
             // Its jobs may be in several queues, and count towards those.
             MessageKey::Workflow(id) => Weight::unowned(self.workflows.get(&id).map_or(0, |workflow| {
                 2 * ROW_BYTES + row_bytes(Some(workflow)) + STEP_BYTES * count(workflow.steps.len())
@@ -212,8 +221,22 @@ impl JobRecord {
                 .filter(|_| stage == Stage::Started)
                 .map_or(0, room_to_retry)
             + content_bytes(&self.error)
+            + self.stored_attempts.as_ref().map_or(0, |_| ATTEMPT_BYTES)
             + self.member.map_or(0, |_| MEMBER_BYTES);
         Weight::of_queue(self.queue, stage, bytes)
+    }
+}
+
+impl DormantPack {
+    fn weight(&self) -> Weight {
+        let stage = match self.end(0) {
+            Some(JobEnd::DeadLettered) => Stage::Dead,
+            Some(_) if self.messages == 0 => Stage::Finished,
+            Some(_) | None => Stage::Waiting,
+        };
+        // The allocator rounds sizes up, by an eighth on average.
+        let bytes = PACK_BYTES + self.bytes() * 9 / 8 + DORMANT_INDEX_BYTES * count(self.ids.len());
+        Weight::of_queue(self.queue(), stage, bytes)
     }
 }
 
@@ -234,7 +257,11 @@ impl MessageCommand {
     /// Every operation is listed, so that a new one has to say whether it adds.
     pub(in crate::partition) fn growth(&self) -> Growth {
         let operation = match self {
-            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) | Self::PackJobs(_) => {
+            Self::PutQueue(_)
+            | Self::Trim
+            | Self::DeleteRecords(_)
+            | Self::PackJobs(_)
+            | Self::PackDormant(_) => {
                 return Growth::None;
             }
             Self::Workflow(command) => return workflow_growth(command),

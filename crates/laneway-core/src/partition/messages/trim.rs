@@ -96,12 +96,12 @@ impl Engine<'_> {
 
     /// Removes one row of a purged or deleted queue, if there is any.
     fn sweep_one(&mut self) -> bool {
-        let Some(mut dead) = self.tables.index.dead.first_entry() else {
+        let Some((&generation, dead)) = self.tables.index.dead.first_key_value() else {
             return false;
         };
-        let lane = *dead.get().first().expect("empty sets are removed");
-        let positions = Position::start_of(lane)..=Position::end_of(lane);
-        if let Some((&position, &id)) = self.tables.index.jobs.by_position.range(positions.clone()).next() {
+        let lane = *dead.first().expect("empty sets are removed");
+        let positions = Position::start_of(lane)..Position::end_of(lane);
+        if let Some((position, id)) = self.tables.any_job_in(positions.clone()) {
             self.end_retired_job(id, position);
             return true;
         }
@@ -122,9 +122,10 @@ impl Engine<'_> {
             self.remove_row(key);
             return true;
         }
-        dead.get_mut().remove(&lane);
-        if dead.get().is_empty() {
-            dead.remove();
+        let dead = self.tables.index.dead.entry(generation).or_default();
+        dead.remove(&lane);
+        if dead.is_empty() {
+            self.tables.index.dead.remove(&generation);
         }
         self.drop_lane(lane);
         true
@@ -229,17 +230,16 @@ impl Engine<'_> {
             let first_record = self.tables.records_from(Position::start_of(id)).next();
             let stop = first_record.map_or(end, |record| record.offset.min(end));
             if next < stop {
+                let first = Position {
+                    lane: id,
+                    offset: next,
+                };
+                let stop = self.tables.limit_dormant(first, stop, steps);
                 let lane = self.lane_mut(id);
                 lane.next = stop;
                 lane.garbage += stop.0 - next.0;
                 self.adjust_unread(id, 0, stop.0 - next.0);
-                self.forget_messages(
-                    Position {
-                        lane: id,
-                        offset: next,
-                    },
-                    stop,
-                );
+                self.forget_messages(first, stop);
                 self.advance_next(id);
             } else if stop < end {
                 self.edit_page(

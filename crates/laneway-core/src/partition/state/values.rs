@@ -17,8 +17,8 @@ use crate::rows::{Row, RowKey};
 use crate::state::{SlotState, StateKey, value_lane};
 use crate::tracker::Tracker;
 
-/// More values than can lie between a head and a tail, given the limit on records.
-const SPAN_MAX: u64 = 1 << 26;
+/// More values than can lie between a head and a tail, given the limits on records and dormant jobs.
+const SPAN_MAX: u64 = 1 << 27;
 
 /// Which values of a lane are live, from its head to its tail.
 #[derive(Debug, Default)]

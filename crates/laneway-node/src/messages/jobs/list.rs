@@ -79,7 +79,15 @@ impl AtLeader for ListJobs {
             }
             (jobs, end)
         });
-        let (jobs, end) = listed.await?;
+        let (mut jobs, end) = listed.await?;
+        let records = jobs
+            .iter_mut()
+            .filter_map(|(_, located)| match located {
+                Located::Record(job) => Some((job.id, &mut job.record)),
+                Located::Packed(..) => None,
+            })
+            .collect();
+        leader.join_attempts(records).await?;
         let packed = jobs.iter().filter_map(|(_, located)| match located {
             Located::Packed(id, frame) => Some((*id, *frame)),
             Located::Record(_) => None,

@@ -44,7 +44,11 @@ impl Leader<'_> {
             }
             let (mut packs, mut blob) = (Vec::new(), Vec::new());
             for jobs in due {
-                match self.with_values(jobs, FRAME_BYTES_MAX, true).await {
+                let whole = async {
+                    self.with_values(self.with_attempts(jobs).await?, FRAME_BYTES_MAX, true)
+                        .await
+                };
+                match whole.await {
                     // One of them was deleted meanwhile.
                     Err(error) if error.is(ErrorCode::Retry) => {}
                     jobs => packs.push(pack(jobs?, &mut blob)),
@@ -140,6 +144,7 @@ mod tests {
             value_bytes: [0, 8],
             start: laneway_core::internal::jobs::JobStart::default(),
             member: None,
+            stored_attempts: None,
             details: None,
         };
         let (id, state) = (JobId(9), JobState::Succeeded);

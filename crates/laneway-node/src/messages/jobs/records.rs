@@ -177,7 +177,10 @@ impl Leader<'_> {
         });
         Ok(match found.await? {
             None => None,
-            Some(Located::Record(job)) => self.with_values(vec![*job], u64::MAX, true).await?.pop(),
+            Some(Located::Record(job)) => {
+                let jobs = self.with_attempts(vec![*job]).await?;
+                self.with_values(jobs, u64::MAX, true).await?.pop()
+            }
             Some(Located::Packed(id, frame)) => self.unpack(vec![(id, frame)], true).await?.remove(&id),
         })
     }

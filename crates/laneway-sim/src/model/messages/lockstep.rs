@@ -8,7 +8,7 @@ use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{BundleId, PartitionId};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::{HistoryCommand, HistoryKey};
-use laneway_core::internal::jobs::{JobFilter, JobId, Located};
+use laneway_core::internal::jobs::{JobFilter, JobId, Located, PastAttempts};
 use laneway_core::internal::state::{
     LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };
@@ -33,6 +33,8 @@ pub struct Lockstep {
     model: MessageModel,
     /// The frame that the engine has stored at each place of its value lanes.
     values: BTreeMap<Position, Block>,
+    /// What a leader has last written to the frame of each dead job.
+    attempts: BTreeMap<JobId, PastAttempts>,
 }
 
 impl Lockstep {
@@ -43,6 +45,7 @@ impl Lockstep {
             machine,
             model: MessageModel::default(),
             values: BTreeMap::new(),
+            attempts: BTreeMap::new(),
         }
     }
 
@@ -78,11 +81,18 @@ impl Lockstep {
             machine,
             model,
             values: self.values.clone(),
+            attempts: self.attempts.clone(),
         })
     }
 
     /// Applies the command to both, and returns the reply that they agree on.
     pub fn apply(&mut self, command: &MessageCommand) -> Result<MessageReply, String> {
+        if let MessageCommand::PackDormant(command) = command {
+            command
+                .attempts
+                .iter()
+                .for_each(|new| self.write_attempts(new.id));
+        }
         let outcome = self.machine.apply(Command::Messages(command.clone()));
         self.model.choices = self.choices(command, &outcome);
         let reply = self.model.apply(command.clone());
@@ -95,6 +105,13 @@ impl Lockstep {
         same("extra messages stored", self.model.choices.stored.len(), 0)?;
         same("reply", outcome.reply, Reply::Messages(reply.clone()))?;
         Ok(reply)
+    }
+
+    fn write_attempts(&mut self, id: JobId) {
+        if let Some(mut record) = self.machine.messages().job_record(id).cloned() {
+            record.join_attempts(self.attempts.remove(&id).unwrap_or_default());
+            self.attempts.insert(id, record.take_attempts());
+        }
     }
 
     /// Applies or prepares a transaction that has only these parts. Returns the rejection that both agree on,
@@ -211,7 +228,7 @@ impl Lockstep {
         let mut choices = stored_by(outcome);
         if let MessageCommand::PackJobs(packs) = command {
             let ids = packs.iter().flat_map(|pack| &pack.jobs).map(|(_, id)| *id);
-            let is_packed = |id: &JobId| self.machine.messages().job_record(*id).is_none();
+            let is_packed = |id: &JobId| self.machine.messages().stored_job(*id).is_none();
             choices
                 .packed
                 .extend(ids.filter(|id| self.model.job(*id).is_some()).filter(is_packed));
@@ -298,6 +315,8 @@ impl Lockstep {
         }
         let mut view = tables.job_view(id, self.model.now.wall);
         if let Some(view) = &mut view {
+            view.record
+                .join_attempts(self.attempts.get(&id).cloned().unwrap_or_default());
             let spec = view.record.details.take().map(|details| details.spec);
             same("what the sender asked for", &spec, &expected.spec)?;
             let lane = value_lane(id.slot());
@@ -336,7 +355,7 @@ impl Lockstep {
         let (tables, model, now) = (self.machine.messages(), &self.model, self.model.now.wall);
         same(
             "records",
-            tables.record_count(),
+            tables.record_count() + tables.dormant_jobs(),
             model.records.values().filter(|it| !it.is_packed).count() + model.workflows.len(),
         )?;
         same(

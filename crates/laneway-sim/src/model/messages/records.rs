@@ -46,6 +46,7 @@ impl Record {
                 member: None,
                 details: None,
                 start: JobStart::default(),
+                stored_attempts: None,
             },
             progress: None,
             result: None,

@@ -235,6 +235,30 @@ impl Generator {
         })
     }
 
+    /// Makes every job dormant that can be.
+    pub(super) fn pack_dormant(&mut self) -> Result<(), String> {
+        let policy = DormantPolicy {
+            awake_max: 0,
+            attempt_bytes_max: u64::MAX,
+            is_eager: true,
+        };
+        let machine = &self.pair.machine;
+        let due = machine.messages().dormant_due(policy, machine.stamps().wall);
+        let attempts = due.dead.iter().filter_map(|(id, record)| {
+            Some(NewAttempts {
+                id: *id,
+                ended: record.end?.0,
+                receives: record.attempts,
+                block: Block::default(),
+            })
+        });
+        let command = PackDormant {
+            attempts: attempts.collect(),
+            spans: due.spans,
+        };
+        self.pair.apply(&MessageCommand::PackDormant(command)).map(drop)
+    }
+
     /// Notes the jobs that exist, and returns the cases that they and their workflows show to be covered.
     pub(super) fn observe_workflows(&mut self) -> Vec<String> {
         let (tables, now) = (self.pair.machine.messages(), self.pair.machine.stamps().wall);
@@ -251,6 +275,12 @@ impl Generator {
                 return is_packed;
             };
             seen.extend(record.end.map(|(_, end)| format!("job {end:?}")));
+            if tables.job_record(*id).is_none() {
+                seen.push(format!("job dormant {:?}", record.end.map(|(_, end)| end)));
+            }
+            if record.stored_attempts.is_some() && record.end.is_none() {
+                seen.push("job replayed from disk".to_owned());
+            }
             seen.extend((record.start.returns > 0).then(|| "job given back".to_owned()));
             seen.extend(record.result.map(|_| "job result".to_owned()));
             seen.extend(record.progress.map(|_| "job progress".to_owned()));

@@ -1,11 +1,13 @@
 //! The attempts of jobs: their history, and the limits that a job sets for itself.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use crate::ids::{LaneId, QueueId};
+use crate::memory::count;
 use crate::messages::jobs::{
-    ATTEMPT_ERROR_BYTES_MAX, ATTEMPTS_KEPT, Attempt, AttemptEnd, JobDetails, JobEnd, JobRetry, JobStart,
-    LEASE_EXPIRED, NEVER_STARTED, Recipient, clipped,
+    ATTEMPT_ERROR_BYTES_MAX, ATTEMPTS_KEPT, Attempt, AttemptEnd, JobDetails, JobEnd, JobRecord, JobRetry,
+    JobStart, LEASE_EXPIRED, NEVER_STARTED, Recipient, clipped,
 };
 use crate::messages::{Leased, Position, Queue};
 use crate::partition::history::Ending;
@@ -23,17 +25,11 @@ impl OwnRetries {
 }
 
 impl MessageTables {
-    /// If not, the lane's messages skip all work for jobs.
-    pub(crate) fn has_jobs_in(&self, lane: LaneId) -> bool {
-        let positions = Position::start_of(lane)..=Position::end_of(lane);
-        self.index.jobs.by_position.range(positions).next().is_some()
-    }
-
     pub(crate) fn own_retry(&self, queue: QueueId, position: Position) -> JobRetry {
-        let spec = self
-            .job_id_at(queue, position)
-            .and_then(|id| self.records[&id].spec());
-        spec.map(|spec| spec.retry).unwrap_or_default()
+        let retry = |(_, record): (_, Cow<'_, JobRecord>)| Some(record.spec()?.retry);
+        self.open_job_at(queue, position)
+            .and_then(retry)
+            .unwrap_or_default()
     }
 
     /// The positions are in `lane`.
@@ -51,25 +47,35 @@ impl MessageTables {
     }
 }
 
-impl JobDetails {
+impl JobRecord {
     fn start_attempt(&mut self, worker: Option<&str>, now: WallTime) {
-        let last = self.attempts.last();
-        if last.is_none_or(|last| last.started < self.ready) {
-            self.waited_us = now.0.saturating_sub(self.ready.0);
+        let number = self.last_attempt_number().saturating_add(1);
+        let is_full = self.attempts_kept() >= count(ATTEMPTS_KEPT);
+        let Some(details) = &mut self.details else { return };
+        if details
+            .attempts
+            .last()
+            .is_none_or(|last| last.started < details.ready)
+        {
+            details.waited_us = now.0.saturating_sub(details.ready.0);
         }
-        let number = last.map_or(1, |last| last.number.saturating_add(1));
-        if self.attempts.len() >= ATTEMPTS_KEPT {
-            self.attempts.remove(0);
+        if is_full {
+            match self.stored_attempts.as_mut().filter(|stored| stored.kept > 0) {
+                Some(stored) => stored.kept -= 1,
+                None => drop(details.attempts.remove(0)),
+            }
         }
-        self.attempts.reserve_exact(1);
-        self.attempts.push(Attempt {
+        details.attempts.reserve_exact(1);
+        details.attempts.push(Attempt {
             number,
             worker: worker.map(Into::into),
             started: now,
             end: None,
         });
     }
+}
 
+impl JobDetails {
     /// A lenient ack succeeds after its attempt has failed.
     pub(super) fn end_with_job(&mut self, now: WallTime, end: JobEnd) {
         let Some(last) = self.attempts.last_mut() else {
@@ -95,9 +101,9 @@ impl Engine<'_> {
                 continue;
             };
             let mut retry = JobRetry::default();
-            self.edit_details(id, |details| {
-                details.start_attempt(worker.name.as_deref(), now);
-                retry = details.spec.retry;
+            self.edit_attempts(id, |record| {
+                record.start_attempt(worker.name.as_deref(), now);
+                retry = record.spec().map(|spec| spec.retry).unwrap_or_default();
             });
             let is_last = retry.is_last_attempt(&queue.settings, leased.receive_count);
             self.edit_start(id, |start| start.is_pending = worker.confirms_start && is_last);
@@ -107,7 +113,11 @@ impl Engine<'_> {
     /// A released delivery was no attempt.
     pub(crate) fn undo_attempt(&mut self, queue: QueueId, position: Position) {
         if let Some(id) = self.tables.job_id_at(queue, position) {
-            self.edit_details(id, |details| drop(details.attempts.pop()));
+            self.edit_attempts(id, |record| {
+                if let Some(details) = &mut record.details {
+                    details.attempts.pop();
+                }
+            });
             self.edit_start(id, |start| start.is_pending = false);
         }
     }

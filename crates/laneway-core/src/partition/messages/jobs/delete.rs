@@ -47,10 +47,13 @@ impl MessageTables {
         let (project, queue) = (filter.project.as_str(), filter.queue.as_ref());
         match filter.kind {
             RecordKind::Job => {
-                let jobs = self.records.range(JobId(from)..).map(|(id, record)| {
-                    let matches = *record.project == *project
-                        && queue.is_none_or(|queue| *record.queue_name == **queue)
-                        && self.is_deletable(record, filter.age_seconds, now);
+                let awake = self.records.range(JobId(from)..).map(|(id, _)| *id);
+                let jobs = ascending(awake, self.dormant_from(JobId(from))).map(|id| {
+                    let matches = self.stored_job(id).is_some_and(|record| {
+                        *record.project == *project
+                            && queue.is_none_or(|queue| *record.queue_name == **queue)
+                            && self.is_deletable(&record, filter.age_seconds, now)
+                    });
                     (id.0, matches)
                 });
                 let packed = self.packed_from(JobId(from)).map(|packed| {
@@ -104,8 +107,8 @@ impl Engine<'_> {
     }
 
     fn delete_job(&mut self, id: JobId, age_seconds: u32) {
-        let record = self.tables.records.get(&id);
-        if record.is_some_and(|record| self.tables.is_deletable(record, age_seconds, self.now.wall)) {
+        let record = self.tables.stored_job(id);
+        if record.is_some_and(|record| self.tables.is_deletable(&record, age_seconds, self.now.wall)) {
             self.remove_record(id);
         } else if let Some(packed) = self.tables.live_packed(id, self.now.wall)
             && is_old_enough(Some(packed.job.ended), age_seconds, self.now.wall)

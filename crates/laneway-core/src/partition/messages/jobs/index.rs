@@ -3,6 +3,8 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::dormant::index::DormantIndex;
+use super::tags::TagIndex;
 use crate::ids::{QueueId, Slot};
 use crate::messages::jobs::{JobEnd, JobId, JobKey, JobPack, JobRecord, JobStart, PACKED_JOB_BYTES};
 use crate::messages::workflows::{Member, Phase};
@@ -16,15 +18,16 @@ use crate::time::WallTime;
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct JobIndex {
+    /// Without the dormant jobs, like `expiring` and `groups`.
     pub(crate) by_position: BTreeMap<Position, JobId>,
     /// Ended jobs outside workflows.
     pub(crate) expiring: BTreeSet<(WallTime, JobId)>,
     pub(super) groups: BTreeMap<Group, BTreeSet<JobKey>>,
     /// The numbers of each group's packs, by their first job.
     pub(super) packs: BTreeMap<Group, BTreeSet<(JobKey, u32)>>,
-    /// The [`tag`] of each packed job, with its pack.
-    pub(super) packed_ids: BTreeSet<(u32, u32)>,
+    pub(super) packed_ids: TagIndex,
     pub(super) expiring_packs: BTreeSet<(WallTime, u32)>,
+    pub(super) dormant: DormantIndex,
     /// The size of all values and packs.
     pub(super) value_bytes: u64,
     /// What the records and their values count towards each project's quota.
@@ -55,11 +58,6 @@ impl Group {
     }
 }
 
-/// The first 32 bits of an id.
-pub(super) fn tag(id: JobId) -> u32 {
-    u32::try_from(id.0 >> 96).expect("32 bits are left")
-}
-
 fn set_in_group<T: Ord>(groups: &mut BTreeMap<Group, BTreeSet<T>>, group: Group, item: T, exists: bool) {
     let items = groups.entry(group).or_default();
     set_member(items, item, exists);
@@ -68,9 +66,9 @@ fn set_in_group<T: Ord>(groups: &mut BTreeMap<Group, BTreeSet<T>>, group: Group,
     }
 }
 
-pub(crate) fn set_entry<K: Ord>(map: &mut BTreeMap<K, JobId>, key: K, id: JobId, exists: bool) {
+pub(crate) fn set_entry<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V, exists: bool) {
     if exists {
-        map.insert(key, id);
+        map.insert(key, value);
     } else {
         map.remove(&key);
     }
@@ -97,17 +95,24 @@ impl Index {
         if let Some(expires) = record.expires() {
             set_member(&mut self.jobs.expiring, (expires, id), exists);
         }
-        if exists {
-            self.jobs.value_bytes += record.values_size();
-        } else {
-            self.jobs.value_bytes -= record.values_size();
-        }
-        self.jobs
-            .count_stored(&record.project, record.stored_bytes(), exists);
+        self.jobs.dormant.count_packable(record.packable_span(), exists);
+        self.jobs.count_record(record, exists);
     }
 }
 
 impl JobIndex {
+    /// A record counts the same towards quotas while it is dormant.
+    pub(super) fn count_record(&mut self, record: &JobRecord, exists: bool) {
+        let attempts = record.stored_attempts.as_ref().map_or(0, |it| it.bytes);
+        let bytes = record.values_size() + u64::from(attempts);
+        if exists {
+            self.value_bytes += bytes;
+        } else {
+            self.value_bytes -= bytes;
+        }
+        self.count_stored(&record.project, record.stored_bytes(), exists);
+    }
+
     pub(super) fn set_pack(&mut self, number: u32, pack: &JobPack, exists: bool) {
         let group = Group {
             queue: pack.queue,
@@ -121,7 +126,7 @@ impl JobIndex {
             exists,
         );
         for job in &pack.jobs {
-            set_member(&mut self.packed_ids, (tag(job.id), number), exists);
+            self.packed_ids.set(job.id, number, exists);
         }
         self.count_packed(pack, pack.jobs.len() as u64, exists);
     }
@@ -159,6 +164,7 @@ impl MessageTables {
         for (number, pack) in &self.packs {
             self.index.jobs.set_pack(*number, pack, true);
         }
+        self.index_dormant()?;
         let mut steps = Vec::new();
         for (id, workflow) in &self.workflows {
             self.index.set_workflow(*id, workflow, true);
@@ -170,7 +176,7 @@ impl MessageTables {
         Ok(())
     }
 
-    fn is_sound(&self, id: JobId, record: &JobRecord) -> bool {
+    pub(super) fn is_sound(&self, id: JobId, record: &JobRecord) -> bool {
         let has_message = |at: Position| {
             let is_there = match self.live_lane(at.lane) {
                 Some(lane) => self.message_at(lane.queue, at).is_some(),

@@ -74,6 +74,7 @@ impl Engine<'_> {
             member: None,
             details: None,
             start: JobStart::default(),
+            stored_attempts: None,
         }
     }
 
@@ -123,7 +124,7 @@ impl Engine<'_> {
         };
         let chosen = self.chosen_id(queue, slot, keep);
         let id = chosen.unwrap_or_else(|| JobId::of(slot, queue, record.message));
-        match self.tables.records.get(&id).map(|old| old.member) {
+        match self.tables.stored_job(id).map(|old| old.member) {
             Some(Some(_)) => return,
             Some(None) => self.remove_record(id),
             None => self.remove_packed(id),
@@ -136,7 +137,8 @@ impl Engine<'_> {
 
     /// Records that a job's message has left its queue, or that its dead letter has.
     pub(crate) fn end_job(&mut self, id: JobId, end: JobEnd, last: Option<Delivery>) {
-        let (record, now) = (&self.tables.records[&id], self.now.wall);
+        let record = self.tables.stored_job(id).expect("the caller checked the record");
+        let now = self.now.wall;
         let workflow = record
             .member
             .map(|member| &self.tables.workflows[&member.workflow]);
@@ -144,7 +146,7 @@ impl Engine<'_> {
         if record.end.is_none() {
             self.effects.push(Effect::Ended(id.0));
         }
-        self.edit_record(id, |record| {
+        self.edit_ending(id, |record| {
             record.position = None;
             record.start = JobStart::default();
             if record.end.is_none() {
@@ -237,7 +239,7 @@ impl Engine<'_> {
 
     fn store_value(&mut self, id: JobId, block: Block, is_result: bool) {
         // A request may name a receipt twice.
-        if is_result && self.tables.records[&id].result.is_some() {
+        if is_result && self.tables.job_record(id).is_some_and(|it| it.result.is_some()) {
             return;
         }
         let (offset, mut old) = (self.values().store(id.slot(), block), None);

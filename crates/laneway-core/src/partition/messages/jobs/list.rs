@@ -1,10 +1,11 @@
-//! Listing jobs, newest first. A page merges the ordered groups, so its cost depends on their number and not
-//! on that of the records.
+//! Listing jobs, newest first. A page merges the ordered groups, so its cost depends on their number and on
+//! that of the dormant packs, and not on that of the records.
 
 use std::collections::BinaryHeap;
 
-use super::index::Group;
-use crate::messages::jobs::{JobFilter, JobId, JobKey, JobState, Listed, Located, PackedJob};
+use crate::messages::jobs::{
+    DormantPack, JobEnd, JobFilter, JobId, JobKey, JobState, Listed, Located, PackedJob,
+};
 use crate::partition::messages::MessageTables;
 use crate::time::WallTime;
 
@@ -15,14 +16,25 @@ const SCAN_MAX: usize = 16_384;
 type Source<'a> = Box<dyn Iterator<Item = (JobKey, Option<(u32, PackedJob)>)> + 'a>;
 
 impl JobFilter {
-    fn includes(&self, group: &Group, project: &str, queue: &str) -> bool {
-        let may_be = |state: JobState| match group.end {
+    fn includes(&self, end: Option<JobEnd>, project: &str, queue: &str) -> bool {
+        self.includes_queue(project, queue) && self.includes_end(end)
+    }
+
+    fn includes_queue(&self, project: &str, queue: &str) -> bool {
+        self.project == project && self.queue.as_ref().is_none_or(|wanted| wanted == queue)
+    }
+
+    fn includes_end(&self, end: Option<JobEnd>) -> bool {
+        self.state.is_none_or(|state| match end {
             Some(end) => end.state() == state,
             None => matches!(state, JobState::Waiting | JobState::Ready | JobState::Running),
-        };
-        self.project == project
-            && self.queue.as_ref().is_none_or(|wanted| wanted == queue)
-            && self.state.is_none_or(may_be)
+        })
+    }
+
+    fn may_include(&self, pack: &DormantPack) -> bool {
+        pack.queue_names()
+            .any(|(project, queue)| self.includes_queue(project, queue))
+            && pack.ends().any(|end| self.includes_end(end))
     }
 }
 
@@ -60,10 +72,11 @@ impl MessageTables {
 
     fn matching_record(&self, id: JobId, filter: &JobFilter, now: WallTime) -> Option<Located> {
         let record = self.live_record(id, now)?;
-        let matches = filter.name.as_ref().is_none_or(|name| name == record.name())
+        let matches = filter.includes_queue(&record.project, &record.queue_name)
+            && filter.name.as_ref().is_none_or(|name| name == record.name())
             && filter
                 .state
-                .is_none_or(|state| state == self.job_state(record, now));
+                .is_none_or(|state| state == self.job_state(&record, now));
         let view = matches.then(|| self.job_view(id, now)).flatten()?;
         Some(Located::Record(Box::new(view)))
     }
@@ -73,7 +86,7 @@ impl MessageTables {
         let records = self.index.jobs.groups.iter().filter_map(move |(group, keys)| {
             let any = &self.records[&keys.first()?.1];
             let jobs = keys.range(..before).rev().map(|key| (*key, None));
-            let is_included = filter.includes(group, &any.project, &any.queue_name);
+            let is_included = filter.includes(group.end, &any.project, &any.queue_name);
             is_included.then(|| Box::new(jobs) as Source<'a>)
         });
         let packs = self.index.jobs.packs.iter().filter_map(move |(group, packs)| {
@@ -85,9 +98,34 @@ impl MessageTables {
                     .rev()
                     .map(move |job| ((job.ended, job.id), Some((number, *job))))
             });
-            let is_included = filter.includes(group, &any.project, &any.queue_name);
+            let is_included = filter.includes(group.end, &any.project, &any.queue_name);
             is_included.then(|| Box::new(jobs) as Source<'a>)
         });
-        records.chain(packs)
+        let dormant = self.dormant_before(filter, before).map(|key| (key, None));
+        records.chain(packs).chain([Box::new(dormant) as Source<'a>])
+    }
+
+    /// Descending. Dormant packs overlap in time, so each waits under an upper bound of its keys, and is
+    /// searched only when that bound is the highest.
+    fn dormant_before(&self, filter: &JobFilter, before: JobKey) -> impl Iterator<Item = JobKey> {
+        let packs = self
+            .dormant
+            .iter()
+            .filter(|(_, pack)| pack.oldest() <= before.0 && filter.may_include(pack));
+        let bound = |pack: &DormantPack| before.min((WallTime(pack.newest.0.saturating_add(1)), JobId(0)));
+        let mut heads: BinaryHeap<_> = packs
+            .map(|(number, pack)| (bound(pack), false, *number))
+            .collect();
+        std::iter::from_fn(move || {
+            loop {
+                let (key, is_job, number) = heads.pop()?;
+                let pack = &self.dormant[&number];
+                let earlier = pack.indexes().map(|at| pack.key(at)).filter(|other| *other < key);
+                heads.extend(earlier.max().map(|next| (next, true, number)));
+                if is_job {
+                    return Some(key);
+                }
+            }
+        })
     }
 }

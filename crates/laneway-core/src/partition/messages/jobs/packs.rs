@@ -3,7 +3,8 @@
 //! **Invariant.** A pack takes the oldest records of its [`Group`], which ended before the present entry. So
 //! the packs of a group do not overlap, and a listing reads them one after another.
 
-use super::index::{Group, tag};
+use super::index::Group;
+use super::tags::{free_number, tag};
 use crate::ids::{Offset, Slot};
 use crate::messages::MessageKey;
 use crate::messages::jobs::{JobId, JobKey, JobPack, NewPack, PACK_JOBS_MAX, PackedJob};
@@ -75,12 +76,8 @@ impl MessageTables {
 
     /// The packed jobs whose ids begin like this one, also the expired ones.
     pub(super) fn packed_like(&self, id: JobId) -> impl Iterator<Item = Packed<'_>> {
-        let numbers = self
-            .index
-            .jobs
-            .packed_ids
-            .range((tag(id), 0)..=(tag(id), u32::MAX));
-        numbers.flat_map(move |&(_, number)| {
+        let numbers = self.index.jobs.packed_ids.packs_like(id);
+        numbers.flat_map(move |number| {
             let pack = &*self.packs[&number];
             let jobs = pack.jobs.iter().filter(move |job| tag(job.id) == tag(id));
             jobs.map(move |&job| Packed { number, pack, job })
@@ -93,15 +90,8 @@ impl MessageTables {
 
     /// Ascending by id.
     pub(super) fn packed_from(&self, from: JobId) -> impl Iterator<Item = Packed<'_>> {
-        let ids = &self.index.jobs.packed_ids;
-        let next = move |first: u32| ids.range((first, 0)..).next().map(|(tag, _)| *tag);
-        let tags = std::iter::successors(next(tag(from)), move |tag| next(tag.checked_add(1)?));
-        tags.flat_map(move |tag| {
-            let like = self.packed_like(JobId(u128::from(tag) << 96));
-            let mut jobs: Vec<_> = like.filter(|it| it.job.id >= from).collect();
-            jobs.sort_unstable_by_key(|it| it.job.id);
-            jobs
-        })
+        let like = move |id| self.packed_like(id).map(|it| (it.job.id, it));
+        self.index.jobs.packed_ids.ascending(from, like)
     }
 
     /// The pack of these records without its frame, unless they have changed since the leader read them.
@@ -141,11 +131,7 @@ impl Engine<'_> {
         };
         new.jobs.iter().for_each(|(_, id)| self.remove_record(*id));
         pack.frame = self.values().store(pack.slot, new.block);
-        // A counter would have to be shared by the halves of a split.
-        let mut number = tag(pack.first.1);
-        while self.tables.packs.contains_key(&number) {
-            number = number.wrapping_add(1);
-        }
+        let number = free_number(&self.tables.packs, pack.first.1);
         self.touch(MessageKey::JobPack(number));
         self.tables.index.jobs.set_pack(number, &pack, true);
         self.tables.packs.insert(number, Box::new(pack));
@@ -180,8 +166,8 @@ impl Engine<'_> {
         }
         let index = &mut self.tables.index.jobs;
         index.count_packed(pack, 1, false);
-        if pack.jobs.iter().all(|job| tag(job.id) != tag(id)) {
-            index.packed_ids.remove(&(tag(id), number));
-        }
+        index
+            .packed_ids
+            .remove(id, number, pack.jobs.iter().map(|job| job.id));
     }
 }

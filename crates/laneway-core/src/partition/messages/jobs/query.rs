@@ -1,5 +1,7 @@
 //! Reading the records of jobs. An expired one counts as missing, whether or not a round has removed it.
 
+use std::borrow::Cow;
+
 use crate::ids::{Offset, QueueId, SLOTS, Slot};
 use crate::messages::controls::NOT_DUE;
 use crate::messages::jobs::{JobEnd, JobId, JobRecord, JobState, JobView, JobWait, Located};
@@ -13,13 +15,11 @@ use crate::time::{Stamps, WallTime};
 impl MessageTables {
     /// The job of a message in this queue. A dead letter is none.
     pub fn job_id_at(&self, queue: QueueId, position: Position) -> Option<JobId> {
-        let is_running_here = |record: &JobRecord| record.queue == queue && record.end.is_none();
-        self.job_id(position)
-            .filter(|id| is_running_here(&self.records[id]))
+        self.open_job_at(queue, position).map(|(id, _)| id)
     }
 
     pub fn job_view(&self, id: JobId, now: WallTime) -> Option<JobView> {
-        let mut record = self.live_record(id, now)?.clone();
+        let mut record = self.live_record(id, now)?.into_owned();
         let state = self.job_state(&record, now);
         if let Some(position) = record.position.filter(|_| record.end.is_none()) {
             record.add_attempts(self.record(position));
@@ -40,7 +40,7 @@ impl MessageTables {
         })
     }
 
-    /// The record as it is stored, unless it is packed.
+    /// The record, if it has a row of its own.
     pub fn job_record(&self, id: JobId) -> Option<&JobRecord> {
         self.records.get(&id).map(|record| &**record)
     }
@@ -54,7 +54,10 @@ impl MessageTables {
     /// A job whose id differs from `like` at most in its slot.
     pub fn job_in_any_slot(&self, like: JobId, now: WallTime) -> Option<JobId> {
         let ids = like.in_slot(Slot(0))..=like.in_slot(Slot(SLOTS - 1));
-        let packed = self.packed_like(like).map(|packed| packed.job.id);
+        let packed = self
+            .packed_like(like)
+            .map(|packed| packed.job.id)
+            .chain(self.dormant_like(like));
         let mut all = self.records.range(ids.clone()).map(|(id, _)| *id).chain(packed);
         all.find(|id| ids.contains(id) && self.locate_job(*id, now).is_some())
     }
@@ -79,11 +82,6 @@ impl MessageTables {
         }
     }
 
-    /// Whether any job still has its message.
-    pub fn has_job_messages(&self) -> bool {
-        !self.index.jobs.by_position.is_empty()
-    }
-
     /// The size of the values and packs of all jobs.
     pub fn job_value_bytes(&self) -> u64 {
         self.index.jobs.value_bytes
@@ -99,39 +97,49 @@ impl MessageTables {
     }
 
     pub fn has_records(&self) -> bool {
-        self.record_count() > 0 || !self.packs.is_empty()
+        self.record_count() > 0 || !self.packs.is_empty() || !self.dormant.is_empty()
     }
 }
 
 impl MessageTables {
     /// The frames in the value lanes.
     pub(crate) fn values(&self) -> impl Iterator<Item = (Slot, Offset)> {
-        let records = self.records.iter().flat_map(|(id, record)| {
-            let offsets = record.values().into_iter().flatten();
-            offsets.map(|offset| (id.slot(), offset))
-        });
-        records.chain(self.packs.values().map(|pack| (pack.slot, pack.frame)))
+        let records = self
+            .records
+            .iter()
+            .flat_map(|(id, record)| record.frames().map(|offset| (id.slot(), offset)));
+        let dormant = self
+            .dormant
+            .values()
+            .flat_map(|pack| pack.frames().map(|offset| (pack.span.lane.slot(), offset)));
+        records
+            .chain(dormant)
+            .chain(self.packs.values().map(|pack| (pack.slot, pack.frame)))
     }
 
-    /// The job of a message, also of a dead letter.
-    #[doc(hidden)]
-    pub fn job_id(&self, position: Position) -> Option<JobId> {
-        self.index.jobs.by_position.get(&position).copied()
+    pub(super) fn open_job_at(
+        &self,
+        queue: QueueId,
+        position: Position,
+    ) -> Option<(JobId, Cow<'_, JobRecord>)> {
+        let id = self.job_id(position)?;
+        let record = self.stored_job(id)?;
+        (record.queue == queue && record.end.is_none()).then_some((id, record))
     }
 
     /// Whether the message waits for the start of its step.
     pub(crate) fn waits_for_step(&self, position: Position) -> bool {
-        let member = self.job_id(position).and_then(|id| self.records[&id].member);
+        let member = self.job_id(position).and_then(|id| self.job_record(id)?.member);
         member.is_some_and(|member| matches!(member.phase, Phase::Held(_)))
     }
 
-    pub(crate) fn live_record(&self, id: JobId, now: WallTime) -> Option<&JobRecord> {
-        let record = self.records.get(&id)?;
+    pub(crate) fn live_record(&self, id: JobId, now: WallTime) -> Option<Cow<'_, JobRecord>> {
+        let record = self.stored_job(id)?;
         let is_live = match record.member {
             Some(member) => self.workflow(member.workflow, now).is_some(),
             None => record.expires().is_none_or(|expires| now < expires),
         };
-        is_live.then_some(&**record)
+        is_live.then_some(record)
     }
 
     /// How the job of a message in a lane that awaits its sweep has ended.

@@ -34,7 +34,7 @@ impl Engine<'_> {
             };
             if matches!(record.state, DeliveryState::InFlight(deadline) if deadline <= self.now.lease)
                 && let Some(id) = self.tables.job_id_at(queue, position)
-                && let start = self.tables.records[&id].start
+                && let Some(start) = self.tables.stored_job(id).map(|job| job.start)
                 && start.is_pending
                 && start.returns < START_RETURNS_MAX
             {
@@ -57,6 +57,7 @@ impl Engine<'_> {
 
     /// No index sees a start.
     pub(super) fn edit_start(&mut self, id: JobId, edit: impl FnOnce(&mut JobStart)) {
+        self.wake_job(id);
         let old = self.tables.records[&id].start;
         let mut start = old;
         edit(&mut start);

@@ -1,4 +1,5 @@
 mod details;
+mod dormant;
 mod start;
 
 use super::*;

@@ -95,7 +95,7 @@ impl Engine<'_> {
         let record = self
             .tables
             .job_id(receipt.position)
-            .map(|job| &self.tables.records[&job]);
+            .and_then(|job| self.tables.stored_job(job));
         let Some(record) = record.filter(|_| workflow.ended.is_none()) else {
             return refuse(WorkflowRefusal::Receipt(ReceiptError::Gone));
         };
@@ -180,7 +180,7 @@ impl Engine<'_> {
             let record = self.new_record(job.queue, self.now.wall, job.seed);
             let own_id = || JobId::of(id.slot(), job.queue, record.message);
             let job_id = self.job_with_key(id, job).unwrap_or_else(own_id);
-            let is_duplicate = self.tables.records.contains_key(&job_id);
+            let is_duplicate = self.tables.stored_job(job_id).is_some();
             if !is_duplicate {
                 let mut record = self.store_member(id, job, number, record);
                 record.details = options

@@ -62,11 +62,6 @@ impl MessageTables {
         let index = &self.index.steps;
         !index.unfinished.is_empty()
             || index.deadlines.first().is_some_and(|first| first.0 <= now)
-            || self
-                .index
-                .jobs
-                .expiring
-                .first()
-                .is_some_and(|first| first.0 <= now)
+            || self.expired_job(now).is_some()
     }
 }

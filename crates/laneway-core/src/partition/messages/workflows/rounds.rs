@@ -14,13 +14,13 @@ impl Engine<'_> {
     pub(in crate::partition::messages) fn run_round(&mut self, mut budget: usize) {
         let now = self.now.wall;
         while budget > 0 {
-            let (index, jobs) = (&self.tables.index.steps, &self.tables.index.jobs);
+            let index = &self.tables.index.steps;
             let done = if let Some(&(id, step)) = index.unfinished.first() {
                 self.finish_step(id, step, budget)
             } else if let Some(&(_, id)) = index.deadlines.first().filter(|first| first.0 <= now) {
                 self.pass_workflow_deadline(id);
                 1
-            } else if let Some(&(_, id)) = jobs.expiring.first().filter(|first| first.0 <= now) {
+            } else if let Some(id) = self.tables.expired_job(now) {
                 self.remove_record(id);
                 1
             } else if let Some(number) = self.tables.expired_pack(now) {

@@ -124,7 +124,7 @@ impl MessageTables {
         let from_ready = new.without(old).map(|(offset, to)| (offset, Activity::Ready, to));
         for (offset, from, to) in to_ready.chain(from_ready) {
             let job = self.job_id(Position { offset, ..page });
-            if let Some(key) = job.and_then(|id| step_lane(&self.records[&id])) {
+            if let Some(key) = job.and_then(|id| step_lane(self.job_record(id)?)) {
                 self.index.steps.started.count(key, from, false);
                 self.index.steps.started.count(key, to, true);
             }

@@ -333,3 +333,59 @@ async fn arguments_and_listings_need_peek_and_stay_in_their_project() {
         assert_eq!(ask(&key, "/v1/jobs").await.expect(200).json()["jobs"], json!([]));
     }
 }
+
+async fn until_memory_below(broker: &Broker, bytes: u64) {
+    let packed = async {
+        while partition_bytes(broker).await >= bytes {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), packed)
+        .await
+        .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn dormant_jobs_read_as_before_through_two_deaths_and_restarts() {
+    let mut broker = Broker::start().await;
+    create(&broker, json!({"name": "dead", "type": "fifo"})).await;
+    let redrive = json!({"deadLetterQueue": "dead", "maxReceiveCount": 1});
+    create(&broker, json!({"name": "q", "type": "fifo", "redrive": redrive})).await;
+    // The rows of 100 jobs take over 80,000 bytes.
+    let packed_bytes = partition_bytes(&broker).await + 60_000;
+    let message = with(named("mail"), json!({"groupId": "g"}));
+    let sent = send(&broker, "q", vec![message; 100].into()).await;
+    let target = &path("jobs", &sent[7]["jobId"]);
+    let shown = async |broker: &Broker| (list(broker, "").await, read(broker, target).await);
+    let waiting = shown(&broker).await;
+    until_memory_below(&broker, packed_bytes).await;
+    assert_eq!(shown(&broker).await, waiting);
+
+    let end_all = async |broker: &Broker, how: &str, fields: Value| {
+        let received = receive(broker, "q").await;
+        let receipts = received.as_array().unwrap().iter();
+        let receipts = receipts.map(|it| with(json!({"receipt": it["receipt"]}), fields.clone()));
+        settle(broker, how, receipts.collect()).await;
+    };
+    for error in ["first", "second"] {
+        end_all(&broker, "q/nack", json!({"error": error})).await;
+        read(&broker, &(path("jobs", &sent[99]["jobId"]) + "?waitTime=30")).await;
+        let dead = shown(&broker).await;
+        assert_eq!(dead.0.iter().filter(|job| job["error"] == error).count(), 100);
+        until_memory_below(&broker, packed_bytes).await;
+        broker = broker.restart().await;
+        assert_eq!(shown(&broker).await, dead);
+        for job in sent.as_array().unwrap() {
+            let replay = path("dead-letters/messages", &job["jobId"]) + "/replay?kind=message&queue=q";
+            broker.post(&replay, &json!({})).await.expect(200);
+        }
+    }
+    end_all(&broker, "q/ack", json!({})).await;
+    let done = shown(&broker).await;
+    assert_eq!(
+        column(&done.1["timeline"], "/error"),
+        json!(["first", "second", null])
+    );
+    until_memory_below(&broker, packed_bytes).await;
+    assert_eq!(shown(&broker).await, done);
+}

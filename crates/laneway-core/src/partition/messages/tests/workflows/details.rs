@@ -55,7 +55,7 @@ impl Driver {
         )
     }
 
-    fn check_values(&mut self) {
+    pub(super) fn check_values(&mut self) {
         self.machine.check_gauge();
         let tables = &mut self.machine.tables;
         tables.state.finish_load(tables.messages.values()).unwrap();
@@ -104,7 +104,7 @@ impl Driver {
         self.tables().packs_due(self.wall(), false).next()
     }
 
-    fn listed(&self, mut filter: JobFilter) -> Vec<JobKey> {
+    pub(super) fn listed(&self, mut filter: JobFilter) -> Vec<JobKey> {
         filter.project = "default".into();
         let mut all = Vec::new();
         loop {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Its owner knows its length. Equal values take no bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Column {
+pub(crate) struct Column {
     base: u64,
     width: u8,
     /// `width` little-endian bytes for each value.
@@ -14,14 +14,14 @@ pub(super) struct Column {
 }
 
 impl Column {
-    pub(super) fn filled(base: u64) -> Self {
+    pub(crate) fn filled(base: u64) -> Self {
         Self {
             base,
             ..Self::default()
         }
     }
 
-    pub(super) fn of(values: &[u64]) -> Self {
+    pub(crate) fn of(values: &[u64]) -> Self {
         let base = values.iter().copied().min().unwrap_or(0);
         let width = width_of(values.iter().max().map_or(0, |max| max - base));
         if width == 0 {
@@ -40,7 +40,7 @@ impl Column {
         }
     }
 
-    pub(super) fn get(&self, at: usize) -> u64 {
+    pub(crate) fn get(&self, at: usize) -> u64 {
         let difference = match usize::from(self.width) {
             0 => 0,
             1 => self.bytes[at].into(),
@@ -53,17 +53,31 @@ impl Column {
     }
 
     /// The only value, if all are known to be equal.
-    pub(super) fn uniform(&self) -> Option<u64> {
+    pub(crate) fn uniform(&self) -> Option<u64> {
         (self.width == 0).then_some(self.base)
     }
 
     /// No value is lower.
-    pub(super) fn floor(&self) -> u64 {
+    pub(crate) fn floor(&self) -> u64 {
         self.base
     }
 
+    /// How many of `len` ascending values are below `limit`.
+    pub(crate) fn count_below(&self, len: usize, limit: u64) -> usize {
+        let mut range = 0..len;
+        while !range.is_empty() {
+            let middle = range.start.midpoint(range.end);
+            if self.get(middle) < limit {
+                range.start = middle + 1;
+            } else {
+                range.end = middle;
+            }
+        }
+        range.start
+    }
+
     /// The sum of the first `len` values.
-    pub(super) fn sum(&self, len: usize) -> u64 {
+    pub(crate) fn sum(&self, len: usize) -> u64 {
         match self.width {
             0 => self.base * len as u64,
             1 => self.base * len as u64 + self.bytes[..len].iter().copied().map(u64::from).sum::<u64>(),
@@ -71,7 +85,7 @@ impl Column {
         }
     }
 
-    pub(super) fn insert(&mut self, len: usize, at: usize, value: u64) {
+    pub(crate) fn insert(&mut self, len: usize, at: usize, value: u64) {
         let difference = value
             .checked_sub(self.base)
             .filter(|it| width_of(*it) <= self.width);
@@ -90,7 +104,7 @@ impl Column {
         }
     }
 
-    pub(super) fn remove(&mut self, at: usize) {
+    pub(crate) fn remove(&mut self, at: usize) {
         let width = usize::from(self.width);
         if width > 0 {
             let (before, rest) = self.bytes.split_at(at * width);
@@ -99,24 +113,24 @@ impl Column {
     }
 
     /// Moves the values from `at` on to a new column.
-    pub(super) fn split_off(&mut self, len: usize, at: usize) -> Self {
+    pub(crate) fn split_off(&mut self, len: usize, at: usize) -> Self {
         let values = self.values(len);
         *self = Self::of(&values[..at]);
         Self::of(&values[at..])
     }
 
     /// Frees the width that only removed values needed.
-    pub(super) fn shrink(&mut self, len: usize) {
+    pub(crate) fn shrink(&mut self, len: usize) {
         if self.width > 0 {
             *self = Self::of(&self.values(len));
         }
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    pub(super) fn has_len(&self, len: usize) -> bool {
+    pub(crate) fn has_len(&self, len: usize) -> bool {
         self.width <= 8 && self.bytes.len() == len * usize::from(self.width)
     }
 

@@ -1,0 +1,429 @@
+//! The stored form of dormant jobs: the records of unread jobs and dead letters, with a column for each
+//! field. Needs feature level 7. See `docs/adr/2027-01-01-dormant-jobs.md`.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::{JobDetails, JobEnd, JobId, JobKey, JobRecord, JobRetry, JobSpec, JobStart};
+use super::{NewAttempts, StoredAttempts};
+use crate::column::Column;
+use crate::ids::{MessageId, Offset, QueueId};
+use crate::memory::{content_bytes, count};
+use crate::messages::Position;
+use crate::time::WallTime;
+
+/// A *span* is so many consecutive offsets of a lane, whose jobs share a pack. Its first position names it.
+const SPAN_OFFSETS: u64 = 256;
+
+/// A job's end is stored as its index here.
+const ENDS: [Option<JobEnd>; 8] = [
+    None,
+    Some(JobEnd::Succeeded),
+    Some(JobEnd::DeadLettered),
+    Some(JobEnd::Expired),
+    Some(JobEnd::Purged),
+    Some(JobEnd::QueueDeleted),
+    Some(JobEnd::Cancelled),
+    Some(JobEnd::Skipped),
+];
+
+/// Moves attempts to disk, and then packs the jobs of these spans that have none in memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PackDormant {
+    pub attempts: Vec<NewAttempts>,
+    pub spans: Vec<Position>,
+}
+
+/// How soon a leader makes jobs dormant.
+#[derive(Clone, Copy, Debug)]
+pub struct DormantPolicy {
+    /// While a partition has more jobs to pack, it does not wait until they are idle.
+    pub awake_max: u64,
+    /// About how much one command may write. With 0, dead jobs keep their rows.
+    pub attempt_bytes_max: u64,
+    /// Packs every job at once, for simulations.
+    pub is_eager: bool,
+}
+
+/// What a leader needs for one [`PackDormant`].
+#[derive(Debug, Default)]
+pub struct DormantDue {
+    pub spans: Vec<Position>,
+    /// The jobs whose attempts must move to disk.
+    pub dead: Vec<(JobId, JobRecord)>,
+    /// More may be due than fits one command.
+    pub is_partial: bool,
+}
+
+/// The columns, in their stored order. An optional frame is its offset plus one, or else 0.
+#[derive(Clone, Copy)]
+enum Field {
+    Offset,
+    HasMessage,
+    Template,
+    MessageHigh,
+    MessageLow,
+    ChosenHigh,
+    ChosenLow,
+    /// Of its end, or else of its send.
+    Time,
+    SentBeforeTime,
+    ReadyAfterSent,
+    Waited,
+    End,
+    Receives,
+    Arguments,
+    ArgumentBytes,
+    Progress,
+    ProgressBytes,
+    Attempts,
+    AttemptBytes,
+    ErrorBytes,
+    AttemptsKept,
+    LastAttempt,
+}
+
+const COLUMNS: usize = Field::LastAttempt as usize + 1;
+
+/// The fields that neighbouring jobs usually share.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Template {
+    queue: QueueId,
+    project: Box<str>,
+    queue_name: Box<str>,
+    name: Box<str>,
+    keep_seconds: u32,
+    retry: JobRetry,
+    start: JobStart,
+    is_chosen: bool,
+    is_truncated: bool,
+}
+
+/// Jobs of one span in the order of their offsets. Methods name a job by its index, `at`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DormantPack {
+    pub(crate) span: Position,
+    pub(crate) ids: Vec<JobId>,
+    /// How many of the jobs still have their message.
+    pub(crate) messages: u64,
+    /// When the first record expires.
+    pub(crate) expires: Option<WallTime>,
+    /// No job's time is later.
+    pub(crate) newest: WallTime,
+    templates: Vec<Template>,
+    columns: [Column; COLUMNS],
+}
+
+impl Position {
+    /// The positions of its span.
+    pub(crate) fn span(self) -> Range<Self> {
+        let first = self.offset.0 - self.offset.0 % SPAN_OFFSETS;
+        let at = |offset| Self {
+            offset: Offset(offset),
+            ..self
+        };
+        at(first)..at(first.saturating_add(SPAN_OFFSETS))
+    }
+}
+
+impl JobRecord {
+    /// Whether a [`DormantPack`] can hold all of it.
+    pub(crate) fn fits_pack(&self) -> bool {
+        self.details
+            .as_ref()
+            .is_some_and(|details| details.attempts.is_empty())
+            && self.error.is_none()
+            && self.member.is_none()
+            && self.result.is_none()
+    }
+
+    /// Whether it is a dead letter that fits a pack once its attempts are on disk.
+    pub(crate) fn is_packable_dead_letter(&self) -> bool {
+        self.end.is_some()
+            && self.position.is_some()
+            && self.details.is_some()
+            && self.member.is_none()
+            && self.result.is_none()
+    }
+
+    /// The span of its message, if it may become dormant.
+    pub(crate) fn packable_span(&self) -> Option<Position> {
+        let position = self.position?;
+        (self.fits_pack() || self.is_packable_dead_letter()).then(|| position.span().start)
+    }
+}
+
+impl DormantPack {
+    pub(crate) fn new(span: Position) -> Self {
+        Self {
+            span,
+            ids: Vec::new(),
+            messages: 0,
+            expires: None,
+            newest: WallTime(0),
+            templates: Vec::new(),
+            columns: Default::default(),
+        }
+    }
+
+    pub(crate) fn indexes(&self) -> Range<usize> {
+        0..self.ids.len()
+    }
+
+    /// The index of the first job at or after this offset.
+    pub(crate) fn index_from(&self, offset: Offset) -> usize {
+        self.columns[Field::Offset as usize].count_below(self.ids.len(), offset.0)
+    }
+
+    pub(crate) fn position(&self, at: usize) -> Option<Position> {
+        (self.get(Field::HasMessage, at) > 0).then(|| Position {
+            offset: Offset(self.get(Field::Offset, at)),
+            ..self.span
+        })
+    }
+
+    pub(crate) fn key(&self, at: usize) -> JobKey {
+        (WallTime(self.get(Field::Time, at)), self.ids[at])
+    }
+
+    /// No job's time is earlier.
+    pub(crate) fn oldest(&self) -> WallTime {
+        WallTime(self.columns[Field::Time as usize].floor())
+    }
+
+    pub(crate) fn end(&self, at: usize) -> Option<JobEnd> {
+        ENDS[self.index(Field::End, at)]
+    }
+
+    /// Each end that a job has, perhaps several times.
+    pub(crate) fn ends(&self) -> impl Iterator<Item = Option<JobEnd>> {
+        let uniform = self.columns[Field::End as usize].uniform();
+        self.indexes()
+            .take(uniform.map_or(usize::MAX, |_| 1))
+            .map(|at| self.end(at))
+    }
+
+    /// The own queue of its first job. Only dead letters that were dead-lettered again can have another.
+    pub(crate) fn queue(&self) -> QueueId {
+        self.template(0).queue
+    }
+
+    /// The project and queue of each job, and perhaps of some that have left.
+    pub(crate) fn queue_names(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.templates.iter().map(|it| (&*it.project, &*it.queue_name))
+    }
+
+    pub(crate) fn expiry(&self, at: usize) -> Option<WallTime> {
+        self.end(at)?;
+        Some(self.key(at).0.plus_seconds(self.template(at).keep_seconds.into()))
+    }
+
+    /// The frames of all jobs in their slot's value lane.
+    pub(crate) fn frames(&self) -> impl Iterator<Item = Offset> {
+        let fields = [Field::Arguments, Field::Progress, Field::Attempts];
+        self.indexes()
+            .flat_map(move |at| fields.map(|field| self.frame(field, at)))
+            .flatten()
+    }
+
+    pub(crate) fn record(&self, at: usize) -> JobRecord {
+        let template = self.template(at);
+        let get = |field| self.get(field, at);
+        let narrow = |field| u32::try_from(get(field)).unwrap_or(u32::MAX);
+        let wide = |high, low| u128::from(get(high)) << 64 | u128::from(get(low));
+        let sent = get(Field::Time).wrapping_sub(get(Field::SentBeforeTime));
+        let details = JobDetails {
+            spec: JobSpec {
+                name: template.name.clone(),
+                chosen_id: template
+                    .is_chosen
+                    .then(|| wide(Field::ChosenHigh, Field::ChosenLow)),
+                retry: template.retry,
+                is_truncated: template.is_truncated,
+            },
+            arguments: self
+                .frame(Field::Arguments, at)
+                .expect("a sound pack has all arguments"),
+            argument_bytes: narrow(Field::ArgumentBytes),
+            ready: WallTime(sent.wrapping_add(get(Field::ReadyAfterSent))),
+            waited_us: get(Field::Waited),
+            attempts: Vec::new(),
+        };
+        let stored_attempts = self.frame(Field::Attempts, at).map(|frame| StoredAttempts {
+            frame,
+            bytes: narrow(Field::AttemptBytes),
+            error_bytes: get(Field::ErrorBytes),
+            kept: get(Field::AttemptsKept),
+            last_number: narrow(Field::LastAttempt),
+        });
+        JobRecord {
+            queue: template.queue,
+            project: template.project.clone(),
+            queue_name: template.queue_name.clone(),
+            message: MessageId(wide(Field::MessageHigh, Field::MessageLow)),
+            sent: WallTime(sent),
+            keep_seconds: template.keep_seconds,
+            position: self.position(at),
+            end: self.end(at).map(|end| (self.key(at).0, end)),
+            attempts: narrow(Field::Receives),
+            error: None,
+            progress: self.frame(Field::Progress, at),
+            result: None,
+            value_bytes: [narrow(Field::ProgressBytes), 0],
+            member: None,
+            details: Some(Box::new(details)),
+            start: template.start,
+            stored_attempts: stored_attempts.map(Box::new),
+        }
+    }
+
+    /// Adds a record that fits, whose message is at this offset of the span.
+    pub(crate) fn insert(&mut self, offset: Offset, id: JobId, record: &JobRecord) {
+        let at = self.index_from(offset);
+        let values = self.admit(offset, record);
+        for (column, value) in self.columns.iter_mut().zip(values) {
+            column.insert(self.ids.len(), at, value);
+        }
+        self.ids.insert(at, id);
+    }
+
+    /// The new record must fit, and must not expire later than the old one.
+    pub(crate) fn replace(&mut self, at: usize, record: &JobRecord) {
+        self.messages -= self.get(Field::HasMessage, at);
+        let values = self.admit(Offset(self.get(Field::Offset, at)), record);
+        for (column, value) in self.columns.iter_mut().zip(values) {
+            if column.get(at) != value {
+                column.remove(at);
+                column.insert(self.ids.len() - 1, at, value);
+            }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, at: usize) {
+        let expires_first = self.expires.is_some() && self.expiry(at) == self.expires;
+        self.messages -= self.get(Field::HasMessage, at);
+        self.columns.iter_mut().for_each(|column| column.remove(at));
+        self.ids.remove(at);
+        if self.ids.len() * 2 < self.ids.capacity() {
+            self.ids.shrink_to_fit();
+        }
+        if expires_first {
+            self.expires = self.first_expiry();
+        }
+    }
+
+    /// Its memory, without index entries.
+    pub(crate) fn bytes(&self) -> u64 {
+        let columns: usize = self.columns.iter().map(Column::heap_bytes).sum();
+        count(size_of::<Self>() + size_of_val(self.ids.as_slice()) + columns) + content_bytes(&self.templates)
+    }
+
+    pub(crate) fn is_sound(&self) -> bool {
+        let offset = |at| Offset(self.get(Field::Offset, at));
+        let is_job_sound = |at: usize| {
+            self.ids[at].slot() == self.span.lane.slot()
+                && Position {
+                    offset: offset(at),
+                    ..self.span
+                }
+                .span()
+                .start
+                    == self.span
+                && (at == 0 || offset(at - 1) < offset(at))
+                && self.index(Field::Template, at) < self.templates.len()
+                && self.index(Field::End, at) < ENDS.len()
+                && self.get(Field::HasMessage, at) <= 1
+                && self.frame(Field::Arguments, at).is_some()
+                && self.key(at).0 <= self.newest
+        };
+        !self.ids.is_empty()
+            && self.columns.iter().all(|column| column.has_len(self.ids.len()))
+            && self.indexes().all(is_job_sound)
+            && self.messages == self.columns[Field::HasMessage as usize].sum(self.ids.len())
+            && self.expires == self.first_expiry()
+    }
+
+    /// Counts a record in the pack's totals, and returns its value for each column.
+    fn admit(&mut self, offset: Offset, record: &JobRecord) -> [u64; COLUMNS] {
+        let details = record.details.as_ref().filter(|_| record.fits_pack());
+        let details = details.expect("the caller checked that the record fits");
+        let time = record.end.map_or(record.sent, |(ended, _)| ended);
+        self.messages += u64::from(record.position.is_some());
+        self.expires = self.expires.into_iter().chain(record.expires()).min();
+        self.newest = self.newest.max(time);
+
+        let low = |wide: u128| u64::try_from(wide & u128::from(u64::MAX)).expect("masked to 64 bits");
+        let frame = |offset: Option<Offset>| offset.map_or(0, |offset| offset.0 + 1);
+        let chosen = details.spec.chosen_id.unwrap_or(0);
+        let end = ENDS.iter().position(|it| *it == record.end.map(|(_, end)| end));
+        let mut values = [0; COLUMNS];
+        let mut set = |field: Field, value: u64| values[field as usize] = value;
+        set(Field::Offset, offset.0);
+        set(Field::HasMessage, record.position.is_some().into());
+        set(Field::Template, count(self.intern(record, &details.spec)));
+        set(Field::MessageHigh, low(record.message.0 >> 64));
+        set(Field::MessageLow, low(record.message.0));
+        set(Field::ChosenHigh, low(chosen >> 64));
+        set(Field::ChosenLow, low(chosen));
+        set(Field::Time, time.0);
+        set(Field::SentBeforeTime, time.0.wrapping_sub(record.sent.0));
+        set(Field::ReadyAfterSent, details.ready.0.wrapping_sub(record.sent.0));
+        set(Field::Waited, details.waited_us);
+        set(Field::End, count(end.expect("every end is listed")));
+        set(Field::Receives, record.attempts.into());
+        set(Field::Arguments, frame(Some(details.arguments)));
+        set(Field::ArgumentBytes, details.argument_bytes.into());
+        set(Field::Progress, frame(record.progress));
+        set(Field::ProgressBytes, record.value_bytes[0].into());
+        if let Some(stored) = &record.stored_attempts {
+            set(Field::Attempts, frame(Some(stored.frame)));
+            set(Field::AttemptBytes, stored.bytes.into());
+            set(Field::ErrorBytes, stored.error_bytes);
+            set(Field::AttemptsKept, stored.kept);
+            set(Field::LastAttempt, stored.last_number.into());
+        }
+        values
+    }
+
+    /// The index of the record's template, which is added if it is new.
+    fn intern(&mut self, record: &JobRecord, spec: &JobSpec) -> usize {
+        let template = Template {
+            queue: record.queue,
+            project: record.project.clone(),
+            queue_name: record.queue_name.clone(),
+            name: spec.name.clone(),
+            keep_seconds: record.keep_seconds,
+            retry: spec.retry,
+            start: record.start,
+            is_chosen: spec.chosen_id.is_some(),
+            is_truncated: spec.is_truncated,
+        };
+        let known = self.templates.iter().position(|it| *it == template);
+        known.unwrap_or_else(|| {
+            self.templates.reserve_exact(1);
+            self.templates.push(template);
+            self.templates.len() - 1
+        })
+    }
+
+    fn first_expiry(&self) -> Option<WallTime> {
+        self.indexes().filter_map(|at| self.expiry(at)).min()
+    }
+
+    fn template(&self, at: usize) -> &Template {
+        &self.templates[self.index(Field::Template, at)]
+    }
+
+    fn frame(&self, field: Field, at: usize) -> Option<Offset> {
+        self.get(field, at).checked_sub(1).map(Offset)
+    }
+
+    fn index(&self, field: Field, at: usize) -> usize {
+        usize::try_from(self.get(field, at)).unwrap_or(usize::MAX)
+    }
+
+    fn get(&self, field: Field, at: usize) -> u64 {
+        self.columns[field as usize].get(at)
+    }
+}

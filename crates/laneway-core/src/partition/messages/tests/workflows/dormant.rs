@@ -1,0 +1,285 @@
+//! Dormant jobs read as before, take little memory, and leave nothing behind.
+
+use std::ops::Range;
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::details::retrying;
+use super::*;
+use crate::messages::controls::SCHEDULED_GROUP;
+
+const USUAL: DormantPolicy = DormantPolicy {
+    awake_max: 8_192,
+    attempt_bytes_max: 1 << 20,
+    is_eager: false,
+};
+const EAGER: DormantPolicy = DormantPolicy {
+    is_eager: true,
+    ..USUAL
+};
+
+impl Driver {
+    /// Sends jobs with five attempts each, in one batch.
+    fn send_jobs(&mut self, numbers: Range<u32>, due: Option<Due>) {
+        let item = |n: u32| ControlItem {
+            seed: xxh3_128(&n.to_le_bytes()),
+            due,
+            ..ControlItem::default()
+        };
+        let keep = |n: u32| {
+            let spec = JobSpec {
+                name: format!("job{}", n % 3).into(),
+                ..retrying(5, None)
+            };
+            let arguments = Block {
+                at: 0,
+                bytes: 200 + n % 50,
+            };
+            Keep::Detailed(KEEP, Box::new(JobOptions { spec, arguments }))
+        };
+        let lane = SendLane {
+            slot: Slot(7),
+            group: due.map_or("", |_| SCHEDULED_GROUP).to_owned(),
+            items: vec![SendItem::default(); numbers.len()],
+            block: Block::default(),
+        };
+        let send = SendBatch {
+            version: self.next_version(),
+            idempotency: None,
+            lanes: vec![lane],
+        };
+        let send = ControlOp::SendKept(
+            send,
+            numbers.clone().map(item).collect(),
+            numbers.map(keep).collect(),
+        );
+        self.run(SOURCE, Operation::Control(send));
+    }
+
+    fn plan_dormant(&self, policy: DormantPolicy) -> MessageCommand {
+        let due = self.tables().dormant_due(policy, self.wall());
+        let attempts = due.dead.iter().map(|(id, record)| NewAttempts {
+            id: *id,
+            ended: record.end.unwrap().0,
+            receives: record.attempts,
+            block: Block { at: 0, bytes: 1_300 },
+        });
+        MessageCommand::PackDormant(PackDormant {
+            attempts: attempts.collect(),
+            spans: due.spans,
+        })
+    }
+
+    /// Returns the number of dormant jobs.
+    fn make_dormant(&mut self, policy: DormantPolicy) -> usize {
+        self.apply(self.plan_dormant(policy));
+        self.check_values();
+        self.tables().dormant_jobs()
+    }
+
+    /// Takes one entry either way, because each entry moves the clock.
+    fn make_dormant_if(&mut self, packs: bool) {
+        if packs {
+            assert!(self.make_dormant(EAGER) > 0);
+        } else {
+            self.pass(0);
+        }
+    }
+
+    fn all_views(&self) -> Vec<JobView> {
+        let listed = self.listed(JobFilter::default());
+        listed.into_iter().map(|(_, id)| self.view(id)).collect()
+    }
+
+    fn fail_times(&mut self, times: usize, error: Option<&str>) {
+        for _ in 0..times {
+            let leased = self.receive(SOURCE, 100);
+            let nack = SettleAction::Nack {
+                delay_seconds: None,
+                error: error.map(Into::into),
+            };
+            self.settle(&leased, nack).unwrap();
+            self.pass(1);
+        }
+        self.dead_letter();
+    }
+
+    fn replay_all(&mut self) {
+        self.pass(1);
+        let letters = self.tables().queue_messages_from(DLQ, Position::MIN);
+        let transfers = letters.map(|it| Transfer {
+            receipt: it.receipt(),
+            to: Some((SOURCE, Block::default())),
+        });
+        self.run(DLQ, Operation::Transfer(transfers.collect()));
+    }
+
+    fn assert_all_expire(&mut self) {
+        self.pass(KEEP.into());
+        while self.tables().needs_workflow_round(self.wall()) {
+            self.apply(MessageCommand::Trim);
+        }
+        let tables = self.tables();
+        assert!(!tables.has_records());
+        assert_eq!((tables.job_value_bytes(), tables.record_bytes("default")), (0, 0));
+        let (head, tail) = self.machine.payload_span(value_lane(Slot(7))).unwrap();
+        assert_eq!(head, tail);
+    }
+}
+
+#[test]
+fn jobs_become_dormant_only_when_idle_or_crowded() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.send_jobs(0..20, None);
+    driver.receive(SOURCE, 5);
+    driver.pass(9);
+    assert_eq!(driver.make_dormant(USUAL), 0);
+    driver.pass(1);
+    assert_eq!(driver.make_dormant(USUAL), 15);
+    driver.send_jobs(20..23, None);
+    assert_eq!(
+        driver.make_dormant(DormantPolicy {
+            awake_max: 3,
+            ..USUAL
+        }),
+        15
+    );
+    assert_eq!(
+        driver.make_dormant(DormantPolicy {
+            awake_max: 2,
+            ..USUAL
+        }),
+        18
+    );
+    assert_eq!(driver.tables().dormant.len(), 1);
+}
+
+#[test]
+fn dormant_jobs_read_and_run_like_others() {
+    let run = |packs: bool| {
+        let mut driver = Driver::new(QueueType::Standard);
+        let steps: [fn(&mut Driver); 6] = [
+            |driver| driver.send_jobs(0..20, Some(Due::AfterSeconds(3))),
+            |driver| assert!(!driver.send_chosen(u128::MAX, retrying(1, Some(7))).1),
+            |driver| driver.send_jobs(20..300, None),
+            |driver| assert!(driver.send_chosen(u128::MAX, JobSpec::default()).1),
+            |driver| {
+                let leased = driver.take_ready();
+                driver.settle(&leased[..50], SettleAction::Ack).unwrap();
+                assert!(driver.report(leased[50], SettleAction::Release));
+            },
+            |driver| {
+                let newest = driver
+                    .all_views()
+                    .into_iter()
+                    .find(|it| it.state == JobState::Ready);
+                driver.flow(WorkflowCommand::CancelJob(newest.unwrap().id));
+            },
+        ];
+        steps.map(|step| {
+            step(&mut driver);
+            driver.pass(1);
+            driver.make_dormant_if(packs);
+            (driver.all_views(), driver.tables().record_bytes("default"))
+        })
+    };
+    assert_eq!(run(true), run(false));
+}
+
+#[test]
+fn a_purge_wakes_no_dormant_job() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.send_jobs(0..10, None);
+    driver.fail_times(5, Some("boom"));
+    driver.send_jobs(10..300, None);
+    assert_eq!(driver.make_dormant(EAGER), 300);
+    driver.run(SOURCE, Operation::Purge);
+    driver.run(DLQ, Operation::Purge);
+    driver.apply(MessageCommand::Trim);
+    assert_eq!(driver.tables().record_count(), 0);
+    let views = driver.all_views();
+    let count = |end| views.iter().filter(|it| it.record.end.unwrap().1 == end).count();
+    assert_eq!([JobEnd::Purged, JobEnd::DeadLettered].map(count), [290, 10]);
+
+    let finished = driver.finished(RecordKind::Job, 0);
+    assert!(finished.len() == 100 && finished.is_sorted());
+    driver.delete_records(RecordKind::Job, 0, finished);
+    assert_eq!(driver.tables().dormant_jobs(), 200);
+    driver.assert_all_expire();
+}
+
+#[test]
+fn retention_ends_dormant_jobs_in_steps_and_wakes_none() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.send_jobs(0..8_200, None);
+    assert_eq!(
+        [(); 3].map(|()| driver.make_dormant(EAGER)),
+        [4_096, 8_192, 8_200]
+    );
+    let lane = driver.tables().lane_ids_from(SOURCE, LaneId(0)).next().unwrap();
+    for left in [9, 1] {
+        driver.expire(lane, Offset(8_199));
+        assert_eq!(
+            (driver.counts(SOURCE)[0], driver.tables().record_count()),
+            (left, 0)
+        );
+    }
+}
+
+#[test]
+fn a_dormant_dead_job_keeps_its_timeline_through_replays() {
+    let run = |packs: bool| {
+        let mut driver = Driver::new(QueueType::Standard);
+        let (id, _) = driver.send_chosen(1, retrying(2, None));
+        let mut frame = PastAttempts::default();
+        let mut seen = Vec::new();
+        for error in [Some("first"), None, Some("third"), Some("fourth")] {
+            driver.fail_times(2, error);
+            let mut record = driver.view(id).record;
+            record.join_attempts(frame);
+            seen.push((record.clone(), driver.tables().record_bytes("default")));
+            frame = record.take_attempts();
+            driver.make_dormant_if(packs);
+            driver.replay_all();
+            driver.make_dormant_if(packs);
+        }
+        driver.flow(WorkflowCommand::CancelJob(id));
+        driver.assert_all_expire();
+        seen
+    };
+    assert_eq!(run(true), run(false));
+}
+
+#[test]
+fn a_job_that_died_again_since_the_leader_read_it_does_not_become_dormant() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let (id, _) = driver.send_chosen(1, retrying(1, None));
+    driver.fail_times(1, Some("first"));
+    let stale = driver.plan_dormant(EAGER);
+    driver.replay_all();
+    driver.fail_times(1, Some("second"));
+    let before = driver.view(id);
+    driver.apply(stale);
+    assert_eq!(driver.view(id), before);
+}
+
+#[test]
+fn dormant_jobs_are_charged_little_memory() {
+    let later = Some(Due::AfterSeconds(86_400));
+    for (kind, due, failures, bytes_max) in [
+        ("waiting", None, 0, 100),
+        ("delayed", later, 0, 280),
+        ("dead", None, 5, 400),
+    ] {
+        let mut driver = Driver::new(QueueType::Standard);
+        let empty = driver.machine.measure_memory();
+        for batch in 0..16 {
+            driver.send_jobs(batch * 64..(batch + 1) * 64, due);
+            driver.fail_times(failures, Some(&"e".repeat(200)));
+            driver.pass(10);
+            driver.make_dormant(USUAL);
+        }
+        let bytes = (driver.machine.measure_memory() - empty) / 1_024;
+        assert!(bytes <= bytes_max, "a {kind} job is charged {bytes} bytes");
+    }
+}
