@@ -12,8 +12,8 @@ pub(crate) use self::upgrade::{UpgradeArgs, test_upgrade};
 use crate::repo::{self, run};
 
 /// The commit of the previous release.
-pub(crate) const PREVIOUS: &str = "f393c632";
-const PREVIOUS_VERSION: &str = "0.5.0";
+pub(crate) const PREVIOUS: &str = "53947839";
+const PREVIOUS_VERSION: &str = "0.6.0";
 
 /// Unpacks the previous release under the target directory, once, and returns its root.
 pub(crate) fn source() -> Result<PathBuf> {

@@ -5,6 +5,7 @@ import type * as testing from 'laneway/testing';
 import type * as v3 from './released/0.3.cjs';
 import type * as v4 from './released/0.4.cjs';
 import type * as v5 from './released/0.5.cjs';
+import type * as v6 from './released/0.6.cjs';
 
 type Fits<From, To, Break> = [From] extends [To] ? never : Break;
 
@@ -298,6 +299,12 @@ export type Release05 = [
   None<DataBreaks<v5.Broker, testing.Broker>>,
   None<DataBreaks<v5.TestBroker, testing.TestBroker>>,
   None<DataBreaks<v5.DevBroker, testing.DevBroker>>,
+];
+
+export type Release06 = [
+  None<ClassBreaks<v6.Kv, now.Kv>>,
+  None<ClassBreaks<v6.LaneQueue, now.LaneQueue>>,
+  None<ClassBreaks<v6.MessageQueue, now.MessageQueue>>,
 ];
 
 type Send = Parameters<now.Transaction['send']>;

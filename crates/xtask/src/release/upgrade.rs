@@ -22,18 +22,11 @@ use crate::walkthrough;
 /// The differences that are no faults: they correct a wrong result, close a security hole, or change only
 /// internals that an old test relies on. Each has the check that finds it, the name under which it is
 /// reported, and the reason. A new release starts with an empty list.
-const ACCEPTED: &[(Check, &str, &str)] = &[
-    (
-        Check::Python,
-        "test_django.py::test_jobs_go_on_after_the_database_restarts",
-        "a busy worker keeps a healthy connection, as in 0.4; 0.5 opened one for each job",
-    ),
-    (
-        Check::Python,
-        "test_celery.py::test_a_result_arrives_although_its_notice_is_lost",
-        "it waits for the internal record that a waiter wrote; a waiter now only reads",
-    ),
-];
+const ACCEPTED: &[(Check, &str, &str)] = &[(
+    Check::Typescript,
+    "a job does not run with bytes or an integer that would change",
+    "a job takes a Buffer again, as in 0.5",
+)];
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
 const PAGES: [&str; 7] = [

@@ -24,13 +24,14 @@ const RUN_PAGES: [&str; 5] = [
 ];
 
 /// The commands of these pages need other nodes, keys, flags or files, so they are only parsed.
-const PARSED_PAGES: [&str; 8] = [
+const PARSED_PAGES: [&str; 9] = [
     "docs/backup.md",
     "docs/deployment.md",
     "docs/faults.md",
     "docs/scaling.md",
     "docs/security.md",
     "docs/sqs.md",
+    "docs/tutorial.md",
     "docs/tyo-mq.md",
     "docs/upgrading.md",
 ];
