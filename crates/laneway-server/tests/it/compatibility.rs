@@ -11,6 +11,8 @@ mod v0_3;
 mod v0_4;
 #[cfg(target_os = "linux")]
 mod v0_5;
+#[cfg(target_os = "linux")]
+mod v0_6;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -27,10 +29,19 @@ const PREFIXES: [&str; 2] = ["checkpoint", "wal"];
 
 fn unpack(release: &str) -> TempDir {
     let dir = temp_dir();
-    let archive = format!("{}/tests/fixtures/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    let mut tar = Command::new("tar");
-    tar.args(["-xpzf", &archive, "-C"]).arg(dir.path());
-    assert!(tar.status().unwrap().success());
+    let path = |part| {
+        format!(
+            "{}/tests/fixtures/{release}{part}.tar.gz",
+            env!("CARGO_MANIFEST_DIR")
+        )
+    };
+    // A large fixture has its archive in a second file.
+    let archive = Some(path("-archive")).filter(|file| Path::new(file).exists());
+    for file in [path("")].into_iter().chain(archive) {
+        let mut tar = Command::new("tar");
+        tar.args(["-xpzf", &file, "-C"]).arg(dir.path());
+        assert!(tar.status().unwrap().success());
+    }
     dir
 }
 

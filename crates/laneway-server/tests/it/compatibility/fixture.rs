@@ -61,6 +61,12 @@ pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixtu
             (&json!(1), &json!(420)),
             "{placement}"
         );
+        // A restore resets these, like the placement.
+        if minor >= 6 {
+            let load = fixture.admin.expect(200, "GET /api/v1/cluster/load").await;
+            let leaders = json!({"balanceAbove": 77, "pins": [{"partition": "0", "node": 1}]});
+            assert_kept(&leaders, &load["leaders"], "leaders");
+        }
         check(&fixture).await;
     }
 
@@ -76,6 +82,19 @@ pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixtu
         run(restore.args(["restore", source, "--config", "node.toml"])).unwrap();
         check(&Fixture::start(dir.path(), &host, &receiver).await).await;
     }
+}
+
+/// Runs `check` on the data of a node that a release filled, once it is finalized.
+pub(super) async fn check_full_node(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
+    let dir = unpack(&format!("v0.{minor}-full"));
+    let host = format!("127.0.2.{}", 200 + minor);
+    let receiver = claim(&host);
+    let fixture = Fixture::start(dir.path(), &host, &receiver).await;
+    fixture
+        .admin
+        .until(200, "", "POST /admin/v1/cluster/finalize")
+        .await;
+    check(&fixture).await;
 }
 
 /// An upgraded cluster adds to the archive of release 0.`minor`, whose `queue` has one message with `body`.
