@@ -1,5 +1,6 @@
 //! A running node for a test.
 
+use std::fmt::Display;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -66,7 +67,22 @@ pub(crate) fn output(args: &[&str]) -> Output {
 pub(crate) fn outcome(command: &mut Command) -> (Option<i32>, String) {
     let output = command.output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_no_internal_error(&text);
     (output.status.code(), text)
+}
+
+/// Fails if a node's log or a command's output reports a 500. The log also has those that a client retried.
+#[track_caller]
+pub(crate) fn assert_no_internal_error(text: &str) {
+    let reports_500 = |line: &&str| {
+        line.contains("(500 internal)") || (line.contains("ERROR") && line.contains("request failed"))
+    };
+    // A second panic, in a destructor, would abort all tests.
+    if let Some(line) = text.lines().find(reports_500)
+        && !std::thread::panicking()
+    {
+        panic!("internal error: {line}");
+    }
 }
 
 /// The command must exit with `code` and print `expected`. Returns all output.
@@ -97,7 +113,24 @@ enum Host {
     InProcess(InProcess),
 }
 
-/// `laneway serve` with a data directory. It ends when dropped.
+impl Host {
+    fn events(&self) -> Vec<Value> {
+        match self {
+            Self::Process { process, .. } => process.log.events(),
+            Self::InProcess(node) => node.events(),
+        }
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        for event in self.events() {
+            assert_no_internal_error(&event.to_string());
+        }
+    }
+}
+
+/// `laneway serve` with a data directory. It ends when dropped, and fails the test if it has sent a 500.
 ///
 /// Use [`Self::in_process`] unless the test sends a signal, sets the environment or measures the process.
 pub(crate) struct Broker {
@@ -228,7 +261,7 @@ impl Broker {
             Host::Process { process, .. } => process.stop(WAIT_MAX).unwrap(),
             Host::InProcess(node) => node.stop().unwrap(),
         }
-        let log = self.events();
+        let log = self.host.events();
         // A stall of one second looks like this.
         let slow_disk = "the disk syncs slowly: leadership moves to nodes with faster disks";
         let warnings = [warnings, &[FILE_LIMIT_WARNING, slow_disk]].concat();
@@ -260,20 +293,17 @@ impl Broker {
     }
 
     pub(crate) fn logged_at(&self, level: &str) -> bool {
-        self.events().iter().any(|event| event["level"] == level)
+        self.host.events().iter().any(|event| event["level"] == level)
     }
 
     /// Messages of the log with their fields.
     pub(crate) fn logged(&self, message: &str) -> Vec<Value> {
-        let fields = self.events().into_iter().map(|event| event["fields"].clone());
+        let fields = self
+            .host
+            .events()
+            .into_iter()
+            .map(|event| event["fields"].clone());
         fields.filter(|fields| fields["message"] == message).collect()
-    }
-
-    fn events(&self) -> Vec<Value> {
-        match &self.host {
-            Host::Process { process, .. } => process.log.events(),
-            Host::InProcess(node) => node.events(),
-        }
     }
 }
 
@@ -331,6 +361,29 @@ pub(crate) fn wait(child: &mut Child) -> ExitStatus {
 #[track_caller]
 pub(crate) fn eventually<T>(probe: impl FnMut() -> Option<T>) -> T {
     wait_for(WAIT_MAX, probe).expect("the condition was never met")
+}
+
+/// The result of a write by `ctl` or the Rust client, or `None` if it may be repeated: after a 503, or an
+/// error that contains one of `expected_errors`. Any other error fails the test.
+#[track_caller]
+pub(crate) fn ok_or_retry<T>(result: Result<T, impl Display>, expected_errors: &[&str]) -> Option<T> {
+    let error = match result {
+        Ok(value) => return Some(value),
+        Err(error) => error.to_string(),
+    };
+    let is_expected = error.contains("(503 ") || expected_errors.iter().any(|text| error.contains(text));
+    assert!(is_expected, "unexpected error: {error}");
+    eprintln!("retrying after: {error}");
+    None
+}
+
+/// Repeats a write until it succeeds, by the rule of [`ok_or_retry`].
+#[track_caller]
+pub(crate) fn retry_write<T, E: Display>(
+    expected_errors: &[&str],
+    mut write: impl FnMut() -> Result<T, E>,
+) -> T {
+    eventually(|| ok_or_retry(write(), expected_errors))
 }
 
 /// Like [`eventually`], for a condition that awaits.

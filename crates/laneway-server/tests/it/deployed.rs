@@ -10,11 +10,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use laneway_client::wire::PushStatus;
-use laneway_client::{Client, Downloader, Pop, Push};
+use laneway_client::{Client, ClientError, Downloader, Pop, Push};
 use laneway_rig::{cases, free_cluster_port};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, WAIT_MAX, eventually, laneway, temp_dir};
+use crate::broker::{Broker, WAIT_MAX, assert_no_internal_error, eventually, laneway, ok_or_retry, temp_dir};
 
 const LANES: usize = 4;
 
@@ -32,7 +32,9 @@ pub(crate) fn run(command: &mut Command) -> Result<String, String> {
     if output.status.success() {
         Ok(String::from_utf8(output.stdout).unwrap())
     } else {
-        Err(String::from_utf8(output.stderr).unwrap())
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_no_internal_error(&error);
+        Err(error)
     }
 }
 
@@ -190,6 +192,9 @@ impl Deployed {
                             break;
                         }
                     }
+                    Err(ClientError::Refused(refusal)) if refusal.status != 503 => {
+                        panic!("push {number}: {refusal}")
+                    }
                     failed => errors.push(format!("{failed:?}")),
                 }
                 tokio::time::sleep(Duration::from_millis(cases(80, 15))).await;
@@ -240,7 +245,7 @@ impl Load {
                 lease_seconds: Some(10),
                 ..Pop::new("load")
             };
-            let batch = eventually(|| block_on(client().pop(&pop)).ok()?);
+            let batch = eventually(|| ok_or_retry(block_on(client().pop(&pop)), &[])?);
             let received: Vec<_> = batch.messages.iter().map(|message| message.data.get()).collect();
             assert_eq!(received, expected, "lane {lane}");
         }

@@ -8,13 +8,21 @@ use laneway_rig::{DevCluster, Signal, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::broker::{Broker, WAIT_MAX, eventually, laneway, output, temp_dir};
+use crate::broker::{
+    Broker, WAIT_MAX, assert_no_internal_error, eventually, laneway, ok_or_retry, output, temp_dir,
+};
 
 /// A running parent; its nodes end with it.
 pub(crate) struct Parent {
     cluster: DevCluster,
     urls: BTreeMap<u64, String>,
     _log_dir: TempDir,
+}
+
+impl Drop for Parent {
+    fn drop(&mut self) {
+        assert_no_internal_error(&self.cluster.parent.log.text());
+    }
 }
 
 impl Parent {
@@ -284,13 +292,15 @@ fn hung_node_does_not_count_for_the_quorum_after_a_removal() {
     let await_ready = |node| eventually(|| ctl(node, &["status"]).status.success().then_some(()));
     (1..=3).for_each(await_ready);
     parent.freeze(3);
-    // Other errors are possible while the hung node's partitions elect new leaders.
+    // A 503 is possible while the hung node's partitions elect new leaders.
     eventually(|| {
         let removal = ctl(1, &["cluster", "remove-node", "2"]);
         assert!(!removal.status.success());
-        String::from_utf8_lossy(&removal.stderr)
-            .contains("that is no quorum")
-            .then_some(())
+        let error = String::from_utf8_lossy(&removal.stderr);
+        if error.contains("that is no quorum") {
+            return Some(());
+        }
+        ok_or_retry(Err(error), &[])
     });
     await_ready(1);
     parent.thaw(3);

@@ -53,6 +53,7 @@ pub(crate) struct Http {
     pub(crate) url: String,
     pub(crate) token: String,
     pub(crate) idempotency_key: Option<&'static str>,
+    retried_statuses: Vec<u16>,
 }
 
 impl Http {
@@ -62,7 +63,15 @@ impl Http {
             url: url.to_owned(),
             token: token.to_owned(),
             idempotency_key: None,
+            retried_statuses: vec![503],
         }
+    }
+
+    /// A copy whose [`Self::until`] also repeats a write after `status`.
+    pub(crate) fn retrying_after(&self, status: u16) -> Self {
+        let mut http = self.clone();
+        http.retried_statuses.push(status);
+        http
     }
 
     /// Waits until the node is ready.
@@ -87,6 +96,7 @@ impl Http {
     pub(crate) async fn page(&self, path: &str) -> String {
         let request = self.client.get(format!("{}{path}", self.url));
         let response = request.bearer_auth(&self.token).send().await.unwrap();
+        assert_ne!(response.status(), 500, "{path}");
         response.text().await.unwrap()
     }
 
@@ -101,7 +111,7 @@ impl Http {
             .reduce(|a, b| a + b)
     }
 
-    /// Sends `METHOD /path`, or `METHOD /path body`.
+    /// Sends `METHOD /path`, or `METHOD /path body`. A 500 fails the test.
     pub(crate) async fn send(&self, line: &str) -> (u16, Value) {
         self.send_with_key(line, None).await
     }
@@ -121,10 +131,10 @@ impl Http {
             .send()
             .await
             .unwrap();
-        (
-            response.status().as_u16(),
-            response.json().await.unwrap_or_default(),
-        )
+        let status = response.status().as_u16();
+        let body: Value = response.json().await.unwrap_or_default();
+        assert!(status != 500, "{line}: internal error: {body}");
+        (status, body)
     }
 
     /// The request must get `status`. It is repeated only after `no_leader`, because then nothing was done.
@@ -143,6 +153,7 @@ impl Http {
 
     /// Repeats a request until it gets `status` and a body that contains `text`.
     ///
+    /// A write is repeated only after `status`, 503 or a status from [`Self::retrying_after`].
     /// A write that got 503 may have been applied. After that, 200 counts as 201, and 404 as a deletion.
     pub(crate) async fn until(&self, status: u16, text: &str, line: &str) -> Value {
         self.poll(status, line, |body| body.to_string().contains(text))
@@ -152,6 +163,12 @@ impl Http {
     /// Polls a route until its response meets the condition.
     pub(crate) async fn get_until(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
         self.poll(200, &format!("GET {path}"), condition).await
+    }
+
+    fn may_repeat(&self, line: &str, status: u16) -> bool {
+        // A pop is a GET that writes, unless it finds nothing.
+        let is_read = line.starts_with("GET ") && (!line.starts_with("GET /api/v1/pop") || status == 204);
+        is_read || self.retried_statuses.contains(&status)
     }
 
     async fn poll(&self, status: u16, line: &str, condition: impl Fn(&Value) -> bool) -> Value {
@@ -170,6 +187,10 @@ impl Http {
             if (found == status || (may_be_applied && found == status_of_repeat)) && condition(&body) {
                 return body;
             }
+            assert!(
+                found == status || self.may_repeat(line, found),
+                "{line}: unexpected {found} {body}"
+            );
             may_be_applied |= found == 503;
             assert!(started.elapsed() < 2 * WAIT_MAX, "{line}: {found} {body}");
             // A short wait ends promptly, and a long one costs little CPU.

@@ -11,7 +11,7 @@ use laneway_rig::{Signal, free_port};
 use serde_json::json;
 
 use self::relay::Relay;
-use crate::broker::{Broker, eventually};
+use crate::broker::{Broker, eventually, retry_write};
 use crate::deployed::{assert_fails, run};
 use crate::http::Http;
 use crate::site::Site;
@@ -104,13 +104,8 @@ async fn hung_node_is_replaced_and_stays_out_when_it_wakes() {
     signal(&old, Signal::STOP);
     let address = free_address();
     let new = site.start_machine("new", &address);
-    eventually(|| {
-        ctl(
-            &one,
-            &format!("cluster replace-node 3 --peer {address} --no-wait"),
-        )
-        .ok()
-    });
+    let replace = format!("cluster replace-node 3 --peer {address} --no-wait");
+    retry_write(&[], || ctl(&one, &replace));
     ready(&[&new]).await;
     votes_everywhere(&new, &one).await;
     push(&new, "replaced").await;
@@ -162,7 +157,9 @@ async fn node_that_its_peers_cannot_reach_neither_leads_nor_passes_its_probe_aft
     relay.lead_to(&address);
     let (one, two, three) = (site.start(1), site.start(2), site.start_machine("3", &address));
     ready(&[&one, &two, &three]).await;
-    eventually(|| ctl(&one, "cluster transfer-leader --to 3").ok());
+    retry_write(&["node 3 is not connected"], || {
+        ctl(&one, "cluster transfer-leader --to 3")
+    });
 
     relay.cut();
     push(&one, "cut off").await;

@@ -63,6 +63,7 @@ mod restart;
 mod rolling;
 mod security;
 mod site;
+mod strictness;
 mod stuck;
 mod stuck_lanes;
 mod tls;

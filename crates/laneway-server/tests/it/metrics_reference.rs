@@ -6,7 +6,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use crate::broker::{PATIENT_ELECTIONS, eventually, temp_dir};
+use crate::broker::{PATIENT_ELECTIONS, eventually, ok_or_retry, retry_write, temp_dir};
 use crate::deployed::{Deployed, block_on};
 
 const MARKER: &str = "<!-- The rest is generated: LANEWAY_BLESS=1 cargo test -p laneway-server --test it -- metrics_reference -->\n";
@@ -35,23 +35,23 @@ fn path(from_root: &str) -> PathBuf {
 /// Each step is safe to repeat, because a change of leader may fail it.
 fn create_queues(cluster: &Deployed, receiver: &TcpListener) {
     let mut lane = 0;
-    eventually(|| {
+    retry_write(&[], || {
         // A pop that failed may have leased the previous lane.
         lane += 1;
-        cluster.ctl(1, &format!("push orders 1 --lane {lane}")).ok()?;
-        cluster.ctl(1, "pop orders").ok()
+        cluster.ctl(1, &format!("push orders 1 --lane {lane}"))?;
+        cluster.ctl(1, "pop orders")
     });
     for line in SETUP {
-        eventually(|| cluster.ctl(1, line).ok());
+        retry_write(&[], || cluster.ctl(1, line));
     }
     let mut webhook = laneway_client::wire::queues::SubscriptionSpec::new(format!(
         "http://{}/",
         receiver.local_addr().unwrap()
     ));
     webhook.timeout = Some(1);
-    eventually(|| {
+    retry_write(&[], || {
         let client = cluster.client("https", 1).with_request_id("webhook");
-        block_on(client.message_queue("jobs").subscribe_with(&webhook)).ok()
+        block_on(client.message_queue("jobs").subscribe_with(&webhook))
     });
 }
 
@@ -82,8 +82,8 @@ fn scrape() -> [(&'static str, String); 2] {
     let send = |method: reqwest::Method, route: &str, body: &str| {
         let status = eventually(|| {
             let request = request(method.clone(), route).body(body.to_owned());
-            let status = block_on(async { request.send().await }).ok()?.status();
-            (!status.is_server_error()).then_some(status)
+            let status = block_on(async { request.send().await }).unwrap().status();
+            (status != 503).then_some(status)
         });
         // A repeated create gets 200.
         assert!(status.is_success(), "{route}: {status}");
@@ -115,8 +115,8 @@ fn scrape() -> [(&'static str, String); 2] {
     };
     // A node counts only the jobs that end in partitions that it leads.
     eventually(|| {
-        cluster.ctl(1, "queue send done job --keep 1m").ok()?;
-        cluster.ctl(1, "--yes queue purge done").ok()?;
+        ok_or_retry(cluster.ctl(1, "queue send done job --keep 1m"), &[])?;
+        ok_or_retry(cluster.ctl(1, "--yes queue purge done"), &[])?;
         let (_, page) = page_with("/metrics/prometheus", &LATE_TOTALS);
         page.contains("laneway_jobs_total").then_some(())
     });

@@ -36,6 +36,7 @@ impl Writer {
             let (status, body) = http
                 .send(&format!("POST /api/v1/push {}", json!({"items": [item]})))
                 .await;
+            assert!(matches!(status, 201 | 503), "{status} {body}");
             let is_stored = status == 201 && body.to_string().contains("\"offset\"");
             let counter = if is_stored {
                 &self.acknowledged
@@ -218,7 +219,10 @@ async fn two_of_four_nodes_are_lost_for_good_while_the_other_partitions_serve() 
     }
     let path = "POST /admin/v1/cluster/recover";
     let dry_run = format!(r#"{path} {{"lostNodes":[{first},{second}],"dryRun":true}}"#);
-    http.until(200, r#""healthyGroups":2"#, &dry_run).await;
+    // A member that responds late makes it a conflict.
+    http.retrying_after(409)
+        .until(200, r#""healthyGroups":2"#, &dry_run)
+        .await;
     http.expect(400, &format!(r#"{path} {{"lostNodes":[{first},{second}]}}"#))
         .await;
     let healthy = load.advance(1, cases(8, 30)).await;

@@ -2,7 +2,7 @@
 
 use laneway_node::FeatureLevel;
 
-use crate::broker::{eventually, output};
+use crate::broker::{eventually, ok_or_retry, output, retry_write};
 use crate::deployed::{Deployed, block_on};
 
 const OLD: &str = "feature_level_max = 1";
@@ -10,13 +10,15 @@ const NEW: &str = "";
 const LATEST: u16 = FeatureLevel::LATEST.0;
 const GROW: &str = "cluster grow --partitions 2 --no-wait";
 
-/// Retries, because a stall can make a member miss the request.
+/// Retries after a 503, because a stall can make a member miss the request. Only a read is also repeated
+/// after other output.
 #[track_caller]
 fn wait_for_output(cluster: &Deployed, command: &str, expected: Result<&str, &str>) {
     eventually(|| match (cluster.ctl(1, command), expected) {
         (Ok(text), Ok(part)) | (Err(text), Err(part)) if text.contains(part) => Some(()),
         (other, _) => {
-            eprintln!("{command}: {other:?}");
+            let text = ok_or_retry(other, &[])?;
+            assert!(command == "cluster features", "{command}: {text}");
             None
         }
     });
@@ -85,7 +87,7 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
 
     roll(&mut cluster, &[3], NEW);
     eventually(|| (cluster.metric(3, "laneway_feature_level") == u64::from(LATEST)).then_some(()));
-    eventually(|| cluster.ctl(1, GROW).ok());
+    retry_write(&[], || cluster.ctl(1, GROW));
     eventually(|| {
         let groups = block_on(cluster.client("https", 3).cluster()).ok()?.groups;
         groups.into_iter().find(|group| group.partition == "1")?.leader

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::broker::eventually;
+use crate::broker::{eventually, retry_write};
 use crate::deployed::{Deployed, block_on};
 
 #[test]
@@ -14,7 +14,7 @@ fn partition_has_one_replica_per_zone_and_survives_the_loss_of_a_zone() {
     }
     cluster.wait_ready("https");
     let load = cluster.load("https");
-    eventually(|| cluster.ctl(1, "cluster configure --replicas 3").ok());
+    retry_write(&[], || cluster.ctl(1, "cluster configure --replicas 3"));
     eventually(|| {
         let placement = block_on(cluster.client("https", 5).placement()).ok()?;
         let voters = &placement

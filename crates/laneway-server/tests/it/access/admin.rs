@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{Cluster, column};
-use crate::broker::{Broker, eventually, laneway, temp_dir};
+use crate::broker::{Broker, laneway, retry_write, temp_dir};
 use crate::deployed::{assert_fails, run};
 use crate::http::Http;
 
@@ -144,7 +144,9 @@ async fn restore_drops_authentication_only_when_told_to() {
             cluster.key("consumer", json!({})).await;
         }
         let file = cluster.dir.path().join("backup");
-        eventually(|| ctl(&cluster.admin, &format!("backup create {}", file.display())).ok());
+        retry_write(&[], || {
+            ctl(&cluster.admin, &format!("backup create {}", file.display()))
+        });
         let restore = |flags: &str| {
             let line = format!("restore backup --partitions 2 --data-dir {flags}");
             run(laneway().current_dir(&cluster.dir).args(line.split(' ')))

@@ -97,7 +97,7 @@ async fn at_the_lane_quota_existing_groups_and_consumers_work() {
     shop.expect(201, &send_to_group(1)).await;
     assert_eq!(usage(&shop).await["lanes"], json!({"limit": 4, "used": 4}));
     consume_all(&shop).await;
-    shop.until(201, "", &send_to_group(4)).await;
+    shop.retrying_after(429).until(201, "", &send_to_group(4)).await;
 }
 
 #[tokio::test]
@@ -130,7 +130,7 @@ async fn byte_quota_holds_on_every_node_and_after_a_restart() {
         assert_over(shop, "storedBytes", &send).await;
     }
     consume_all(&shops[1]).await;
-    shops[2].until(201, "", &send).await;
+    shops[2].retrying_after(429).until(201, "", &send).await;
 }
 
 #[tokio::test]
@@ -194,7 +194,7 @@ async fn quotas_of_the_default_project_cover_lane_queues() {
         true
     );
     admin.expect(200, "DELETE /api/v1/resources/queues/q").await;
-    admin.until(201, "", &push("r", "a")).await;
+    admin.retrying_after(429).until(201, "", &push("r", "a")).await;
 }
 
 #[tokio::test]

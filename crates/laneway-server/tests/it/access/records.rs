@@ -95,7 +95,9 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
     shop.expect(200, &format!("POST {workflow}/cancel")).await;
     used(&shop, 100 * JOB_BYTES + 1_536 + 10 * MEMBER_BYTES).await;
     // There is room for one more step, also if it has no jobs.
-    shop.until(201, "", &start_workflow("b", 0)).await;
+    shop.retrying_after(429)
+        .until(201, "", &start_workflow("b", 0))
+        .await;
     for request in [send_jobs("q", 1), start_workflow("c", 0)] {
         let refusal = shop.expect(429, &request).await.to_string();
         assert!(
@@ -116,7 +118,9 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
     used(&shop, 100 * JOB_BYTES).await;
     assert_eq!(ctl(&shop, 0, "job delete --yes"), "deleted 100 finished job(s)\n");
     used(&shop, 0).await;
-    shop.until(201, "", &start_workflow("a", 10)).await;
+    shop.retrying_after(429)
+        .until(201, "", &start_workflow("a", 10))
+        .await;
 }
 
 #[tokio::test]
@@ -147,7 +151,10 @@ async fn finished_jobs_of_a_deleted_queue_are_deleted_on_a_full_node() {
         assert_eq!(report, format!("{verb} {sent} finished job(s)\n"));
     }
     used(&shop, 0).await;
-    other.until(201, "", &send_jobs("q", 100)).await;
+    other
+        .retrying_after(429)
+        .until(201, "", &send_jobs("q", 100))
+        .await;
 }
 
 #[tokio::test]

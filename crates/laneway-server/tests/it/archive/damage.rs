@@ -35,7 +35,11 @@ fn objects_in(bucket: &Bucket, folder: &str) -> Vec<PathBuf> {
 async fn promote_with_twenty_messages(new: &Site) {
     let standby = new.start("standby", 1);
     let promote = "POST /admin/v1/standby/promote {}";
-    standby.http.until(200, "\"handedOver\":true", promote).await;
+    standby
+        .http
+        .retrying_after(409)
+        .until(200, "\"handedOver\":true", promote)
+        .await;
     assert_eq!(
         lane_payloads(&standby.http, "q", "Default").await,
         Vec::<u32>::from_iter(0..20)
@@ -84,7 +88,11 @@ async fn standby_with_a_damaged_backlog_file_reloads_before_it_is_promoted() {
     corrupt_backlog();
     new.ctl(&standby, "standby promote --force --yes", 1, "damaged");
     let dry_run = r#"POST /admin/v1/standby/promote {"dryRun":true}"#;
-    standby.http.until(200, "\"handedOver\":true", dry_run).await;
+    standby
+        .http
+        .retrying_after(409)
+        .until(200, "\"handedOver\":true", dry_run)
+        .await;
     old.ctl(&node, "archive status", 0, "handed over");
 
     drop(standby);

@@ -116,9 +116,17 @@ async fn promotion_fences_a_cluster_that_runs_hangs_or_restarts() {
     hanging.applied().await;
     // A slow machine can miss three intervals, so only a dry run is safe to repeat.
     let dry_run = r#"POST /admin/v1/standby/promote {"dryRun":true}"#;
-    hanging.http.until(409, "source_alive", dry_run).await;
+    hanging
+        .http
+        .retrying_after(200)
+        .until(409, "source_alive", dry_run)
+        .await;
     second.ctl(&hanging, "standby promote --force --yes", 0, "Promoted");
-    running.http.until(503, "superseded", PUSH).await;
+    running
+        .http
+        .retrying_after(201)
+        .until(503, "superseded", PUSH)
+        .await;
     running.assert_refuses("superseded").await;
     first.ctl(&running, "archive status", 1, "never serves again");
     assert!(
@@ -132,10 +140,17 @@ async fn promotion_fences_a_cluster_that_runs_hangs_or_restarts() {
     let last = third.start("standby", 1);
     last.applied().await;
     hanging.signal(Signal::STOP);
-    last.http.until(200, "lastPointAt", dry_run).await;
+    last.http
+        .retrying_after(409)
+        .until(200, "lastPointAt", dry_run)
+        .await;
     third.ctl(&last, "standby promote --yes", 0, "Promoted");
     hanging.signal(Signal::CONT);
-    hanging.http.until(503, "superseded", PUSH).await;
+    hanging
+        .http
+        .retrying_after(201)
+        .until(503, "superseded", PUSH)
+        .await;
     assert_eq!(lane_payloads(&last.http, "q", "Default").await, [1, 2]);
 
     // The fence is stored, so it holds without the archive. The promoted node restarts with its old command.

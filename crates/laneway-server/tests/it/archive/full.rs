@@ -24,7 +24,9 @@ async fn full_cluster_is_handed_over_and_fenced() {
         let body = json!({"acknowledgments": acks});
         http.until(200, "", &post("/api/v1/ack/batch", &body)).await;
     }
-    http.until(429, "memory_bytes_max", PUSH).await;
+    http.retrying_after(201)
+        .until(429, "memory_bytes_max", PUSH)
+        .await;
 
     nodes[0].archived().await;
     old.hand_over(&nodes[0]);
@@ -34,7 +36,9 @@ async fn full_cluster_is_handed_over_and_fenced() {
     standby.applied().await;
     new.ctl(&standby, "standby promote --force --yes", 0, "Promoted");
     for node in &nodes {
-        node.http.until(503, "superseded", PUSH).await;
+        // Until a node sees the fence it is full, or has room again after packing its lanes.
+        let unfenced = node.http.retrying_after(429).retrying_after(201);
+        unfenced.until(503, "superseded", PUSH).await;
     }
     for number in 1..=3 {
         drop(nodes.remove(0));

@@ -117,7 +117,16 @@ async fn write(
         let started = Instant::now();
         let (path, body) = step(writer, times.len());
         let request = client.post(format!("{url}{path}")).body(body.to_string());
-        let response = async { request.send().await?.json::<Value>().await };
+        let response = async {
+            let response = request.send().await?;
+            let status = response.status();
+            assert!(
+                status.is_success() || status == 503,
+                "{path}: {status} {}",
+                response.text().await?
+            );
+            response.json::<Value>().await
+        };
         let body = response.await.unwrap_or_default();
         if body["success"] == true
             || body["reason"] == "duplicate"

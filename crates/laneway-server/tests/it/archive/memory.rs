@@ -65,7 +65,10 @@ async fn point_of_twice_the_memory_is_archived_restored_and_followed() {
     }
     let serving = peak_mib(&node).unwrap();
     // It responds with 503 while the last point is still being uploaded.
-    http.until(200, "", "POST /admin/v1/archive/hand-over").await;
+    // A 409 means that slow commits have made the archive fail for a moment.
+    http.retrying_after(409)
+        .until(200, "", "POST /admin/v1/archive/hand-over")
+        .await;
     let archiver = peak_mib(&node).unwrap().saturating_sub(serving);
     let newest = http.expect(200, "GET /admin/v1/archive").await["newestPointAt"].take();
     drop(node);

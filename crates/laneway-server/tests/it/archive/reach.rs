@@ -47,7 +47,7 @@ async fn another_node_archives_when_the_leader_loses_the_bucket_and_all_learn_of
     })
     .await;
     for node in &nodes {
-        node.http.until(503, "superseded", PUSH).await;
+        node.http.retrying_after(201).until(503, "superseded", PUSH).await;
     }
 }
 
@@ -91,7 +91,7 @@ async fn replaced_cluster_reports_a_missing_mount_and_starts_no_archive() {
     assert!(!bucket.path().exists());
 
     fs::rename(away, bucket.path()).unwrap();
-    node.http.until(503, "superseded", PUSH).await;
+    node.http.retrying_after(201).until(503, "superseded", PUSH).await;
 }
 
 #[tokio::test]

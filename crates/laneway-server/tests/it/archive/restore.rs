@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime};
 use super::bucket::{Bucket, files_under};
 use super::load::{Load, lane_payloads};
 use super::site::{Node, PUSH, Site, format_time, times_in};
-use crate::broker::{eventually, occurrences};
+use crate::broker::{eventually, occurrences, retry_write};
+use crate::deployed::run;
 
 const ORDERS: &str = r#"POST /api/v1/push {"items":[{"queue":"orders","payload":"first order"},{"queue":"orders","payload":"second order"}]}"#;
 
@@ -158,8 +159,10 @@ async fn points_are_whole_around_a_split_and_a_recovery() {
 
     // Of two voters each holds every write, so this recovery loses none.
     nodes.truncate(1);
-    let recover = format!("ctl --url {} --yes cluster recover --lost 2", nodes[0].http.url);
-    eventually(|| site.try_run(&recover).1.contains("Recovered").then_some(()));
+    let said = retry_write(&[], || {
+        run(&mut nodes[0].http.ctl("--yes cluster recover --lost 2"))
+    });
+    assert!(said.contains("Recovered"), "{said}");
     nodes[0].http.until(201, "\"offset\"", ORDERS).await;
     let recovered = nodes[0].archived().await;
     drop(nodes);

@@ -8,7 +8,7 @@ use laneway_rig::{Process, Signal, free_port, wait_for};
 use serde_json::Value;
 
 use super::bucket::Bucket;
-use crate::broker::{WAIT_MAX, laneway};
+use crate::broker::{WAIT_MAX, assert_no_internal_error, laneway};
 use crate::http::Http;
 
 pub(super) const PUSH: &str = r#"POST /api/v1/push {"items":[{"queue":"probe","payload":1}]}"#;
@@ -114,6 +114,12 @@ impl Drop for Site {
                 eprintln!("{}/{node}.log:\n{tail}", self.dir().display());
             }
         }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        assert_no_internal_error(&self.process.log.text());
     }
 }
 

@@ -124,7 +124,11 @@ pub(super) async fn check_archive_continues(minor: u16, queue: &str, body: &str)
     admin.until(200, "", "GET /readyz").await;
     admin.until(200, "", "POST /admin/v1/cluster/finalize").await;
     admin.expect(201, send).await;
-    admin.until(200, "", "POST /admin/v1/archive/hand-over").await;
+    // A 409 means that slow commits have made the archive fail for a moment.
+    admin
+        .retrying_after(409)
+        .until(200, "", "POST /admin/v1/archive/hand-over")
+        .await;
     broker.kill();
 
     std::fs::remove_dir_all(dir.path().join("data")).unwrap();

@@ -68,13 +68,8 @@ async fn changes_of_members_are_undone() {
     assert_eq!(before.as_array().unwrap().len(), 3);
 
     three.kill();
-    eventually(|| {
-        ctl(
-            &one,
-            &format!("cluster replace-node 3 --peer {nowhere} --no-wait"),
-        )
-        .ok()
-    });
+    let replace = format!("cluster replace-node 3 --peer {nowhere} --no-wait");
+    retry_write(&[], || ctl(&one, &replace));
     assert_eq!(waits_for(&two, &nowhere).await["id"], "replace-node-3");
     assert_fails(ctl(&two, "cluster cancel drain"), "these are: replace-node-3");
     ctl(&two, "cluster cancel Replace-Node 3").unwrap();
@@ -106,7 +101,7 @@ async fn growth_stops_early() {
             "a new partition must not fail the probe: {probe}"
         );
     }
-    let said = eventually(|| ctl(&two, "cluster cancel grow").ok());
+    let said = retry_write(&[], || ctl(&two, "cluster cancel grow"));
     let last = failure(growing);
     let count = http(&one).expect(200, "GET /api/v1/cluster/growth").await["partitions"].take();
     assert_eq!(
@@ -130,7 +125,9 @@ async fn backup_that_waits_for_a_partition_is_not_retried() {
     let creating = spawn(&one, &format!("backup create {}", file.display()));
     assert_eq!(waits_for(&two, "the snapshot of partition").await["node"], 1);
     // Node 2 lists the backup only if node 1 responds within two seconds.
-    eventually(|| ctl(&two, "cluster cancel backup").ok());
+    retry_write(&["no operation is running", "backup is not running"], || {
+        ctl(&two, "cluster cancel backup")
+    });
     assert!(failure(creating).contains("was cancelled"));
     assert!(!file.exists());
     idle(&one).await;

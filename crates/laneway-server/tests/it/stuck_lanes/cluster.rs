@@ -16,7 +16,11 @@ const PARKED: &str = "GET /v1/lanes/parked";
 
 /// Pops from many lanes, and settles each message with the status and error that `judge` gives.
 async fn work(http: &Http, mut judge: impl FnMut(&str, &Value) -> (&'static str, &'static str)) {
-    let (_, popped) = http.send(POP).await;
+    let (status, popped) = http.send(POP).await;
+    assert!(matches!(status, 200 | 204 | 503), "{status} {popped}");
+    if status != 200 {
+        return;
+    }
     let messages = popped["messages"].as_array().into_iter().flatten();
     let acks = messages.map(|message| {
         let (status, error) = judge(message["partition"].as_str().unwrap(), &message["data"]);
@@ -24,7 +28,8 @@ async fn work(http: &Http, mut judge: impl FnMut(&str, &Value) -> (&'static str,
     });
     let body = json!({"acknowledgments": acks.collect::<Vec<_>>()});
     // An ack that an election loses only causes a redelivery.
-    http.send(&format!("POST /api/v1/ack/batch {body}")).await;
+    let (status, acked) = http.send(&format!("POST /api/v1/ack/batch {body}")).await;
+    assert!(matches!(status, 200 | 503), "{status} {acked}");
 }
 
 /// Completes messages until `count` different ones were seen, and records their order in each lane.

@@ -26,7 +26,8 @@ pub(super) async fn pop(admin: &Http, queue: &str, count: usize) -> Vec<Value> {
     while all.len() < count {
         assert!(Instant::now() < deadline, "{queue} has only {all:?}");
         let line = format!("GET /api/v1/pop/queue/{queue}?batch=100&autoAck=true&wait=true&timeout=1000");
-        let (_, page) = admin.send(&line).await;
+        let (status, page) = admin.send(&line).await;
+        assert!(matches!(status, 200 | 204 | 503), "{status} {page}");
         all.extend(page["messages"].as_array().into_iter().flatten().cloned());
     }
     all

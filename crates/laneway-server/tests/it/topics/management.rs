@@ -138,7 +138,10 @@ async fn backlogs_count_against_the_quota_and_go_with_their_subscription() {
     let publish = format!("POST /v1/topics/t/messages {messages}");
     admin.until(201, "", &publish).await;
     admin.until(200, r#""visible":1"#, "GET /v1/queues/q").await;
-    admin.until(429, "storedBytes", &publish).await;
+    admin
+        .retrying_after(201)
+        .until(429, "storedBytes", &publish)
+        .await;
     admin
         .until(200, "storedBytes quota", &format!("GET {path}"))
         .await;
