@@ -5,7 +5,8 @@
 //! watches leases over changes of leadership; [`clock`] gives one node a wrong time of day; [`messages`] runs
 //! message queues while leaders are killed, and [`state`] does the same for KV, locks and timers, [`jobs`]
 //! for job controls, [`topics`] for topics and [`workflows`] for workflows. [`failover`] measures faults
-//! through the client libraries. [`ageing`] checks that nothing grows over a year.
+//! through the client libraries. [`ageing`] checks that nothing grows over a year, and [`worst_day`] that a
+//! queue whose workers are away or broken loses nothing and stops no other.
 //!
 //! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the
 //! directory it was given, and ends only processes that it started. Requests and answers are written from the
@@ -41,6 +42,7 @@ pub mod stats;
 pub mod topics;
 pub mod workflows;
 pub mod workload;
+pub mod worst_day;
 
 pub use laneway_sim::workload::payload;
 

@@ -13,7 +13,7 @@ use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
     ageing, backup, clock, cluster, failover, injected, jobs, kill9, leases, matrix, messages, scale,
-    split_pause, state, topics, workflows,
+    split_pause, state, topics, workflows, worst_day,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -84,6 +84,14 @@ enum Command {
         common: Common,
         #[command(flatten)]
         options: ageing::Options,
+    },
+    /// Fills a queue while its workers are away, fails every job, and then fixes the workers, with a kill
+    /// in each phase. Every job must end, and another queue's jobs, keys and locks must get no error.
+    WorstDay {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        options: worst_day::Options,
     },
     /// Times sends and job starts through each library and Celery, while each node in turn has each fault.
     /// A send may take 2 s and a start 5 s. The logs are always kept.
@@ -374,6 +382,9 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Backup { common, run } => run_backup(&common, run),
         Command::Ageing { common, options } => in_folder(&common, |dir, binary| {
             until_stopped(Box::pin(ageing::run(&options, &binary, dir))).map(|()| true)
+        }),
+        Command::WorstDay { common, options } => in_folder(&common, |dir, binary| {
+            until_stopped(Box::pin(worst_day::run(&options, &binary, dir))).map(|()| true)
         }),
         Command::Failover { common, options } => {
             in_folder(&Common { keep: true, ..common }, |dir, binary| {

@@ -11,7 +11,8 @@ use crate::repo::{binary, release_binary, run, say};
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
     /// As `chaos matrix` takes them: --fault F, --workload W, --minutes M, --smoke, --list, --seed N, --nodes
-    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE. Or `ageing`, which has its own --help.
+    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE. Or `ageing` or `worst-day`, which have
+    /// their own --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
     options: Vec<String>,
 }
@@ -19,8 +20,12 @@ pub(crate) struct ChaosArgs {
 /// Fails when a run does, or when a fault that was asked for by name cannot be done here.
 pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
     let chaos = binary("chaos-tests", "chaos", &[])?;
-    if args.options.first().is_some_and(|first| first == "ageing") {
-        return run_ageing(Command::new(chaos), &args.options);
+    if args
+        .options
+        .first()
+        .is_some_and(|first| first == "ageing" || first == "worst-day")
+    {
+        return run_scenario(Command::new(chaos), &args.options);
     }
     let mut matrix = Command::new(&chaos);
     matrix.arg("matrix");
@@ -41,7 +46,7 @@ pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
     run(&mut matrix)
 }
 
-fn run_ageing(mut chaos: Command, options: &[String]) -> Result<()> {
+fn run_scenario(mut chaos: Command, options: &[String]) -> Result<()> {
     let has = |flag: &str| {
         options
             .iter()
@@ -49,7 +54,7 @@ fn run_ageing(mut chaos: Command, options: &[String]) -> Result<()> {
     };
     let needs = |flag| !has(flag) && !has("--help") && !has("-h");
     chaos.args(options);
-    if needs("--python") {
+    if options[0] == "ageing" && needs("--python") {
         chaos.arg("--python").arg(install_python()?);
     }
     if needs("--binary") {

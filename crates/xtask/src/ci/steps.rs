@@ -44,6 +44,7 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("celery", Heavy, Xtask("celery")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
+    Step::new("worst-day", Heavy, Xtask("chaos worst-day")),
     Step::new("ageing", Light, Xtask("chaos ageing")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
     Step::new(
