@@ -268,6 +268,27 @@ tests:
         exp_samples:
           - { labels: '{queue="growing"}', value: 1 }
 
+  - name: retention fires before a deletion, and for an hour after it
+    interval: 1m
+    input_series:
+      - series: laneway_retention_deletes_soon{queue="old"}
+        values: 0x80 1x9
+      - series: laneway_retention_deletes_soon{queue="drained"}
+        values: 1x80 0x9
+      - series: laneway_retention_deleted_messages{queue="again"}
+        values: 3x80 4x9
+      - series: laneway_retention_deleted_messages{queue="new"}
+        values: _x80 1x10
+      - series: laneway_retention_deleted_messages{queue="earlier"}
+        values: 0x10 3x79
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertname=~"LanewayRetention.*", alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - { labels: '{alertname="LanewayRetentionDeletesSoon", queue="old"}', value: 1 }
+          - { labels: '{alertname="LanewayRetentionDeleted", queue="again"}', value: 1 }
+          - { labels: '{alertname="LanewayRetentionDeleted", queue="new"}', value: 1 }
+
   - name: a standby fires when it stands still or is stopped
     interval: 1m
     input_series:

@@ -87,6 +87,25 @@ groups:
         annotations:
           summary: "The settled messages of {{ $labels.queue }} take over a tenth of a disk. Set a retention: laneway ctl queue update QUEUE --kind lane --completed-retention 30d"
           runbook_url: docs/operations.md#lanewayqueueneedsretention
+      - alert: LanewayRetentionDeletesSoon
+        # The range bridges a change of leader.
+        expr: max without (instance) (max_over_time(laneway_retention_deletes_soon[2m])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Retention will soon delete unsettled messages of {{ $labels.queue }}. laneway ctl overview says when."
+          runbook_url: docs/operations.md#lanewayretentiondeletessoon
+      - alert: LanewayRetentionDeleted
+        # Unlike delta(), this also fires for a series that begins above zero.
+        expr: |
+          max without (instance) (laneway_retention_deleted_messages) > 0
+          unless max without (instance) (laneway_retention_deleted_messages)
+            <= max without (instance) (max_over_time(laneway_retention_deleted_messages[15m] offset 1h))
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Retention deleted unsettled messages of {{ $labels.queue }} in the last hour."
+          runbook_url: docs/operations.md#lanewayretentiondeleted
       - alert: LanewayDiskSlow
         expr: histogram_quantile(0.99, rate(laneway_wal_sync_seconds_bucket[5m])) > 0.1
         for: 10m

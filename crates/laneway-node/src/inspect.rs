@@ -2,6 +2,7 @@
 //! see.
 
 mod dead_letters;
+pub(crate) mod expiry;
 pub(crate) mod history;
 pub(crate) mod lookup;
 mod nodes;
@@ -63,6 +64,7 @@ pub struct Inspector {
     timeline: Mutex<timeline::Timeline>,
     history: Mutex<history::History>,
     large_histories: Mutex<Vec<retention::LargeHistory>>,
+    topic_backlogs: Mutex<Option<Arc<dyn expiry::TopicBacklogs>>>,
 }
 
 /// A stored queue in a scope. A realm has several, all under the realm's name.
@@ -87,6 +89,7 @@ impl Inspector {
             timeline: Mutex::default(),
             history: Mutex::default(),
             large_histories: Mutex::default(),
+            topic_backlogs: Mutex::default(),
         }
     }
 

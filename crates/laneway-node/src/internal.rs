@@ -20,6 +20,7 @@ pub use crate::dead_letters::DeadLetters;
 pub use crate::dead_letters::failures::{DescribeFailure, FailedDelivery, Subject as FailureSubject};
 pub use crate::dead_letters::listing::DeadLetterScope;
 pub use crate::dead_letters::task::{Source, TaskOptions};
+pub use crate::inspect::expiry::{BacklogOwner, RetentionSubject, TopicBacklogs};
 pub use crate::inspect::history::QueuePoint;
 pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
 pub use crate::inspect::retention::LargeHistory;

@@ -34,6 +34,7 @@ mod realm_format;
 pub(crate) mod receive;
 pub(crate) mod redrive;
 mod reject;
+pub(crate) mod retention;
 mod routed;
 mod sealing;
 pub(crate) mod send;

@@ -220,6 +220,7 @@ impl Node {
         runner.spawn(Task::NodeHistory, self, keep_history);
         runner.spawn(Task::QueueHistory, self, Self::keep_queue_history);
         runner.spawn(Task::HistorySize, self, Self::watch_histories);
+        runner.spawn(Task::RetentionWarnings, self, Self::watch_retention);
     }
 
     /// Stops: no request is taken any more, what is in the log is on disk. Idempotent.

@@ -10,6 +10,7 @@ use crate::error::ErrorClass;
 pub use crate::fence::Fence;
 pub use crate::hold::{Hold, Shipped};
 pub use crate::load::{Count, Work};
+pub use crate::retention_notes::{RetentionNote, RetentionNotes};
 
 /// The background tasks of [`crate::Replicas`].
 #[derive(Clone, Copy, Debug)]

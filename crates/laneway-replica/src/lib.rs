@@ -37,6 +37,7 @@ pub mod propagator;
 pub mod ready;
 mod replica;
 mod replicas;
+mod retention_notes;
 pub mod seams;
 mod snapshot;
 pub mod span_cache;

@@ -6,6 +6,7 @@ mod backpressure;
 mod checkpoint;
 #[doc(hidden)]
 pub mod ends;
+mod expired;
 mod fence;
 mod freed;
 mod gate;

@@ -25,6 +25,7 @@ use crate::metrics::NodeCounters;
 use crate::open_error::OpenError;
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
 use crate::ready::ReadySink;
+use crate::retention_notes::RetentionNotes;
 use crate::snapshot::{ReplicaDisk, ReplicaSnapshots, SnapshotHub};
 
 pub(crate) use forks::{Forks, Stage};
@@ -43,6 +44,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) dir: PathBuf,
     pub(crate) ready: Arc<dyn ReadySink>,
     pub(crate) counters: Arc<NodeCounters>,
+    pub(crate) retention_notes: Arc<RetentionNotes>,
     pub(crate) memory: MemoryAccount,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) limits: Arc<NodeLimits>,

@@ -30,6 +30,7 @@ use crate::options::{NodeLimits, NodeSettings};
 use crate::partition::PartitionHandle;
 use crate::partition::table::PartitionTable;
 use crate::replica::ReplicaContext;
+use crate::retention_notes::RetentionNotes;
 use crate::supervisor::{ACTOR_STOP_WAIT, SupervisorMsg, announce_shutdown};
 
 pub use start::{Setup, StartError};
@@ -94,6 +95,11 @@ impl Replicas {
                 }
             }
         })
+    }
+
+    #[doc(hidden)]
+    pub fn retention_notes(&self) -> &RetentionNotes {
+        &self.context.retention_notes
     }
 
     /// The number of partitions in the cluster. Their ids count from 0.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_node::FeatureLevel;
 use laneway_node::internal::consumer::Outcome;
-use laneway_node::messages::{DeadLetterInfo, Queue, ResourceId, SettleAction, WallTime};
+use laneway_node::messages::{DeadLetterInfo, Messages, Queue, ResourceId, SettleAction, WallTime};
 use laneway_webhook::internal::Post;
 
 use crate::fan_out::{Destination, is_permanent};
@@ -14,9 +14,6 @@ use crate::queues::named;
 use crate::record::{Delivery, Notification};
 use crate::topics::Topics;
 use crate::types::{Endpoint, Subscription};
-
-/// A copy that still fails this long after its publish is undeliverable.
-const RETRY_SECONDS_MAX: u64 = 14 * 86_400;
 
 const POST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -34,18 +31,18 @@ enum Verdict {
 
 impl Verdict {
     fn wait_unless_old(delivery: Delivery<'_>, now: WallTime, reason: String) -> Self {
-        if delivery
-            .notification
-            .stamp
-            .published
-            .plus_seconds(RETRY_SECONDS_MAX)
-            < now
-        {
+        if is_old(delivery, now) {
             Self::Undeliverable(reason)
         } else {
             Self::Wait
         }
     }
+}
+
+/// A copy that still fails at this age is undeliverable.
+fn is_old(delivery: Delivery<'_>, now: WallTime) -> bool {
+    let published = delivery.notification.stamp.published;
+    published.plus_seconds(Messages::TOPIC_BACKLOG_SECONDS) < now
 }
 
 impl Topics {
@@ -160,6 +157,12 @@ impl Topics {
         verdict
     }
 
+    fn count_dropped(&self, backlog: &Queue, copies: &[Delivery<'_>]) {
+        self.counters().dropped.fetch_add(copies.len() as u64, Relaxed);
+        let old = copies.iter().filter(|copy| is_old(**copy, self.messages().now()));
+        self.messages().note_expired_copies(backlog, old.count() as u64);
+    }
+
     /// Moves the undeliverable copies to the dead-letter queue, or counts them as dropped. They wait if that
     /// queue is full.
     async fn give_up(
@@ -186,7 +189,7 @@ impl Topics {
         }
         let (counters, queue) = (self.counters(), subscription.settings.dead_letter_queue.as_ref());
         let Some(name) = queue.filter(|_| !failed.is_empty()) else {
-            counters.dropped.fetch_add(failed.len() as u64, Relaxed);
+            self.count_dropped(backlog, &failed);
             return;
         };
         if self.0.node.feature_level() < FeatureLevel::RELEASE_0_4 {
@@ -196,10 +199,10 @@ impl Topics {
         let results = self
             .send_copies(&queue, &failed, Destination::DeadLetterQueue(&infos))
             .await;
-        for (result, verdict) in results.into_iter().zip(failed_verdicts) {
+        for ((result, verdict), copy) in results.into_iter().zip(failed_verdicts).zip(failed) {
             match result {
                 Ok(()) => drop(counters.dead_lettered.fetch_add(1, Relaxed)),
-                Err(error) if is_permanent(&error) => drop(counters.dropped.fetch_add(1, Relaxed)),
+                Err(error) if is_permanent(&error) => self.count_dropped(backlog, &[copy]),
                 Err(_) => *verdict = Verdict::Wait,
             }
         }

@@ -1,15 +1,15 @@
 //! The message queues behind topics. Each project has a standard and a FIFO inbox, and a subscription gets a
 //! backlog when it first needs one. They are in a project that no key can name.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use laneway_node::internal::Controls;
+use laneway_node::internal::{BacklogOwner, Controls, TopicBacklogs};
 use laneway_node::messages::{
     Error, Messages, NewMessage, NewQueue, Queue, QueueKey, QueuePatch, QueueRef, QueueType, ResourceId,
     SentMessage,
 };
 
-use crate::topics::Topics;
+use crate::topics::{Shared, Topics};
 use crate::types::{Endpoint, Subscription, TopicRef};
 use crate::validate::MESSAGE_BYTES_MAX;
 
@@ -60,6 +60,24 @@ impl Holder {
             Self::QueueBacklog(id) => format!("{QUEUE_BACKLOG_PREFIX}{id}"),
             Self::UrlBacklog(id) => format!("{URL_BACKLOG_PREFIX}{id}"),
         }
+    }
+}
+
+/// Names backlogs in the node's warnings. It is weak because the topics own the node.
+#[derive(Debug)]
+pub(crate) struct Owners(pub(crate) Weak<Shared>);
+
+impl TopicBacklogs for Owners {
+    fn owner(&self, queue: &Queue) -> Option<BacklogOwner> {
+        let (project, holder) = Holder::of(queue)?;
+        let topics = Topics(self.0.upgrade()?);
+        let directory = topics.directory();
+        let subscription = &directory.subscription(project, holder.subscription()?)?.value;
+        Some(BacklogOwner {
+            project: project.to_owned(),
+            topic: subscription.topic.name.clone(),
+            has_dead_letter_queue: subscription.settings.dead_letter_queue.is_some(),
+        })
     }
 }
 

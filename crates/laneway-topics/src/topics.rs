@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::directory::{Directory, Row, Stored, TABLE, topic_key};
 use crate::error::{Error, Result};
 use crate::ids::new_id;
+use crate::queues::Owners;
 use crate::signing::Signer;
 use crate::status::{Counters, Failures};
 use crate::types::{Topic, TopicDetails, TopicRef, TopicSettings};
@@ -74,7 +75,7 @@ impl Topics {
     pub fn new(node: Node, options: Options) -> Self {
         let share = u32::try_from(node.memory().total_bytes() / 8).unwrap_or(u32::MAX);
         let copies_bytes_max = share.clamp(1, COPIES_BYTES_MAX);
-        Self(Arc::new(Shared {
+        let topics = Self(Arc::new(Shared {
             registry: node.registry(),
             directory: Mutex::new(Directory::new(&node)),
             node,
@@ -85,7 +86,10 @@ impl Topics {
             signer: Signer::new(),
             copies: Semaphore::new(copies_bytes_max as usize),
             copies_bytes_max,
-        }))
+        }));
+        let owners = Arc::new(Owners(Arc::downgrade(&topics.0)));
+        topics.0.node.inspector().set_topic_backlogs(owners);
+        topics
     }
 
     pub fn topic_arn(&self, name: &str) -> String {

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 pub use reports::{
     AttentionReason, FullNode, GroupReport, GroupReports, HistoryPoint, LargeHistory, OverviewReport,
-    QueueHistory, QueueRates, QueueReport, QueueReports, RealmSubscription, RealmSubscriptions, StoredKind,
-    Unsettled,
+    QueueHistory, QueueRates, QueueReport, QueueReports, RealmSubscription, RealmSubscriptions,
+    RetentionWarning, StoredKind, Unsettled,
 };
 pub use workers::{LiveWorker, QueueWorkers, UnattendedBacklog};
 

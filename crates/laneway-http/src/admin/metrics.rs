@@ -123,6 +123,7 @@ pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, A
     }
     super::webhooks::subscriptions(&mut page, node.message_queues()).await;
     series::group_rates(&mut page, &node.lane_controls().rates(None).await);
+    series::retention(&mut page, node).await;
     series::missing_partitions(&mut page, node);
     Ok(page.into_response())
 }

@@ -218,6 +218,16 @@ pub(super) fn message_queue(page: &mut Page, report: &MessageQueueReport) {
 }
 
 #[rustfmt::skip]
+pub(super) async fn retention(page: &mut Page, node: &Node) {
+    for (subject, note) in node.inspector().retention_reports().await {
+        page.add_all(&[("kind", subject.kind()), ("project", &subject.project), ("queue", &subject.name)], &[
+            ("retention_deleted_messages", note.deleted, "Unsettled messages that retention deleted; 0 again after seven days without a deletion."),
+            ("retention_deletes_soon", note.deletes_at.is_some().into(), "1 if an unsettled message is in the last quarter of its retention, and will then be deleted."),
+        ]);
+    }
+}
+
+#[rustfmt::skip]
 pub(super) fn quotas(page: &mut Page, all: &[QuotaUsage]) {
     for usage in all {
         let labels = [("project", &*usage.project), ("quota", usage.quota)];

@@ -1,8 +1,28 @@
-//! The overview's list of lane queues that need a retention.
+//! The overview's lists of queues that need a retention, and of those that lose messages to theirs.
 
 use laneway_node::access::Principal;
-use laneway_node::internal;
-use laneway_wire::inspect::LargeHistory;
+use laneway_node::{Node, internal};
+use laneway_wire::inspect::{LargeHistory, RetentionWarning};
+
+use crate::stamp;
+
+const WARNINGS_LISTED: usize = 100;
+
+pub(super) async fn retention_warnings(node: &Node, caller: &Principal) -> Vec<RetentionWarning> {
+    let (mut rows, now) = (Vec::new(), node.message_queues().now());
+    for (subject, note) in node.inspector().retention_warnings(caller).await {
+        let mut row = RetentionWarning::default();
+        row.kind = subject.kind().to_owned();
+        row.name = subject.name;
+        row.deletes_in_ms = note.deletes_at.map(|at| at.0.saturating_sub(now.0) / 1000);
+        row.deleted_messages = note.deleted;
+        row.last_deleted_at = note.last_deleted_at.map(stamp::millis);
+        rows.push(row);
+    }
+    rows.sort_by_key(|row| row.deletes_in_ms.unwrap_or(u64::MAX));
+    rows.truncate(WARNINGS_LISTED);
+    rows
+}
 
 pub(super) fn large_histories(all: Vec<internal::LargeHistory>, caller: &Principal) -> Vec<LargeHistory> {
     let mut rows = Vec::new();

@@ -30,6 +30,7 @@ tasks! {
     LeaseExpiries = "lease_expiries",
     MaxWait = "max_wait",
     Rates = "rates",
+    RetentionWarnings = "retention_warnings",
     CatalogPropagation = "catalog_propagation",
 
     // On the catalog's leader.

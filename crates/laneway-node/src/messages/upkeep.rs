@@ -230,6 +230,6 @@ impl Leader<'_> {
         } else {
             Operation::Expire(prefixes)
         };
-        self.run(queue, operation).await.map(drop)
+        Box::pin(self.run_retention(queue, operation)).await
     }
 }

@@ -63,6 +63,10 @@ impl Node {
         self.inner.inspector.watch_histories(self.background()).await;
     }
 
+    pub(super) async fn watch_retention(self) {
+        self.inner.inspector.watch_retention(self.background()).await;
+    }
+
     /// The dormant lanes in this node's replicas.
     #[doc(hidden)]
     pub fn dormant_lanes(&self) -> u64 {

@@ -248,6 +248,7 @@ verbs! {
         204: cluster::load::NodeLoad => cluster.send_load,
         205: crate::inspect::warnings::ReadWarnings => inspector.send_warnings,
         206: messages::queue_expiry::advance::ListIdleTimes => messages.send_idle_times,
+        207: crate::inspect::expiry::ReadRetention => inspector.send_retention_notes,
         208: crate::inspect::warnings::ReadFullQueues => inspector.send_full_queues,
         211: cluster::replica_views::ReplicaView => cluster.send_replica_views,
         216: crate::inspect::history::ReadHistory => inspector.send_history,

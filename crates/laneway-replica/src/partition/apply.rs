@@ -147,7 +147,7 @@ impl Running {
             reply,
             changes,
             effects,
-        } = self.machine.apply(command);
+        } = self.apply_counting_expired(command, stamps.wall);
         assert_eq!(
             self.machine.split_epoch(),
             self.handle.gate.epoch(),

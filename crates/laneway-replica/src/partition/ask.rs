@@ -171,6 +171,9 @@ pub struct PartitionHandle {
     #[doc(hidden)]
     pub is_at_level_7: AtomicBool,
     pub(crate) dormant_lanes: AtomicU64,
+    /// The messages that retention last deleted from a message queue. The proposer takes the number.
+    #[doc(hidden)]
+    pub last_expired: AtomicU64,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: AtomicU64,
@@ -209,6 +212,7 @@ impl PartitionHandle {
             occupancy: Occupancy::default(),
             is_at_level_6: AtomicBool::new(false),
             is_at_level_7: AtomicBool::new(false),
+            last_expired: AtomicU64::new(0),
             dormant_lanes: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),

@@ -74,6 +74,7 @@ impl Setup {
             data_dir: self.data_dir,
             ready: self.ready,
             counters: Arc::default(),
+            retention_notes: Arc::default(),
             memory: MemoryAccount::new(self.settings.memory_bytes_max),
             clock: Arc::new(
                 ClusterClock::new(self.seams.clock, others).moved_by(&self.settings.clock_offset_us),

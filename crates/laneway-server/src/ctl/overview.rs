@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use laneway_client::Client;
 use laneway_client::wire::inspect::{
-    FullNode, LargeHistory, OverviewReport, QueueHistory, RealmSubscription, Unsettled,
+    FullNode, LargeHistory, OverviewReport, QueueHistory, RealmSubscription, RetentionWarning, Unsettled,
 };
 
 use super::shown;
@@ -65,6 +65,7 @@ fn summary(overview: &OverviewReport) -> String {
         "{} queue(s): {} waiting, {} in flight, {} dead letter(s)",
         overview.queues, load.backlog, load.in_flight, load.dead_letters
     );
+    totals.extend(overview.retention_warnings.iter().map(retention_warning));
     for name in &overview.twins {
         let _ = write!(
             totals,
@@ -96,6 +97,7 @@ fn summary(overview: &OverviewReport) -> String {
             && overview.full_queues.is_empty()
             && overview.retry_only_queues.is_empty()
             && overview.large_histories.is_empty()
+            && overview.retention_warnings.is_empty()
         {
             "no queue needs attention\n"
         } else {
@@ -149,6 +151,33 @@ fn large_history(history: &LargeHistory) -> String {
         history.node,
         history.command
     )
+}
+
+fn retention_warning(warning: &RetentionWarning) -> String {
+    let (kind, name, count) = (warning.kind.as_str(), &warning.name, warning.deleted_messages);
+    let (noun, advice) = match kind {
+        "topic" => (
+            "",
+            "fix its subscriber, or give the subscription a dead-letter queue",
+        ),
+        "realm" => ("", "connect its consumers, or replay its dead letters"),
+        _ => (" queue", "consume or replay them, or raise its retention"),
+    };
+    let mut lines = String::new();
+    if let Some(at) = &warning.last_deleted_at {
+        let _ = write!(
+            lines,
+            "\nretention deleted {count} unsettled message(s) of {kind}{noun} {name:?}, last at {at}"
+        );
+    }
+    if let Some(ms) = warning.deletes_in_ms {
+        let left = humantime::format_duration(Duration::from_secs(ms / 1000));
+        let _ = write!(
+            lines,
+            "\nretention will delete unsettled messages of {kind}{noun} {name:?} in {left}: {advice}"
+        );
+    }
+    lines
 }
 
 fn history(history: &QueueHistory) -> String {

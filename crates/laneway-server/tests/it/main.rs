@@ -60,6 +60,7 @@ mod queen_nodes;
 mod recovery;
 mod refusals;
 mod restart;
+mod retention;
 mod rolling;
 mod security;
 mod site;

@@ -100,6 +100,10 @@ pub struct OverviewReport {
     /// messages.
     #[serde(default)]
     pub twins: Vec<String>,
+    /// Up to 100 queues, realms and topics whose unsettled messages retention deletes, the next deletion
+    /// first. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retention_warnings: Vec<RetentionWarning>,
     /// The five largest backlogs.
     pub busiest: Vec<QueueReport>,
     /// The totals of the last hour, oldest first, except while partitions were down. Needs the monitor
@@ -158,6 +162,21 @@ pub struct LargeHistory {
     pub disk_bytes: u64,
     /// A shell command that sets a retention of 30 days.
     pub command: String,
+}
+
+/// Retention will soon delete unsettled messages, or has done so in the last seven days.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RetentionWarning {
+    /// `lane`, `message`, `realm` or `topic`.
+    pub kind: String,
+    pub name: String,
+    /// The time until the next deletion. Null unless a message is in the last quarter of its retention.
+    pub deletes_in_ms: Option<u64>,
+    /// A lower bound: it lacks the share of a node that is down or has restarted.
+    pub deleted_messages: u64,
+    pub last_deleted_at: Option<String>,
 }
 
 /// One consumer group on one queue.

@@ -9,6 +9,7 @@ pub(super) mod index;
 pub(super) mod keys;
 pub(super) mod query;
 mod requeue;
+mod retention;
 mod send;
 mod supersede;
 

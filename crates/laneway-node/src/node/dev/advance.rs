@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::api::{ErrorClass, RequestError};
 use crate::dev::{Call, Link};
+use crate::inspect::expiry::watch::find_upcoming;
 use crate::node::Node;
 use crate::routing::AtLeader;
 
@@ -78,9 +79,13 @@ impl AtLeader for HasWorkDue {
             .await?;
         partition.next_timer.send_modify(|_| ());
         partition.next_message_due.send_modify(|_| ());
-        partition
+        let is_due = partition
             .look(move |running| is_behind || has_work_due(running, self.0))
-            .await
+            .await?;
+        if !is_due {
+            Box::pin(find_upcoming(replicas, partition)).await?;
+        }
+        Ok(is_due)
     }
 }
 
