@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use laneway_client::Client;
-use laneway_rig::{DevCluster, Process, Usage, WAIT_MAX, free_cluster_port};
+use laneway_rig::{DevCluster, Process, Signal, Usage, WAIT_MAX, free_cluster_port};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -43,7 +43,7 @@ impl Cluster {
     /// `laneway dev`, with every partition on every node.
     pub(crate) async fn dev(binary: &Path, nodes: u16, partitions: Option<u16>) -> Result<(Self, Laneway)> {
         let flags = partitions.map(|count| format!("--partitions={count}"));
-        let started = Self::start_dev(binary, nodes, flags.as_slice())?;
+        let started = Self::start_dev(Command::new(binary), nodes, flags.as_slice())?;
         sleep(SETTLE).await;
         Ok(started)
     }
@@ -51,7 +51,7 @@ impl Cluster {
     /// `laneway dev` with three replicas, as soon as the replicas and leaders are where they should be.
     pub(crate) async fn placed(binary: &Path, nodes: u16, partitions: u16) -> Result<(Self, Laneway)> {
         let flags = [format!("--partitions={partitions}"), "--replicas=3".to_owned()];
-        let (cluster, http) = Self::start_dev(binary, nodes, &flags)?;
+        let (cluster, http) = Self::start_dev(Command::new(binary), nodes, &flags)?;
         let client = http.client(0)?;
         let deadline = Instant::now() + START_MAX;
         loop {
@@ -70,9 +70,15 @@ impl Cluster {
         }
     }
 
-    fn start_dev(binary: &Path, nodes: u16, flags: &[String]) -> Result<(Self, Laneway)> {
-        let mut cluster = Self::new()?;
+    /// One node with the threads that it would choose under a quota of so many cores.
+    pub(crate) fn sized_for(binary: &Path, cores: u16) -> Result<(Self, Laneway)> {
         let mut command = Command::new(binary);
+        command.env("TOKIO_WORKER_THREADS", cores.max(1).to_string());
+        Self::start_dev(command, 1, &[])
+    }
+
+    fn start_dev(mut command: Command, nodes: u16, flags: &[String]) -> Result<(Self, Laneway)> {
+        let mut cluster = Self::new()?;
         command.arg("dev").args(flags);
         let mut dev = DevCluster::start(
             &mut command,
@@ -155,6 +161,34 @@ impl Cluster {
                 self.nodes[0].log.tail()
             );
             sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// Holds the first node of `laneway dev` to a share of a core, as a container's quota would, by stopping
+    /// it whenever it has used more. Runs until it is dropped.
+    pub(crate) async fn throttle(&self, share: f64) -> Result<()> {
+        const POLL: Duration = Duration::from_millis(2);
+        /// An idle node saves up its share of this time.
+        const PERIOD: Duration = Duration::from_millis(100);
+        struct Stopped<'a>(&'a DevCluster);
+        impl Drop for Stopped<'_> {
+            fn drop(&mut self) {
+                let _already_exited = self.0.signal(1, Signal::CONT);
+            }
+        }
+        let dev = self.dev.as_ref().context("only `laneway dev` can be throttled")?;
+        let pid = dev.nodes[&1].pid;
+        let (mut used, mut paid_until) = (Usage::cpu_seconds_of(pid)?, Instant::now());
+        loop {
+            sleep(POLL).await;
+            let before = std::mem::replace(&mut used, Usage::cpu_seconds_of(pid)?);
+            let now = Instant::now();
+            paid_until = paid_until.max(now - PERIOD) + Duration::from_secs_f64((used - before) / share);
+            if paid_until > now {
+                let _stopped = Stopped(dev);
+                dev.signal(1, Signal::STOP)?;
+                sleep(paid_until - now).await;
+            }
         }
     }
 

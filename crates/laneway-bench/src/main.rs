@@ -13,6 +13,7 @@ mod library;
 mod library_jobs;
 mod messages;
 mod nodes;
+mod overload;
 mod partitions;
 mod records;
 mod resources;
@@ -133,8 +134,9 @@ enum Benchmark {
     /// Throughput with and without the archive, memory with its store down, a standby under load, and the
     /// time of a promotion.
     Archive(archive::Options),
-    /// Pushes at twice the sustainable rate, then at half of it.
-    Overload,
+    /// The jobs that a fixed number of workers finish on one slowed node, at up to three times the load that
+    /// it can bear. It needs an open-file limit above `--connections`.
+    Overload(overload::Options),
     /// The cost of an HTTP request that does nothing, and of one sync.
     Floor,
     /// Throughput and CPU with TLS on all ports and without it, in alternating rounds.
@@ -177,7 +179,7 @@ async fn main() -> Result<()> {
             Benchmark::Topics { publishes } => topics::run(&args, *publishes).await,
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
             Benchmark::Archive(options) => archive::run(&args, options).await,
-            Benchmark::Overload => resources::overload(&args).await,
+            Benchmark::Overload(options) => overload::run(&args, options).await,
             Benchmark::Floor => resources::floor(&args).await,
             Benchmark::Tls { batch } => tls::run(&args, *batch).await,
         }

@@ -1,25 +1,18 @@
 //! Benchmarks of Laneway alone.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use hyper::StatusCode;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::Args;
-use crate::broker::Broker;
 use crate::cluster::Cluster;
-use crate::laneway::Laneway;
 use crate::workload::{Workload, median};
 
 pub(crate) const HEADER: &str = "| Measurement | Result |\n| --- | --- |\n";
-
-/// Large enough that the generator can offer more than the nodes take.
-const OVERLOAD_BATCH: u64 = 1_000;
 
 pub(crate) async fn idle(args: &Args, partitions: u16) -> Result<String> {
     let (cluster, _) = Cluster::dev(&args.binary, 3, Some(partitions)).await?;
@@ -55,51 +48,6 @@ pub(crate) async fn backlog(args: &Args, messages: u64) -> Result<String> {
         "{HEADER}| drain {messages} messages, and a tenth of them | {all:.1} s, {tenth:.1} s: ratio {ratio:.1} |\n\
          | WAL 20 s after deleting the queue | {wal:.0} MiB |\n"
     ))
-}
-
-pub(crate) async fn overload(args: &Args) -> Result<String> {
-    let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
-    let saturate = Workload::Push {
-        batch: OVERLOAD_BATCH,
-        in_flight: 32,
-    };
-    let sustained = saturate.run(&cluster, &client, args.window()).await?.per_second;
-    client.create("overload").await?;
-    let mut phases = Vec::new();
-    for factor in [2.0, 0.5] {
-        phases.push((factor, offer(&client, sustained * factor, args.window()).await));
-    }
-    let mut table = format!("{HEADER}| sustainable rate | {sustained:.0} messages/s |\n");
-    for (factor, requests) in phases {
-        let mut by_status = BTreeMap::<_, Vec<f64>>::new();
-        for outcome in requests.join_all().await {
-            let (status, ms) = outcome?;
-            by_status.entry(status).or_default().push(ms);
-        }
-        for (status, latencies) in by_status {
-            let (count, ms) = (latencies.len(), median(latencies));
-            table +=
-                &format!("| then {factor} times that: {status} | {count} requests, median {ms:.0} ms |\n");
-        }
-    }
-    Ok(table)
-}
-
-/// Starts pushes on schedule, without waiting for responses. Each gives its status and latency in ms.
-async fn offer(client: &Laneway, per_second: f64, window: Duration) -> JoinSet<Result<(StatusCode, f64)>> {
-    let (mut due, mut requests) = (Instant::now(), JoinSet::new());
-    let end = due + window;
-    while due < end {
-        sleep_until(due).await;
-        let (client, number) = (client.clone(), requests.len());
-        requests.spawn(async move {
-            let pushed = client.push(number, "overload", OVERLOAD_BATCH, due).await;
-            let status = pushed.map_or_else(anyhow::Error::downcast, |()| Ok(StatusCode::CREATED))?;
-            Ok((status, due.elapsed().as_secs_f64() * 1e3))
-        });
-        due += Duration::from_secs_f64(OVERLOAD_BATCH as f64 / per_second);
-    }
-    requests
 }
 
 pub(crate) async fn floor(args: &Args) -> Result<String> {

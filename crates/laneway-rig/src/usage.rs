@@ -34,6 +34,15 @@ impl Usage {
         Ok(sum)
     }
 
+    /// One process's `cpu_seconds` alone, which is cheap enough to poll.
+    pub fn cpu_seconds_of(pid: u32) -> Result<f64> {
+        let path = format!("/proc/{pid}/stat");
+        let ticks = std::fs::read_to_string(&path)
+            .ok()
+            .and_then(|stat| cpu_ticks(&stat));
+        Ok(ticks.with_context(|| format!("cannot read {path}"))? / TICKS_PER_SECOND)
+    }
+
     fn add(&mut self, pid: u32) -> Option<()> {
         let read = |file| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
         let status = read("status")?;
