@@ -230,6 +230,7 @@ export interface components {
       oldestAgeMs: number;
       oldestUnsettledAgeMs?: number | null;
       queues: number;
+      retentionWarnings?: components['schemas']['RetentionWarning'][];
       retryOnlyQueues?: components['schemas']['QueueSummary'][];
       stuckLanes?: number | null;
       timeline: components['schemas']['TimelinePoint'][];
@@ -1910,6 +1911,13 @@ export interface components {
     ResumedLanes: {
       dryRun: boolean;
       resumed: number;
+    };
+    RetentionWarning: {
+      deletedMessages: number;
+      deletesInMs?: number | null;
+      kind: string;
+      lastDeletedAt?: string | null;
+      name: string;
     };
     RetryPolicy: {
       backoff?: components['schemas']['Backoff'] | null;
@@ -4821,6 +4829,7 @@ export type Rescheduled = components['schemas']['Rescheduled'];
 export type ResolveRequest = components['schemas']['ResolveRequest'];
 export type ResolveResponse = components['schemas']['ResolveResponse'];
 export type ResumedLanes = components['schemas']['ResumedLanes'];
+export type RetentionWarning = components['schemas']['RetentionWarning'];
 export type RetryPolicy = components['schemas']['RetryPolicy'];
 export type Routing = components['schemas']['Routing'];
 export type Schedule = components['schemas']['Schedule'];

@@ -1349,6 +1349,14 @@ class ResumedLanes(TypedDict):
     resumed: int
 
 
+class RetentionWarning(TypedDict):
+    deletedMessages: int
+    deletesInMs: NotRequired[int | None]
+    kind: str
+    lastDeletedAt: NotRequired[str | None]
+    name: str
+
+
 class RetryPolicy(TypedDict):
     backoff: NotRequired[Backoff | None]
     delay: NotRequired[int | None]
@@ -3051,6 +3059,7 @@ class ClusterOverview(TypedDict):
     oldestAgeMs: int
     oldestUnsettledAgeMs: NotRequired[int | None]
     queues: int
+    retentionWarnings: NotRequired[list[RetentionWarning]]
     retryOnlyQueues: NotRequired[list[QueueSummary]]
     stuckLanes: NotRequired[int | None]
     timeline: list[TimelinePoint]
