@@ -11,10 +11,12 @@ use bytes::Bytes;
 use laneway_node::access::{Permission, Principal};
 
 use crate::gateway::body::discard;
+use crate::gateway::pacing::Paced;
 use crate::gateway::{Gateway, OverMemory};
 use crate::names::quoted;
 use crate::sqs::call::Call;
 use crate::sqs::error::{self, Code, Result};
+use crate::sqs::params::Params;
 use crate::sqs::service::Service;
 use crate::sqs::signature::Signature;
 use crate::sqs::{Protocol, action, form};
@@ -124,6 +126,7 @@ impl Exchange<'_> {
         if parts.extensions.get::<OverMemory>().is_some() && !frees_memory(action) {
             return Err(OverMemory::refusal().into());
         }
+        let _paced = pace(gateway, &caller, action, &params).await?;
         let call = Call {
             gateway: gateway.for_caller(caller.clone()),
             caller,
@@ -165,6 +168,29 @@ impl Exchange<'_> {
 fn frees_memory(action: &action::Action) -> bool {
     use Permission::{Purge, QueuesDelete, Settle};
     matches!(action.permissions[0], Settle | Purge | QueuesDelete) || action.name == "Unsubscribe"
+}
+
+/// Unlike other sends, these wait after they are parsed, because the body names the action and the queue.
+async fn pace(
+    gateway: &Gateway,
+    caller: &Principal,
+    action: &action::Action,
+    params: &Params,
+) -> Result<Option<Paced>> {
+    if !matches!(
+        action.name,
+        "SendMessage" | "SendMessageBatch" | "Publish" | "PublishBatch"
+    ) {
+        gateway.pacer.note(action.permissions[0]);
+        return Ok(None);
+    }
+    let destination = ["QueueUrl", "TopicArn"].map(|name| params.text(name).ok().flatten());
+    Ok(Some(
+        gateway
+            .pacer
+            .admit((caller.project(), caller.actor(), destination))
+            .await?,
+    ))
 }
 
 fn actions(service: Service) -> &'static [action::Action] {

@@ -18,6 +18,7 @@ use self::body::{BodyReader, Received};
 use self::counts::Counts;
 use self::failure_log::FailureLog;
 use self::hints::LaneHints;
+use self::pacing::Pacer;
 use self::shedding::Shedder;
 use crate::config::HttpConfig;
 use crate::error::ApiError;
@@ -27,6 +28,7 @@ pub(crate) mod counts;
 mod failure_log;
 mod hints;
 mod old_clients;
+pub(crate) mod pacing;
 mod shedding;
 
 /// Marks a request that arrived over TLS.
@@ -64,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) node: Node,
     pub(crate) config: HttpConfig,
     pub(crate) bodies: BodyReader,
+    pub(crate) pacer: Pacer,
     pub(crate) sends: Shedder,
     pub(crate) responses: ResponseBudget,
     pub(crate) counts: Counts,
@@ -91,6 +94,7 @@ impl Gateway {
         Self {
             shared: Arc::new(Shared {
                 bodies: BodyReader::new(&config, node.memory()),
+                pacer: Pacer::default(),
                 sends: Shedder::new(Instant::now()),
                 hints: LaneHints::default(),
                 responses: config

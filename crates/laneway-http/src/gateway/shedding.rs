@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::error::ApiError;
 
 /// A send that takes longer is slow.
-const SLOW: Duration = Duration::from_millis(500);
+pub(super) const SLOW: Duration = Duration::from_millis(500);
 
 /// Nothing is rejected while the sends in progress weigh less than this.
 const BACKLOG_BYTES: usize = 16 << 20;
@@ -19,6 +19,9 @@ const BACKLOG_BYTES: usize = 16 << 20;
 /// Bounds of one send's weight, so that a backlog has 64 to 4,096 of them.
 const WEIGHT_MIN: usize = 4 << 10;
 const WEIGHT_MAX: usize = 256 << 10;
+
+/// The small sends in a backlog.
+pub(super) const BACKLOG_SENDS: usize = BACKLOG_BYTES / WEIGHT_MIN;
 
 /// One send is let through this often, to notice when they are fast again.
 const PROBE_EVERY: Duration = Duration::from_millis(50);
@@ -58,9 +61,7 @@ impl Shedder {
         }
         let is_overloaded = state.in_progress >= BACKLOG_BYTES && now > state.last_healthy + SLOW;
         if is_overloaded && now < state.last_admitted + PROBE_EVERY {
-            return Err(ApiError::overloaded(
-                "messages arrive faster than the cluster stores them; nothing was done: retry after a moment",
-            ));
+            return Err(overloaded());
         }
         let weight = body_bytes.clamp(WEIGHT_MIN, WEIGHT_MAX);
         state.in_progress += weight;
@@ -91,6 +92,12 @@ impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         self.shedder.state().in_progress -= self.weight;
     }
+}
+
+pub(super) fn overloaded() -> ApiError {
+    ApiError::overloaded(
+        "messages arrive faster than the cluster stores them; nothing was done: retry after a moment",
+    )
 }
 
 #[cfg(test)]

@@ -115,6 +115,17 @@ async fn run(gateway: &Gateway, route: &'static Route, request: Request) -> Resp
         }
         Err(error) => return reject(error, request).await,
     };
+    let _paced = if route.permission == Permission::Send && !gateway.is_essential {
+        let caller = gateway.principal();
+        let flow = (caller.project(), caller.actor(), request.uri().path());
+        match gateway.pacer.admit(flow).await {
+            Ok(paced) => Some(paced),
+            Err(error) => return reject(error, request).await,
+        }
+    } else {
+        gateway.pacer.note(route.permission);
+        None
+    };
     let admit = || gateway.sends.admit(expected_body_bytes(&request), Instant::now());
     let send = match (route.permission == Permission::Send).then(admit).transpose() {
         Ok(send) => send,

@@ -52,6 +52,7 @@ mod new_fields;
 mod otlp;
 mod outbox;
 mod overrides;
+mod pacing;
 mod proxy;
 #[cfg(feature = "queen-client")]
 mod queen_client;
