@@ -7,7 +7,7 @@ import pytest
 from conftest import WAIT, wait_until
 from test_job_functions import error_of, working
 
-from laneway import AsyncClient, Client, Limits
+from laneway import AsyncClient, AuthError, Client, Limits
 from laneway.testing import dev_broker
 
 pytestmark = pytest.mark.usefixtures("short_polls")
@@ -105,3 +105,13 @@ def test_an_older_broker_gets_the_defaults_that_it_knows(proxy, proxied, name):
     queue = proxied.message_queue(name)
     queue.declare("job")(lambda: None).send()
     assert summary(queue) == (14 * DAY, False, 10)
+
+
+def test_a_key_that_cannot_change_queues_can_repeat_its_create(proxy, proxied, name):
+    proxy.respond = lambda each: (403, b"") if each.method == "PATCH" else each.forward()
+    queue = proxied.message_queue(name)
+    queue.declare("job")(lambda: None)
+    for _ in range(2):
+        queue.create(retention=60)
+    with pytest.raises(AuthError):
+        queue.create(retention=120)

@@ -8,7 +8,7 @@ import type { JobResult } from './job/as-json.js';
 import type { Job } from './job/context.js';
 import { RETENTION_SECONDS_MAX, createWithDefaults } from './job/defaults.js';
 import { JobDefinition, type JobOptions } from './job/definition.js';
-import { JobQueue } from './job/queue.js';
+import { JobQueue, isForbidden } from './job/queue.js';
 import { DECLARE_OPTIONS, type DeclareOptions, JobSender, type Send, type StandardSchema } from './job/sender.js';
 import { createJobWorker } from './job/worker.js';
 import { type Due, type Limits, encodeDue, encodeLimits, setLimits } from './jobs.js';
@@ -226,14 +226,21 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     // The broker checks these settings as those of a new queue first.
     if (body.deadLetterOnRetention) body.redrive ??= existing?.redrive ?? undefined;
     const create = (name: string, request: QueueRequest): Promise<boolean> => this.#createOrMatch(name, type, request);
-    const needsDefaults = !existing && this.#jobs.jobs.size + this.#jobs.foreign.size > 0;
+    const hasJobs = this.#jobs.jobs.size + this.#jobs.foreign.size > 0;
+    const needsDefaults = hasJobs && !existing;
     // A dead letter keeps its age, so its queue gets the longest retention.
     if (deadLetterQueue) await create(deadLetterQueue, { retention: RETENTION_SECONDS_MAX });
     await setLimits(this.transport, limits, this.warnOnce, async (withBurst) => {
       if (limits && !withBurst) body.limits = encodeLimits(limits, withBurst);
       if (await (needsDefaults ? createWithDefaults(create, this.name, body) : create(this.name, body))) return;
-      if (Object.values(body).some((value) => value !== undefined))
+      if (Object.values(body).every((value) => value === undefined)) return;
+      try {
         await this.transport.call('PATCH /v1/queues/{id}', { parameter: this.name, body });
+      } catch (error) {
+        // A key that may only create queues can still repeat the call that filled in the defaults.
+        const mayMatch = isForbidden(error) && hasJobs && existing?.redrive;
+        if (!(mayMatch && (await createWithDefaults(create, this.name, body)))) throw error;
+      }
     });
   }
 

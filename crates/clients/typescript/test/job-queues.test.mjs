@@ -57,3 +57,13 @@ test('an existing queue stays as it is, and its worker warns once', async (t) =>
   await queue.create({ deadLetterOnRetention: true });
   assert.deepEqual(await summary(queue), [4 * DAY, true, 5]);
 });
+
+test('a key that cannot change queues can repeat its create', async (t) => {
+  const isChange = ({ path, body }) => path !== '/v1/queues' && body;
+  const proxy = await startProxy(t, (request) => (isChange(request) ? { status: 403, body: {} } : undefined));
+  const queue = connect(t, { urls: proxy.url }).messageQueue('repeated');
+  queue.declare('job');
+  await queue.create({ retentionMs: 60_000 });
+  await queue.create({ retentionMs: 60_000 });
+  await assert.rejects(queue.create({ retentionMs: 120_000 }), { status: 403 });
+});

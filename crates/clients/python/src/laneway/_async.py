@@ -610,8 +610,15 @@ class AsyncMessageQueue(BaseMessageQueue):
                 is_created = await _job_queues.create(self, fifo, body)
             else:
                 is_created = await self._create_or_match(fifo, body)
-            if not is_created and body:
+            if is_created or not body:
+                return
+            try:
                 await self._transport.call("PATCH", self._path, body)
+            except LanewayError as error:
+                # A key that may only create queues can still repeat the call that filled in the defaults.
+                may_match = error.status == 403 and has_jobs and existing.get("redrive")
+                if not (may_match and await _job_queues.create(self, fifo, body)):
+                    raise
 
         await _jobs.set_limits(self._transport, self.name, limits, write)
 
