@@ -41,6 +41,9 @@ const PROBE_ROOM_DIVISOR: u64 = 256;
 /// The probes per second and partition of a queue that finishes work faster than its memory is freed.
 const SLOW_PER_SECOND: u32 = 16;
 
+/// From this excess on it gets only one, because even the slow rate can use up a small node's reserve.
+const SLOWEST_PERCENT: u64 = 60;
+
 /// The lanes that one review looks at, over all queues.
 const SCAN_LANES_MAX: usize = 16_384;
 
@@ -162,7 +165,11 @@ impl Running {
             && (TIGHT_PERCENT..100).contains(&excess)
             && responses + owned[Stage::Packable as usize] > stored / CRITICAL_DIVISOR
         {
-            return Some(SLOW_PER_SECOND);
+            return Some(if excess < SLOWEST_PERCENT {
+                SLOW_PER_SECOND
+            } else {
+                1
+            });
         }
         let bytes_max = if pressure == Pressure::Critical || fills_node {
             stored / CRITICAL_DIVISOR / self.backpressure.usage.queues_on_node().max(1)

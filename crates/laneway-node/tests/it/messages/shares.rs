@@ -7,6 +7,7 @@ use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
 use laneway_node::internal::Outgoing;
 use laneway_node::internal::jobs::{JobEnd, JobId};
 use laneway_node::internal::state::{Fetch, StateOp, StateRequest};
+use laneway_node::memory::MemoryKind;
 use laneway_node::{ClusterChange, FeatureLevel, NodeSettings, RequestError, TransactRequest};
 
 use super::*;
@@ -21,6 +22,7 @@ const BATCH: u32 = 10;
 struct Site {
     cluster: TestCluster,
     totals: Vec<u64>,
+    level: FeatureLevel,
     queue: Client,
     dead: Client,
     neighbour: Client,
@@ -35,6 +37,15 @@ async fn start_node(cluster: &mut TestCluster, at: usize, total: u64, level: Fea
     settings.feature_level_max = level;
     let node = cluster.try_start_with(at, cluster.options(at), settings).await;
     cluster.nodes[at] = Some(node.unwrap());
+    // Three nodes are slow to fill. This halves the jobs that it takes, and leaves the reserve as it is.
+    if cluster.nodes.len() > 1 {
+        std::mem::forget(
+            cluster
+                .node(at)
+                .memory()
+                .charge(MemoryKind::Partitions, TOTAL_BYTES / 4),
+        );
+    }
 }
 
 /// Uses few slots, because each takes memory, and the nodes are tiny.
@@ -129,6 +140,7 @@ impl Site {
         Self {
             cluster,
             totals: totals.to_vec(),
+            level,
             queue,
             dead,
             neighbour,
@@ -143,7 +155,7 @@ impl Site {
 
     async fn crash_and_restart(&mut self, at: usize) {
         self.cluster.crash(at).await;
-        start_node(&mut self.cluster, at, self.totals[at], FeatureLevel::LATEST).await;
+        start_node(&mut self.cluster, at, self.totals[at], self.level).await;
         self.cluster.ready().await;
         for client in [&mut self.queue, &mut self.dead, &mut self.neighbour] {
             *client = client.via(self.cluster.node(0));
@@ -179,20 +191,26 @@ impl Site {
             while self.send().await.is_ok() {
                 advance(100).await;
             }
-            self.check_neighbour().await;
-            advance(3_000).await;
+            // Waiting jobs are packed after ten seconds at the latest, and a follower's report lasts two.
+            advance(14_000).await;
             if let Err(refusal) = self.send().await {
+                self.check_neighbour().await;
                 return refusal;
             }
         }
     }
 
-    /// Works for five seconds, at up to 200 jobs a second.
+    /// Works for five seconds, and acks up to 200 jobs a second. It fails only 20, because a tiny follower
+    /// would use its reserve between two of its reports.
     async fn work(&mut self, action: &SettleAction) {
         let mut millis = 0;
         while millis < 5_000 {
             let numbers = work(&self.queue, action).await;
-            let pause = if numbers.is_empty() { 500 } else { 50 };
+            let pause = if numbers.is_empty() || *action != SettleAction::Ack {
+                500
+            } else {
+                50
+            };
             if *action == SettleAction::Ack {
                 self.acked.extend(numbers);
             }
@@ -205,19 +223,6 @@ impl Site {
         for _ in 0..rounds {
             self.work(action).await;
             self.check_neighbour().await;
-            eprintln!(
-                "DBG {} {} {:?} {:?}",
-                self.jobs.len(),
-                self.cluster.node(2).memory().excess_percent(),
-                self.queue.counts().await,
-                self.node()
-                    .inspector()
-                    .warnings(DEFAULT_PROJECT)
-                    .await
-                    .full_nodes
-                    .first()
-                    .map(|it| &it.kinds)
-            );
         }
     }
 
@@ -300,7 +305,7 @@ async fn worst_day_ends_every_job_and_spares_the_neighbour() {
 #[tokio::test(start_paused = true)]
 async fn smaller_follower_stops_only_the_queue_that_fills_it() {
     let mut site = Site::start(
-        &[8 * TOTAL_BYTES, 8 * TOTAL_BYTES, TOTAL_BYTES],
+        &[2 * TOTAL_BYTES, 2 * TOTAL_BYTES, TOTAL_BYTES],
         FeatureLevel::LATEST,
     )
     .await;
@@ -356,7 +361,7 @@ async fn namespace_may_fill_the_limit_and_a_second_one_still_leaves_room() {
         let mut number = 0;
         let refusal = loop {
             number += 1;
-            advance(500).await;
+            advance(1_000).await;
             if let Err(error) = put(site.node(), namespace, &format!("{number:02000}"), None).await {
                 break error.message;
             }

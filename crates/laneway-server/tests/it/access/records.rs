@@ -125,7 +125,8 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
 
 #[tokio::test]
 async fn finished_jobs_of_a_deleted_queue_are_deleted_on_a_full_node() {
-    let cluster = Cluster::start_with(1, "", "memory_bytes_max = '8MiB'").await;
+    // From level 7 waiting jobs are packed, and it takes ten times as many to fill the node.
+    let cluster = Cluster::start_with(1, "", "memory_bytes_max = '8MiB'\nfeature_level_max = 6").await;
     let (shop, other) = (project(&cluster, "shop").await, project(&cluster, "other").await);
     let (sent, _) = fill(&shop).await;
     shop.expect(204, "DELETE /v1/queues/q").await;

@@ -14,10 +14,14 @@ use crate::time::WallTime;
 /// Whoever awaits a result reads it before it is packed.
 const AGE_SECONDS_MIN: u64 = 2;
 
-/// So many records are packed at once. After `PATIENCE_SECONDS`, or if memory is short, fewer are.
+/// So many records are packed at once. After `PATIENCE_SECONDS`, fewer are.
 const JOBS_ENOUGH: usize = 64;
 const JOBS_MIN: usize = 8;
 const PATIENCE_SECONDS: u64 = 600;
+
+/// So many are enough while memory is short. In a smaller pack a finished job would weigh more than it did
+/// while it waited, so draining a backlog would add memory.
+const JOBS_WHEN_SHORT: usize = 24;
 
 /// A packed job with its pack.
 #[derive(Clone, Copy)]
@@ -41,8 +45,13 @@ impl MessageTables {
         groups.filter_map(move |(group, keys)| {
             let (_, keep_seconds) = group.packing?;
             let (oldest, _) = keys.first()?;
-            let is_patient = !is_memory_short && now < oldest.plus_seconds(PATIENCE_SECONDS);
-            let wanted = if is_patient { JOBS_ENOUGH } else { JOBS_MIN };
+            let is_patient = now < oldest.plus_seconds(PATIENCE_SECONDS);
+            let enough = if is_memory_short {
+                JOBS_WHEN_SHORT
+            } else {
+                JOBS_ENOUGH
+            };
+            let wanted = if is_patient { enough } else { JOBS_MIN };
             // A round is about to remove an expired one, and the pack would then be refused.
             if keys.len() < wanted || oldest.plus_seconds(keep_seconds.into()) <= now {
                 return None;
