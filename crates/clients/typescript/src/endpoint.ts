@@ -2,9 +2,8 @@
 
 import type { Socket } from 'node:net';
 
-import { Pool, buildConnector } from 'undici';
-
 import { Exchange, type Response } from './exchange.js';
+import { Pool, buildConnector } from './undici.js';
 
 const RESPONSE_BYTES_MAX = 256 << 20;
 /** A balancer may drop an idle connection in silence, whatever its `Keep-Alive` header has promised. */

@@ -8,12 +8,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { request } from 'undici';
-
 import { Client, type ClientOptions } from './client.js';
 import { checkOptions, textOf } from './errors.js';
 import { type DevControls, devControls } from './testing/dev.js';
 import { redirect } from './testing/modes.js';
+import { request } from './undici.js';
 
 export { type TestJob, type TestJobFields, testJob } from './job/testing.js';
 export { type Commit, recordTransactions, testMessage } from './recording.js';

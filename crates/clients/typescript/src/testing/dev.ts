@@ -1,8 +1,7 @@
 /** Controls the faults and the clock of a running `laneway dev`. */
 
-import { request } from 'undici';
-
 import { checkInteger, errorOf, textOf } from '../errors.js';
+import { request } from '../undici.js';
 
 const FAULTS_PATH = '/admin/v1/dev/faults';
 const TIMEOUT_MS = 60_000;

@@ -1,9 +1,8 @@
 /** Keeps the clients of an application under test away from its real broker. */
 
-import { Pool } from 'undici';
-
 import { checkOptions, invalid } from '../errors.js';
 import { parseUrl } from '../transport.js';
+import { Pool } from '../undici.js';
 import { StandIn } from './stand-in.js';
 import type { SentMessage } from './store.js';
 import { testMode } from './switches.js';
