@@ -16,7 +16,7 @@ impl PartitionMachine {
     /// Whether the lane can deliver a retry at the last stamps. Without `group`, any consumer counts.
     pub fn has_retry_due(&self, queue: QueueId, lane: LaneId, group: Option<&str>) -> bool {
         let Some(view) = self.lane(lane) else {
-            return self.messages().due_retries(queue, lane, 1) > 0;
+            return self.messages().has_retry_due(queue, lane);
         };
         self.groups_on(lane).any(|(name, state)| {
             group.is_none_or(|group| group == name)

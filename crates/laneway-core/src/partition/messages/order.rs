@@ -104,6 +104,18 @@ impl MessageTables {
         }
     }
 
+    /// The fair order without new messages. A retry behind a delayed message waits until a probe takes that.
+    pub(super) fn retries_in_order(&self, lane: LaneId) -> Box<dyn Iterator<Item = MessageView<'_>> + '_> {
+        let others = self
+            .other_records(lane)
+            .take_while(|message| message.record.is_some_and(Delivery::is_retry));
+        if self.is_repeaters_turn(lane) {
+            Box::new(self.repeaters(lane).chain(others))
+        } else {
+            Box::new(others.chain(self.repeaters(lane)))
+        }
+    }
+
     fn order_index(&self, lane: LaneId) -> &OrderIndex {
         &self.index.queues[&self.lanes[&lane].queue].order
     }

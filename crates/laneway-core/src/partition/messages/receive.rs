@@ -63,8 +63,13 @@ impl<'a> Choice<'a> {
     ) -> Option<(LaneId, usize)> {
         let &(_, in_turn) = tables.index.queues[&id].ready.first()?;
         match self {
-            Self::Retries(lanes, _) => std::iter::from_fn(|| lanes.split_off_first())
-                .map(|lane| (*lane, tables.due_retries(id, *lane, BATCH_MESSAGES_MAX as usize)))
+            Self::Retries(lanes, order) => std::iter::from_fn(|| lanes.split_off_first())
+                .map(|lane| {
+                    (
+                        *lane,
+                        tables.due_retries(id, *lane, BATCH_MESSAGES_MAX as usize, *order),
+                    )
+                })
                 .find(|(_, count)| *count > 0),
             Self::Oldest(..) if priority_min > 0 && tables.top_priority(id) < Some(priority_min) => None,
             Self::Oldest(lanes, _) => {
@@ -264,14 +269,15 @@ impl MessageTables {
             }
             return positions;
         }
-        self.in_order(
-            lane,
-            choice.order(queue),
-            may_track_more && !choice.skips_unread(),
-        )
-        .take(messages_max)
-        .map(|message| message.position)
-        .collect()
+        let messages = if choice.skips_unread() {
+            self.retries_in_order(lane)
+        } else {
+            self.in_order(lane, choice.order(queue), may_track_more)
+        };
+        messages
+            .take(messages_max)
+            .map(|message| message.position)
+            .collect()
     }
 
     pub(super) fn may_track_more(&self, queue: QueueId) -> bool {

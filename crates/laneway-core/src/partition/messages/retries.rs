@@ -1,19 +1,37 @@
 //! Finds the messages that can be delivered without a new record, which mostly are retries.
 
 use super::MessageTables;
+use super::order::Order;
 use super::receive::Choice;
 use crate::ids::{LaneId, QueueId};
-use crate::messages::Position;
+use crate::messages::{Delivery, Position};
+
+impl Delivery {
+    /// False for a message that was only delayed. It is new work, whose failure would take more memory.
+    pub(super) fn is_retry(&self) -> bool {
+        self.receive_count > 0 || self.age.is_some()
+    }
+}
 
 impl MessageTables {
-    /// How many of the lane's next `limit` deliveries come before the first that needs a new record.
-    pub(in crate::partition) fn due_retries(&self, queue: QueueId, lane: LaneId, limit: usize) -> usize {
+    pub(in crate::partition) fn has_retry_due(&self, queue: QueueId, lane: LaneId) -> bool {
+        self.due_retries(queue, lane, 1, Order::Fair) > 0
+    }
+
+    /// How many of the lane's next `limit` deliveries come before its first new message.
+    pub(super) fn due_retries(&self, queue: QueueId, lane: LaneId, limit: usize, order: Order) -> usize {
         if !self.is_receivable(queue) || self.lane(queue, lane).is_none_or(|lane| lane.turn.is_none()) {
             return 0;
         }
-        let next = self.deliverable(&self.queues[&queue].queue, lane, limit, Choice::IN_TURN);
+        let next = self.deliverable(
+            &self.queues[&queue].queue,
+            lane,
+            limit,
+            Choice::Retries(&[], order),
+        );
         next.into_iter()
             .map_while(|position| self.record(position))
+            .take_while(|record| order == Order::RecordsFirst || record.is_retry())
             .count()
     }
 

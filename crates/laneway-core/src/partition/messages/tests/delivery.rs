@@ -237,3 +237,21 @@ fn receive_of_retries_leaves_the_new_messages_of_their_lane() {
     driver.run(SOURCE, Operation::Control(retries));
     assert_eq!(offsets(&driver.receive(SOURCE, 9)), [1, 2]);
 }
+
+#[test]
+fn fair_receive_of_retries_leaves_messages_that_were_only_delayed() {
+    for queue_type in [QueueType::Standard, QueueType::Fifo] {
+        let mut driver = Driver::new(queue_type);
+        driver.send("", &[1; 3]);
+        driver.pass(2);
+        let failed = driver.receive(SOURCE, 1);
+        driver.settle(&failed, NACK).unwrap();
+        let lane = failed[0].receipt.position.lane;
+        assert!(driver.machine.has_retry_due(SOURCE, lane, None));
+        let lanes = crate::messages::controls::LaneChoice::Retries(vec![lane]);
+        let retries = ControlOp::ReceiveFair(driver.receive_request(9), None, Recipient::default(), lanes);
+        driver.run(SOURCE, Operation::Control(retries));
+        assert_eq!(driver.counts(SOURCE), [2, 1, 0]);
+        assert!(!driver.machine.has_retry_due(SOURCE, lane, None));
+    }
+}
