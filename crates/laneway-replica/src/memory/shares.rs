@@ -78,6 +78,15 @@ impl MemoryAccount {
         queues.collect()
     }
 
+    /// The same queues, but only while stored state is above its limit.
+    pub fn queues_beyond_limit(&self) -> Vec<QueueId> {
+        if self.stored_bytes() > self.0.stored_max {
+            self.queues_over_share()
+        } else {
+            Vec::new()
+        }
+    }
+
     /// Like [`Self::admit`], for definitions. They have one share together.
     pub fn admit_definition(
         &self,

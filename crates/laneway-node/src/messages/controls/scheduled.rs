@@ -27,6 +27,9 @@ const ROUND_QUEUES_MAX: usize = 16;
 const ROUND_PAUSE: Duration = Duration::from_millis(5);
 const ERROR_PAUSE: Duration = Duration::from_millis(250);
 
+/// The pause while every queue with due messages waits for memory.
+const FULL_PAUSE: Duration = Duration::from_millis(50);
+
 /// The longest sleep, because the wall clock may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 
@@ -43,15 +46,33 @@ pub(in crate::messages) async fn round(
         return Ok(Next::on_change(next));
     }
     let leader = Leader::new(replicas, partition)?;
-    let due = leader.query(|tables, now| {
+    let full = replicas.memory().queues_beyond_limit();
+    let due = leader.query(move |tables, now| {
+        // A released message takes more memory than a scheduled one, so a full queue releases only what its
+        // consumers will soon need.
+        let may_release = |queue: &QueueId| {
+            !full.contains(queue)
+                || tables.counts(*queue).visible < ROUND_MESSAGES_MAX as u64
+                || tables.has_expiries_due(*queue, now.wall)
+        };
         let wait_us = tables
             .next_due()
             .map_or(u64::MAX, |due| due.0.saturating_sub(now.wall.0));
-        (tables.queues_due(now.wall).collect::<Vec<_>>(), wait_us)
+        (
+            tables
+                .queues_due(now.wall)
+                .filter(may_release)
+                .collect::<Vec<_>>(),
+            wait_us,
+        )
     });
     let (queues, wait_us) = due.await?;
     if queues.is_empty() {
-        return Ok(Next::on_change(next).or_after(Duration::from_micros(wait_us).min(SLEEP_MAX)));
+        let wait = match wait_us {
+            0 => FULL_PAUSE,
+            _ => Duration::from_micros(wait_us).min(SLEEP_MAX),
+        };
+        return Ok(Next::on_change(next).or_after(wait));
     }
     let mut results = Vec::new();
     for queues in queues.chunks(ROUND_QUEUES_MAX) {

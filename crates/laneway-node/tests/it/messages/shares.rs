@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use laneway_core::command::Block;
 use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
-use laneway_node::internal::Outgoing;
 use laneway_node::internal::jobs::{JobEnd, JobId};
 use laneway_node::internal::state::{Fetch, StateOp, StateRequest};
+use laneway_node::internal::{Controls, Due, Outgoing};
 use laneway_node::memory::MemoryKind;
 use laneway_node::{ClusterChange, FeatureLevel, NodeSettings, RequestError, TransactRequest};
 
@@ -49,9 +49,13 @@ async fn start_node(cluster: &mut TestCluster, at: usize, total: u64, level: Fea
 }
 
 /// Uses few slots, because each takes memory, and the nodes are tiny.
-async fn send_jobs(queue: &Client, first: u32, count: u32) -> Result<Vec<JobId>, Error> {
+async fn send_jobs(queue: &Client, first: u32, count: u32, due: Option<Due>) -> Result<Vec<JobId>, Error> {
     let job = |number| Outgoing {
         message: numbered(number),
+        controls: Controls {
+            due,
+            ..Controls::default()
+        },
         keep_seconds: Some(86_400),
         ..Outgoing::default()
     };
@@ -164,7 +168,7 @@ impl Site {
 
     /// Nothing here is retried.
     async fn check_neighbour(&self) {
-        send_jobs(&self.neighbour, 0, 1).await.unwrap();
+        send_jobs(&self.neighbour, 0, 1, None).await.unwrap();
         assert_eq!(work(&self.neighbour, &SettleAction::Ack).await, [0]);
         put(self.node(), "neighbour", &fresh_key(), Some(3_600))
             .await
@@ -181,7 +185,8 @@ impl Site {
 
     async fn send(&mut self) -> Result<(), Error> {
         let first = u32::try_from(self.jobs.len()).unwrap();
-        self.jobs.extend(send_jobs(&self.queue, first, 2 * BATCH).await?);
+        self.jobs
+            .extend(send_jobs(&self.queue, first, 2 * BATCH, None).await?);
         Ok(())
     }
 
@@ -376,5 +381,32 @@ async fn namespace_may_fill_the_limit_and_a_second_one_still_leaves_room() {
     put(site.node(), "first", &format!("{:02000}", 1), None)
         .await
         .unwrap();
+    site.cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_queue_releases_due_jobs_only_as_they_are_needed() {
+    let mut site = Site::start(&[8 * TOTAL_BYTES], FeatureLevel::LATEST).await;
+    for first in (0..3_000).step_by(100) {
+        send_jobs(&site.queue, first, 100, Some(Due::AfterSeconds(30)))
+            .await
+            .unwrap();
+    }
+    site.totals[0] = TOTAL_BYTES / 2;
+    site.crash_and_restart(0).await;
+    until(async || site.queue.counts().await.visible > 0).await;
+    advance(5_000).await;
+    let counts = site.queue.counts().await;
+    // Each of the two partitions may release 512 while it has 511.
+    assert!(
+        counts.visible < 2_048 && counts.visible + counts.delayed == 3_000,
+        "{counts:?}"
+    );
+    let mut round = 0;
+    while site.has_jobs(round).await {
+        site.work(&SettleAction::Ack).await;
+        round += 1;
+    }
+    assert_eq!(site.acked.len(), 3_000);
     site.cluster.stop().await;
 }
