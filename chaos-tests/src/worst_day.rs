@@ -34,13 +34,16 @@ const STOPPED_WINDOW: Duration = Duration::from_secs(35);
 const TRICKLE: usize = 100;
 
 /// A phase fails if it gains no more than a trickle for this long, which outlasts a lease and a backoff.
-const STALL_MAX: Duration = Duration::from_secs(120);
+const STALL_MAX: Duration = Duration::from_secs(360);
 
 #[derive(Debug, Args)]
 pub struct Options {
     /// Each node's `memory_bytes_max`, in MiB. The backlog and the run's length grow with it.
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(4..=1024))]
     memory_mib: u32,
+    /// The attempts of a job. With the library's default, the first dead letter comes after eight minutes.
+    #[arg(long, value_parser = value_parser!(u32).range(2..=10))]
+    attempts: Option<u32>,
 }
 
 /// Runs in the empty folder `dir`. Any violation is an error.
@@ -53,7 +56,7 @@ pub async fn run(options: &Options, binary: &Path, dir: &Path) -> Result<()> {
     nodes.start_all()?;
     nodes.ready_all(READY_MAX).await?;
     let neighbour = Neighbour::new(connect(&nodes)?);
-    let backlog = Backlog::new(connect(&nodes)?);
+    let backlog = Backlog::new(connect(&nodes)?, options.attempts);
     let day = Box::pin(run_phases(&mut nodes, &backlog));
     let outcome = Box::pin(neighbour.work_during(day)).await;
 
@@ -95,6 +98,8 @@ async fn run_phases(nodes: &mut Nodes, backlog: &Backlog) -> Result<()> {
         let has_failed = async || Ok(backlog.failures() > 0);
         progress_until("a delivery", || backlog.failures(), has_failed).await?;
         restart_leader(nodes, "1").await?;
+        let has_dead_letters = async || backlog.has_dead_letters().await;
+        progress_until("a dead letter", || backlog.failures(), has_dead_letters).await?;
         level_off(STOPPED_WINDOW, || backlog.failures()).await;
 
         report("the workers are fixed");

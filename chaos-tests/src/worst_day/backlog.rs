@@ -19,11 +19,7 @@ use crate::stats::say;
 
 const QUEUE: &str = "reports";
 const SENDS_AT_ONCE: usize = 200;
-const WORKERS: usize = 2;
-const HANDLERS: usize = 50;
-
-/// With the default of ten, the first dead letter would come after eight minutes.
-const ATTEMPTS: u32 = 3;
+const WORKERS: usize = 4;
 
 /// The size of a job's arguments, and of an error.
 const TEXT_BYTES: usize = 200;
@@ -62,9 +58,13 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn new(cluster: Cluster) -> Self {
+    pub(super) fn new(cluster: Cluster, attempts: Option<u32>) -> Self {
+        let mut job = cluster.message_queue(QUEUE).job("render");
+        if let Some(attempts) = attempts {
+            job = job.max_attempts(attempts);
+        }
         Self {
-            job: cluster.message_queue(QUEUE).job("render").max_attempts(ATTEMPTS),
+            job,
             cluster,
             ledger: Arc::default(),
         }
@@ -132,7 +132,7 @@ impl Backlog {
     pub(super) async fn work_during(&self, phases: impl Future<Output = Result<()>>) -> Result<()> {
         let workers = (0..WORKERS).map(|_| {
             let ledger = Arc::clone(&self.ledger);
-            let worker = self.cluster.message_queue(QUEUE).worker().concurrency(HANDLERS);
+            let worker = self.cluster.message_queue(QUEUE).worker();
             let worker = worker.job(&self.job, move |_, (number, _)| {
                 ready(ledger.lock().handle(number))
             });
@@ -146,6 +146,10 @@ impl Backlog {
 
     pub(super) async fn is_empty(&self) -> Result<bool> {
         Ok(self.depth(QUEUE).await? == Some(0))
+    }
+
+    pub(super) async fn has_dead_letters(&self) -> Result<bool> {
+        Ok(self.depth(&format!("{QUEUE}-dead")).await? > Some(0))
     }
 
     /// `None` while a partition has no leader.
@@ -163,10 +167,6 @@ impl Backlog {
             .values()
             .filter(|state| **state == JobState::Failed)
             .count();
-        ensure!(
-            dead > 0,
-            "no job became a dead letter, so the run proves too little"
-        );
         let are_stored = async || Ok(self.depth(&format!("{QUEUE}-dead")).await? == Some(dead as u64));
         wait_for(&format!("{dead} dead letters"), are_stored).await?;
         for (id, number) in results.iter().step_by(results.len() / RESULTS_READ + 1) {
