@@ -10,7 +10,7 @@ use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
 use laneway_raft::run_blocking;
 use laneway_replica::Replicas;
-use laneway_replica::partition::{LaneVisitor, Running};
+use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running};
 use laneway_replica::position::At;
 use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,9 @@ use crate::routing::{AtLeader, unreadable};
 
 /// The most messages per partition that are checked against a status filter.
 const CANDIDATES_MAX: usize = 20_000;
+
+/// About this many lanes are searched at a time.
+const PAGE_LANES: usize = 4_096;
 
 /// How many of a lane's message headers are read at a time.
 const HEADERS_PER_READ: u64 = 64;
@@ -143,23 +146,16 @@ impl AtLeader for Browse {
         } = self;
         let from = self.from;
         let now = partition.look_linear(|running| running.now().wall).await?;
-        let matching = MatchingLanes {
-            browse: self,
-            lanes: Vec::new(),
-        };
-        let At { position, answer } = partition.scan_lanes(LaneScan::new(None), matching).await?;
-        let lanes = answer.lanes;
         let an_hour_before = WallTime(to.unwrap_or(now).0.saturating_sub(WINDOW_US));
         let from = from.unwrap_or(an_hour_before);
         let range = TimeRange { from, to };
         let candidates = if status.is_some() { CANDIDATES_MAX } else { wanted };
-        let stores = partition.stores()?;
-        let vfs = Arc::clone(&stores.vfs);
-        let read = move || newest_keys(&stores.payloads, lanes, range, candidates);
-        let found = run_blocking(&*vfs, read)
-            .await
-            .map_err(|error| unreadable(&error))?;
-        let mut answer = found.map_err(|error| unreadable(&error))?;
+        let matching = MatchingLanes {
+            browse: self,
+            range,
+            lanes: Vec::new(),
+        };
+        let At { position, mut answer } = matching.search(partition, candidates).await?;
         if let Some(status) = status {
             let mut filter = StatusFilter {
                 keys: answer.into(),
@@ -217,7 +213,49 @@ struct TimeRange {
 /// Collects the head and tail of each non-empty lane that the filter selects.
 struct MatchingLanes {
     browse: Browse,
+    range: TimeRange,
     lanes: Vec<(LaneId, Offset, Offset)>,
+}
+
+impl MatchingLanes {
+    /// The keys of the `wanted` newest messages, found in one page of lanes after another.
+    async fn search(
+        mut self,
+        partition: &PartitionHandle,
+        wanted: usize,
+    ) -> Result<At<Vec<MessageKey>>, RequestError> {
+        let mut scan = LaneScan::new(None);
+        let mut found: Vec<MessageKey> = Vec::new();
+        loop {
+            let At { position, answer } = partition.scan_step(&mut scan, self).await?;
+            self = answer;
+            if self.lanes.len() < PAGE_LANES && !scan.is_done() {
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let stores = partition.stores()?;
+            let vfs = Arc::clone(&stores.vfs);
+            let lanes = std::mem::take(&mut self.lanes);
+            let range = self.range;
+            let read = move || newest_keys(&stores.payloads, lanes, range, wanted);
+            let page = run_blocking(&*vfs, read)
+                .await
+                .map_err(|error| unreadable(&error))?;
+            found.extend(page.map_err(|error| unreadable(&error))?);
+            found.sort_by_key(|key| Reverse(*key));
+            found.truncate(wanted);
+            if scan.is_done() {
+                return Ok(At {
+                    position,
+                    answer: found,
+                });
+            }
+            // No older message can be among the newest any more.
+            if let Some(oldest) = found.last().filter(|_| found.len() == wanted) {
+                self.range.from = oldest.0;
+            }
+        }
+    }
 }
 
 impl LaneVisitor for MatchingLanes {
@@ -229,7 +267,10 @@ impl LaneVisitor for MatchingLanes {
         if !is_selected {
             return Visit::SkipQueue;
         }
-        if view.head < view.tail && self.browse.lane.as_deref().is_none_or(|name| view.name == name) {
+        if view.head < view.tail
+            && view.newest >= self.range.from
+            && self.browse.lane.as_deref().is_none_or(|name| view.name == name)
+        {
             self.lanes.push((lane, view.head, view.tail));
         }
         Visit::Next
