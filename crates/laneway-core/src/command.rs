@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::controls::ControlCommand;
 use crate::ids::{BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId};
+use crate::lane_offsets::LaneOffsets;
 use crate::messages::MessageCommand;
 use crate::settings::{GroupRow, QueueRow};
 use crate::slots::Split;
@@ -101,6 +102,12 @@ pub enum Command {
     /// 44: makes these lanes dormant, except those in use. Needs feature level 6.
     #[doc(hidden)]
     PackLanes(Vec<LaneId>),
+    /// 45: as [`Self::RegisterGroup`], with packed starts. Needs feature level 7.
+    #[doc(hidden)]
+    RegisterGroupV2(RegisterGroupV2),
+    /// 46: as [`Self::Seek`], to these packed offsets instead of its `to`. Needs feature level 7.
+    #[doc(hidden)]
+    SeekV2(Seek, LaneOffsets),
 }
 
 impl Command {
@@ -135,6 +142,8 @@ impl Command {
             Self::PrepareBundleV2(_) => 42,
             Self::ReclaimLanes(_) => 43,
             Self::PackLanes(_) => 44,
+            Self::RegisterGroupV2(_) => 45,
+            Self::SeekV2(..) => 46,
             Self::Controls(_) => 60,
             Self::NackV2(_) => 105,
             Self::Recovery(_) => 130,
@@ -153,13 +162,14 @@ impl Command {
             Self::ReplayDeadLetter(replay) | Self::ReplayToGroup(replay) => replay.request.as_ref(),
             Self::FinishRedirect(finish) => finish.request.as_ref(),
             Self::DeleteDeadLetter(delete) => delete.request.as_ref(),
-            Self::Seek(seek) => seek.request.as_ref(),
+            Self::Seek(seek) | Self::SeekV2(seek, _) => seek.request.as_ref(),
             Self::Claim(_)
             | Self::Messages(_)
             | Self::ReleaseClaim(_)
             | Self::PutQueue(_)
             | Self::DeleteQueue(_)
             | Self::RegisterGroup(_)
+            | Self::RegisterGroupV2(_)
             | Self::Tick
             | Self::Sweep(_)
             | Self::Split(_)
@@ -421,6 +431,31 @@ pub struct RegisterGroup {
     /// For [`crate::settings::GroupStart::At`]: the first offset at or after that time, for each lane where
     /// it is not 0. Resolved by the leader; every message pushed later in the log is compared by its stamp.
     pub starts: Vec<(LaneId, Offset)>,
+}
+
+/// The fields are those of [`RegisterGroup`].
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisterGroupV2 {
+    pub queue: QueueRow,
+    pub group: GroupRow,
+    pub starts: LaneOffsets,
+}
+
+impl RegisterGroupV2 {
+    pub fn of(RegisterGroup { queue, group, starts }: RegisterGroup) -> Self {
+        let starts = LaneOffsets::of(&starts);
+        Self { queue, group, starts }
+    }
+
+    /// The form that releases before 0.7 can decode.
+    pub fn unpacked(self) -> RegisterGroup {
+        RegisterGroup {
+            queue: self.queue,
+            group: self.group,
+            starts: self.starts.iter().collect(),
+        }
+    }
 }
 
 /// The catalog deletes a consumer group of a queue: its cursors, leases and counters go.

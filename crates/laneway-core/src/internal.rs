@@ -2,6 +2,7 @@
 
 pub use crate::command::recovery::RecoveryCommand;
 pub use crate::command::redirect::FinishRedirect;
+pub use crate::lane_offsets::LaneOffsets;
 pub use crate::lane_pack::LanePack;
 pub use crate::memory::{BytesByKind, BytesByStage, Growth, Owner, RowKind, Stage};
 pub use crate::messages::on_expired::OnExpired;

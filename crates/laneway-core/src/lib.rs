@@ -26,6 +26,7 @@ pub mod ids;
 #[doc(hidden)]
 pub mod internal;
 pub mod journal;
+mod lane_offsets;
 mod lane_pack;
 mod memory;
 pub mod messages;

@@ -57,7 +57,7 @@ pub use query::{GroupView, LaneView};
 pub use ranking::StuckRanking;
 pub use scan::{LaneScan, Visit};
 
-use crate::command::Command;
+use crate::command::{Command, RegisterGroupV2};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId};
 use crate::reply::{Effect, Outcome, Refusal, Reply};
 use crate::rows::{LaneRow, MetaRow, Row, RowKey, Standing};
@@ -192,7 +192,8 @@ impl PartitionMachine {
             Command::DeleteDeadLetter(delete) => self.delete_dead_letter(&delete),
             Command::PutQueue(put) => self.put_queue(&put),
             Command::DeleteQueue(delete) => self.delete_queue(&delete),
-            Command::RegisterGroup(register) => self.register_group(&register),
+            Command::RegisterGroup(register) => self.register_group(&RegisterGroupV2::of(register)),
+            Command::RegisterGroupV2(register) => self.register_group(&register),
             Command::Messages(command) => self.apply_message_command(command),
             Command::Controls(command) => self.apply_control(command),
             Command::State(command) => self.apply_state(command),
@@ -204,6 +205,7 @@ impl PartitionMachine {
             Command::ReclaimLanes(reclaim) => self.reclaim_lanes(&reclaim),
             Command::PackLanes(lanes) => self.pack_lanes(&lanes),
             Command::Seek(seek) => self.seek(&seek),
+            Command::SeekV2(seek, offsets) => self.seek_to(&seek, Some(&offsets)),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
             Command::Bundle(bundle) => self.bundle(&bundle, None),
             Command::BundleV2(bundle) => self.bundle(&bundle.command, Some(&bundle.contexts)),

@@ -331,6 +331,9 @@ pub enum StoreChange {
         wall: WallTime,
         window_seconds: u64,
     },
+    /// [`Self::LaneDropped`] for each of the dormant lanes that a split moved, which may be millions.
+    #[doc(hidden)]
+    LanesDropped(crate::lane_offsets::LaneOffsets),
 }
 
 /// A hint to the leader.

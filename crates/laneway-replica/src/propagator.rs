@@ -5,27 +5,29 @@
 //! the changes since then. So they simply resume after a crash. Some changes are deferred until a request
 //! needs them (see `catalog/progress.rs`).
 
+mod starts;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::catalog::{CatalogChange, CatalogCommand};
-use laneway_core::command::{Command, DeleteGroup, RegisterGroup};
+use laneway_core::command::{Command, DeleteGroup, RegisterGroupV2};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, PartitionId, QueueId};
+use laneway_core::internal::LaneOffsets;
 use laneway_core::messages::MessageCommand;
-use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
 use laneway_core::time::WallTime;
 use laneway_raft::run_blocking;
-use laneway_storage::payload::{PayloadError, PayloadStore};
-use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use self::starts::starts_at;
 use crate::catalog::CatalogHandle;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::internal::report_request_error;
 use crate::partition::table::PartitionTable;
-use crate::partition::{Ask, LaneVisitor, PartitionHandle, Running};
+use crate::partition::{Ask, PartitionHandle, Running};
 
 const CHANGES_PER_ENTRY_MAX: usize = 500;
 
@@ -33,9 +35,6 @@ const CHANGES_PER_ENTRY_MAX: usize = 500;
 const STARTS_PER_ENTRY_MAX: usize = 1_000_000;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
-/// How long a new group waits for a damaged index to be rebuilt. Other catalog changes wait behind it.
-const REBUILD_WAIT: Duration = Duration::from_secs(20);
 
 /// The catalog's tombstones of deleted queues and groups are dropped once there are more than this.
 const TOMBSTONES_KEPT: usize = 64;
@@ -104,8 +103,12 @@ async fn propagate_batch(
                     group.start = GroupStart::At(deleted_at(partition, version).await?.unwrap_or(at));
                 }
                 let register = register(partition, queue, group).await?;
-                starts += register.starts.len();
-                Command::RegisterGroup(register)
+                starts += register.starts.count();
+                if register.starts.count() > 0 && partition.is_at_level_7.load(Ordering::Relaxed) {
+                    Command::RegisterGroupV2(register)
+                } else {
+                    Command::RegisterGroup(register.unpacked())
+                }
             }
             CatalogChange::DeleteGroup(delete) => Command::DeleteGroup(delete),
         });
@@ -178,13 +181,13 @@ async fn register(
     partition: &Arc<PartitionHandle>,
     queue: QueueRow,
     group: GroupRow,
-) -> Result<RegisterGroup, RequestError> {
+) -> Result<RegisterGroupV2, RequestError> {
     let starts = match group.start {
-        GroupStart::Beginning | GroupStart::Registration => Vec::new(),
+        GroupStart::Beginning | GroupStart::Registration => LaneOffsets::default(),
         // An unreadable lane must not block the changes that wait behind this one.
-        GroupStart::At(at) => offsets_at(partition, queue.id, None, at, Unreadable::FromBeginning).await?,
+        GroupStart::At(at) => starts_at(partition, queue.id, None, at, Unreadable::FromBeginning).await?,
     };
-    Ok(RegisterGroup { queue, group, starts })
+    Ok(RegisterGroupV2 { queue, group, starts })
 }
 
 /// What to do if a lane's offset at a given time cannot be read.
@@ -205,80 +208,8 @@ pub async fn offsets_at(
     at: WallTime,
     unreadable: Unreadable,
 ) -> Result<Vec<(LaneId, Offset)>, RequestError> {
-    partition.read_index().await?;
-    let scan = LaneScan::starting_at(queue, only.unwrap_or(LaneId(0)));
-    let tails = Tails {
-        only,
-        at,
-        ..Tails::default()
-    };
-    let mut tails = partition.scan_lanes(scan, tails).await?.answer;
-    let deadline = Instant::now() + REBUILD_WAIT;
-    loop {
-        let stores = partition.stores()?;
-        let (vfs, may_wait) = (Arc::clone(&stores.vfs), Instant::now() < deadline);
-        let resolve = move || tails.resolve(&stores.payloads, unreadable, may_wait);
-        tails = run_blocking(&*vfs, resolve)
-            .await
-            .map_err(internal)?
-            .map_err(internal)?;
-        if tails.lanes.is_empty() {
-            return Ok(tails.starts);
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// Collects the tails of a queue's lanes, or of `only` one.
-#[derive(Default)]
-struct Tails {
-    only: Option<LaneId>,
-    at: WallTime,
-    /// The lanes whose start must be looked up in the payload store, with their tails.
-    lanes: Vec<(LaneId, Offset)>,
-    /// The starts that are known.
-    starts: Vec<(LaneId, Offset)>,
-}
-
-impl Tails {
-    /// Looks up the starts of `lanes`. With `may_wait`, it stops at one whose index must be rebuilt first.
-    fn resolve(
-        mut self,
-        payloads: &PayloadStore,
-        unreadable: Unreadable,
-        may_wait: bool,
-    ) -> Result<Self, PayloadError> {
-        while let Some(&(lane, tail)) = self.lanes.last() {
-            match payloads.offset_at(lane, self.at, tail) {
-                Ok(Offset(0)) => {}
-                Ok(start) => self.starts.push((lane, start)),
-                Err(error) if unreadable == Unreadable::Refuse => return Err(error),
-                Err(PayloadError::Rows(_) | PayloadError::RowsMissing { .. }) if may_wait => return Ok(self),
-                Err(error) => {
-                    tracing::error!(%lane, %error, "a consumer group begins with the oldest message of a lane");
-                }
-            }
-            self.lanes.pop();
-        }
-        self.starts.sort_unstable();
-        Ok(self)
-    }
-}
-
-impl LaneVisitor for Tails {
-    fn visit(&mut self, _: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
-        if self.only.is_some_and(|only| only != lane) {
-            return Visit::Stop;
-        }
-        if view.newest < self.at {
-            self.starts.push((lane, view.tail));
-        } else if self.at > WallTime(0) && view.head.plus(1) < view.tail {
-            self.lanes.push((lane, view.tail));
-        } else if view.head > Offset(0) {
-            self.starts.push((lane, view.head));
-        }
-        Visit::Next
-    }
+    let starts = starts_at(partition, queue, only, at, unreadable).await?;
+    Ok(starts.iter().collect())
 }
 
 fn internal(error: impl std::fmt::Display) -> RequestError {

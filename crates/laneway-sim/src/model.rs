@@ -231,7 +231,7 @@ impl Model {
             Command::ReplayDeadLetter(replay) | Command::ReplayToGroup(replay) => replay.request.clone(),
             Command::FinishRedirect(finish) => finish.request.clone(),
             Command::DeleteDeadLetter(delete) => delete.request.clone(),
-            Command::Seek(seek) => seek.request.clone(),
+            Command::Seek(seek) | Command::SeekV2(seek, _) => seek.request.clone(),
             _ => None,
         };
         // A gateway gives one without an id to pushes that it can tell again by itself.
@@ -276,6 +276,7 @@ impl Model {
             Command::PutQueue(put) => self.put_queue(put),
             Command::DeleteQueue(delete) => self.delete_queue(delete),
             Command::RegisterGroup(register) => self.register_group(register),
+            Command::RegisterGroupV2(register) => self.register_group(register.unpacked()),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
             Command::Tick | Command::PackLanes(_) => Reply::Ticked,
             Command::Recovery(laneway_core::internal::RecoveryCommand::SkipIds) => {
@@ -301,6 +302,10 @@ impl Model {
                 .prepare_bundle(prepare.command, prepare.contexts)
                 .unwrap_or_else(Reply::Refused),
             Command::Seek(seek) => self.seek(&seek).unwrap_or_else(Reply::Refused),
+            Command::SeekV2(mut seek, offsets) => {
+                seek.to = laneway_core::command::SeekTo::Offsets(offsets.iter().collect());
+                self.seek(&seek).unwrap_or_else(Reply::Refused)
+            }
             Command::Bundle(bundle) => self.bundle(bundle, &[]).unwrap_or_else(Reply::Refused),
             Command::PrepareBundle(prepare) => self
                 .prepare_bundle(prepare, Vec::new())

@@ -8,10 +8,10 @@
 //! lately a partition may learn late.)
 
 use super::PartitionMachine;
-use super::dormant::ListedOffsets;
+use super::dormant::listed_cursors;
 use super::holds::Holds;
 use super::index::{GroupNumber, QueueIndex};
-use crate::command::{DeleteGroup, DeleteQueue, PutQueue, RegisterGroup};
+use crate::command::{DeleteGroup, DeleteQueue, PutQueue, RegisterGroupV2};
 use crate::controls::ControlKey;
 use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
 use crate::lane_pack::Cursors;
@@ -91,7 +91,7 @@ impl PartitionMachine {
         outcome
     }
 
-    pub(super) fn register_group(&mut self, register: &RegisterGroup) -> Outcome {
+    pub(super) fn register_group(&mut self, register: &RegisterGroupV2) -> Outcome {
         let mut outcome = Outcome::reply(Reply::CatalogTaken);
         if !self.advance(register.group.version) {
             return outcome;
@@ -123,7 +123,7 @@ impl PartitionMachine {
         let lanes: Vec<LaneId> = index.lanes.iter().copied().collect();
         self.touch(RowKey::Group(id, number.0));
         self.tables.groups.insert((id, number.0), row);
-        let starts = ListedOffsets::new(&register.starts);
+        let starts = &register.starts;
         for lane_id in lanes {
             let lane = self.lane_mut(lane_id);
             let cursor = match register.group.start {
@@ -142,7 +142,7 @@ impl PartitionMachine {
             pack.add_group(match register.group.start {
                 GroupStart::Beginning => Cursors::Zero,
                 GroupStart::Registration => Cursors::Tail,
-                GroupStart::At(at) => starts.cursors(pack, at),
+                GroupStart::At(at) => listed_cursors(starts, pack, at),
             });
         });
         outcome

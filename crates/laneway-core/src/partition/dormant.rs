@@ -24,7 +24,7 @@ use crate::rows::{GroupState, RowKey, Standing};
 use crate::state::{CursorMove, StateCommand};
 pub(super) use index::{DormantIndex, DormantReady, INDEX_BYTES_PER_LANE};
 pub use sizes::LaneSizes;
-pub(super) use whole_queue::ListedOffsets;
+pub(super) use whole_queue::listed_cursors;
 
 /// A pack holds its queue's dormant lanes from this id up to the next pack's, within one slot.
 pub(super) type PackKey = (QueueId, LaneId);
@@ -203,7 +203,7 @@ impl PartitionMachine {
             Command::Ack(ack) | Command::Nack(Nack { ack, .. }) | Command::NackV2(Nack { ack, .. }) => {
                 Some(ack.lane)
             }
-            Command::Seek(seek) => seek.lane,
+            Command::Seek(seek) | Command::SeekV2(seek, _) => seek.lane,
             Command::Controls(ControlCommand::Intervene(intervention)) => Some(intervention.lane),
             Command::ReplayDeadLetter(replay) | Command::ReplayToGroup(replay) => {
                 self.dead_letter(replay.id).map(|letter| letter.lane)
@@ -232,6 +232,7 @@ impl PartitionMachine {
             // These change whole packs.
             | Command::PutQueue(_)
             | Command::RegisterGroup(_)
+            | Command::RegisterGroupV2(_)
             | Command::DeleteGroup(_)
             | Command::Controls(ControlCommand::Put(..))
             | Command::Split(_)

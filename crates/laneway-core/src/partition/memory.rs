@@ -301,6 +301,7 @@ impl PartitionMachine {
             | Command::Extend(_)
             | Command::ReleaseClaim(_)
             | Command::Seek(_)
+            | Command::SeekV2(..)
             | Command::State(StateCommand::Claim(_))
             // Deletions.
             | Command::DeleteDeadLetter(_)
@@ -314,6 +315,7 @@ impl PartitionMachine {
             // The catalog or the first phase has admitted these.
             | Command::PutQueue(_)
             | Command::RegisterGroup(_)
+            | Command::RegisterGroupV2(_)
             | Command::FinishBundle(_)
             | Command::ForgetBundle(_)
             | Command::FinishRedirect(_)

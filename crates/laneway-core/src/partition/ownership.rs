@@ -28,7 +28,7 @@ impl PartitionMachine {
             Command::Ack(ack) | Command::Nack(Nack { ack, .. }) | Command::NackV2(Nack { ack, .. }) => {
                 owns(ack.lane.slot())
             }
-            Command::Seek(seek) => seek.lane.is_none_or(|lane| owns(lane.slot())),
+            Command::Seek(seek) | Command::SeekV2(seek, _) => seek.lane.is_none_or(|lane| owns(lane.slot())),
             Command::Bundle(bundle) | Command::BundleV2(WithNacks { command: bundle, .. }) => {
                 owns_bundle(bundle)
             }
@@ -60,6 +60,7 @@ impl PartitionMachine {
             | Command::PutQueue(_)
             | Command::DeleteQueue(_)
             | Command::RegisterGroup(_)
+            | Command::RegisterGroupV2(_)
             | Command::DeleteGroup(_)
             | Command::Tick
             | Command::Sweep(_)

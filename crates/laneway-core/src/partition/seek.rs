@@ -1,10 +1,11 @@
 //! Seeks: cursors moved on purpose, either way.
 
 use super::PartitionMachine;
-use super::dormant::ListedOffsets;
+use super::dormant::listed_cursors;
 use super::index::GroupNumber;
 use crate::command::{Seek, SeekTo};
 use crate::ids::{LaneId, Offset, QueueId};
+use crate::lane_offsets::LaneOffsets;
 use crate::lane_pack::Cursors;
 use crate::reply::{Effect, Outcome, Refusal, Reply};
 use crate::rows::Lease;
@@ -13,10 +14,18 @@ use crate::time::WallTime;
 
 impl PartitionMachine {
     pub(super) fn seek(&mut self, seek: &Seek) -> Outcome {
-        self.answered(seek.request.as_ref(), |machine| machine.seek_lanes(seek))
+        match &seek.to {
+            SeekTo::Tail => self.seek_to(seek, None),
+            SeekTo::Offsets(offsets) => self.seek_to(seek, Some(&LaneOffsets::of(offsets))),
+        }
     }
 
-    fn seek_lanes(&mut self, seek: &Seek) -> Outcome {
+    /// Without `offsets`, it seeks to the tails.
+    pub(super) fn seek_to(&mut self, seek: &Seek, offsets: Option<&LaneOffsets>) -> Outcome {
+        self.answered(seek.request.as_ref(), |machine| machine.seek_lanes(seek, offsets))
+    }
+
+    fn seek_lanes(&mut self, seek: &Seek, offsets: Option<&LaneOffsets>) -> Outcome {
         let Some(queue) = self.index.queues.get(&seek.queue) else {
             return Outcome::refused(Refusal::QueueGone);
         };
@@ -26,10 +35,6 @@ impl PartitionMachine {
         let lanes: Vec<LaneId> = match seek.lane {
             None => queue.lanes.iter().copied().collect(),
             Some(lane) => queue.lanes.get(&lane).copied().into_iter().collect(),
-        };
-        let offsets = match &seek.to {
-            SeekTo::Tail => None,
-            SeekTo::Offsets(offsets) => Some(ListedOffsets::new(offsets)),
         };
         let is_held = |lane: &LaneId| {
             let lease = self.tables.lanes[lane].groups[group.at()].lease.as_deref();
@@ -46,7 +51,7 @@ impl PartitionMachine {
         }
         let mut effects = Vec::new();
         for id in &lanes {
-            let cursor = match &offsets {
+            let cursor = match offsets {
                 None => Offset(u64::MAX),
                 Some(offsets) => offsets.get(*id),
             };
@@ -54,7 +59,7 @@ impl PartitionMachine {
         }
         if let Some(change) = change {
             self.finish_queue_change(change, &mut effects, |pack| {
-                let listed = offsets.as_ref().map(|offsets| offsets.cursors(pack, WallTime(0)));
+                let listed = offsets.map(|offsets| listed_cursors(offsets, pack, WallTime(0)));
                 pack.seek(group.at(), listed.unwrap_or(Cursors::Tail));
             });
         }

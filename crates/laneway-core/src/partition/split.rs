@@ -7,6 +7,7 @@
 use super::PartitionMachine;
 use crate::controls::ControlKey;
 use crate::ids::{LaneId, Slot};
+use crate::lane_offsets::LaneOffsets;
 use crate::messages::MessageKey;
 use crate::reply::{Outcome, Reply, StoreChange};
 use crate::rows::{MetaRow, Row, RowKey};
@@ -77,10 +78,18 @@ impl PartitionMachine {
         let mut outcome = Outcome::reply(Reply::Split(SplitReply::Done));
         // Values that expired with this entry are released before their lanes are dropped.
         outcome.changes.append(&mut self.tables.state.changes);
+        let mut dormant = LaneOffsets::default();
         let lanes = self.heads().filter(|(lane, _)| moves(lane.slot()));
-        outcome
-            .changes
-            .extend(lanes.map(|(lane, _)| StoreChange::LaneDropped { lane }));
+        dormant.append(lanes.filter(|&(lane, _)| {
+            let is_dormant = self.dormant(lane).is_some();
+            if !is_dormant {
+                outcome.changes.push(StoreChange::LaneDropped { lane });
+            }
+            is_dormant
+        }));
+        if dormant.count() > 0 {
+            outcome.changes.push(StoreChange::LanesDropped(dormant));
+        }
 
         self.split_redrive_counts(|lane| moves(lane.slot()));
         let moved = self

@@ -160,3 +160,27 @@ async fn seek_without_a_target_or_of_nothing_changes_nothing() {
     }
     assert_eq!(broker.state().await, before);
 }
+
+/// Each partition has more lanes than one step of a scan visits.
+#[tokio::test(start_paused = true)]
+async fn a_time_is_found_in_every_page_of_lanes() {
+    const LANES: u64 = 5_000;
+    let broker = Broker::start().await;
+    let item = |lane, payload| json!({"queue": "q", "partition": format!("l{lane}"), "payload": payload});
+    broker
+        .push_items(&(0..LANES).map(|lane| item(lane, LANES)).collect())
+        .await;
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    let later: Vec<u64> = (0..LANES).step_by(50).collect();
+    broker
+        .push_items(&later.iter().map(|lane| item(*lane, *lane)).collect())
+        .await;
+    let newest = broker.get("/api/v1/messages?queue=q&limit=100").await.json();
+    let at = newest["messages"][99]["createdAt"].as_str().unwrap();
+
+    let (_, answer) = seek(&broker, "g/queues/q", json!({"timestamp": at})).await;
+    assert_eq!(answer["updated"], LANES);
+    assert_eq!(work_off(&broker).await, later);
+    let from = format!("consumerGroup=late&subscriptionFrom={at}&partitions=64&autoAck=true");
+    assert_eq!(sorted_numbers(&broker.pop_all("q", &from).await), later);
+}

@@ -1,6 +1,7 @@
 //! Seek: moves a group's cursor on one lane, or on every lane of a queue.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use laneway_core::catalog::CatalogCommand;
@@ -12,7 +13,7 @@ use laneway_core::time::WallTime;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Ask;
 use laneway_replica::position::At;
-use laneway_replica::propagator::{Unreadable, offsets_at};
+use laneway_replica::propagator::{Unreadable, starts_at};
 use serde::{Deserialize, Serialize};
 
 use super::Lanes;
@@ -21,6 +22,9 @@ use super::whole::error_if_all_failed;
 use crate::api::{ErrorClass, ErrorCode, QUEUE_MODE_GROUP, RequestError, SeekReply, SeekRequest, SeekTarget};
 use crate::hash::content_hash;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, retry_message, unexpected};
+
+/// Seeks to a time take turns if their queue has more lanes than this in the partition.
+const CONCURRENT_LANES_MAX: u64 = 10_000;
 
 impl Lanes {
     /// Moves a group's cursors forwards or backwards. Leases on those lanes end without counting as a retry,
@@ -189,32 +193,47 @@ impl AtLeader for SeekLanes {
             .look_linear_at(move |running| {
                 let lane = named.map(|name| running.machine.lane_id(queue, &name));
                 let row = running.machine.groups_of(queue).find(|row| *row.name == *name);
-                (row.map(start_time), lane)
+                (
+                    row.map(start_time),
+                    lane,
+                    running.machine.queue_counts(queue).lanes,
+                )
             })
             .await?;
-        let (start_time, lane) = match found.answer {
-            (_, Some(None)) => return Ok(found.map(|_| Some(0))),
-            (None, _) => return Ok(found.map(|_| None)),
-            (Some(start_time), lane) => (start_time, lane.flatten()),
+        let (start_time, lane, count) = match found.answer {
+            (_, Some(None), _) => return Ok(found.map(|_| Some(0))),
+            (None, ..) => return Ok(found.map(|_| None)),
+            (Some(start_time), lane, count) => (start_time, lane.flatten(), count),
         };
         let at = match self.to {
             SeekTarget::End => None,
             SeekTarget::At(at) => Some(at),
             SeekTarget::Start => Some(start_time),
         };
-        let to = match at {
-            None => SeekTo::Tail,
-            Some(at) => {
-                SeekTo::Offsets(offsets_at(partition, self.queue, lane, at, Unreadable::Refuse).await?)
-            }
+        let is_large = at.is_some() && lane.is_none() && count > CONCURRENT_LANES_MAX;
+        let _turn = if is_large {
+            Some(partition.seeking.lock().await)
+        } else {
+            None
         };
-        let seek = Command::Seek(Seek {
+        let seek = |to| Seek {
             request: self.request,
-            queue: self.queue,
+            queue,
             group: self.group.to_string(),
             lane,
             to,
-        });
+        };
+        let seek = match at {
+            None => Command::Seek(seek(SeekTo::Tail)),
+            Some(at) => {
+                let starts = starts_at(partition, queue, lane, at, Unreadable::Refuse).await?;
+                if partition.is_at_level_7.load(Ordering::Relaxed) {
+                    Command::SeekV2(seek(SeekTo::Offsets(Vec::new())), starts)
+                } else {
+                    Command::Seek(seek(SeekTo::Offsets(starts.iter().collect())))
+                }
+            }
+        };
         let mut retry = RetryDeadline::new(&replicas.limits);
         let At { position, answer } = loop {
             let sought = partition.ask(Ask::Command(seek.clone(), Bytes::new()), 0).await?;

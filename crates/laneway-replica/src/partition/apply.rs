@@ -231,6 +231,9 @@ impl Running {
             StoreChange::Pinned { lane, offset } => payloads.pinned(lane, offset),
             StoreChange::Unpinned { lane, offset } => payloads.unpinned(lane, offset),
             StoreChange::LaneDropped { lane } => payloads.lane_dropped(lane),
+            StoreChange::LanesDropped(ref lanes) => {
+                lanes.iter().for_each(|(lane, _)| payloads.lane_dropped(lane))
+            }
         }
     }
 

@@ -184,6 +184,9 @@ pub struct PartitionHandle {
     pub moving: tokio::sync::RwLock<()>,
     /// Held while exhausted messages are copied to a dead-letter queue.
     pub dead_lettering: tokio::sync::Mutex<()>,
+    /// Held by a seek that lists many lanes, so that only one such list exists at a time.
+    #[doc(hidden)]
+    pub seeking: tokio::sync::Mutex<()>,
     /// Lanes with messages that had no payload location when the checkpoint was loaded.
     gaps: Mutex<Vec<LaneId>>,
     /// The queues that delivered only retries at the last review (`backpressure.rs`).
@@ -220,6 +223,7 @@ impl PartitionHandle {
             pause_id: AtomicU64::new(0),
             moving: tokio::sync::RwLock::default(),
             dead_lettering: tokio::sync::Mutex::default(),
+            seeking: tokio::sync::Mutex::default(),
             gaps: Mutex::default(),
             retry_only: Mutex::default(),
         })

@@ -340,6 +340,7 @@ fn listed_bytes(command: &Command) -> usize {
             to: SeekTo::Offsets(lanes),
             ..
         }) => 16 * lanes.len(),
+        Command::SeekV2(_, lanes) => 4 * lanes.count(),
         _ => 0,
     }
 }

@@ -98,7 +98,7 @@ fn named_slots(command: &Command) -> Vec<Slot> {
         Command::Push(push) => vec![of_push(push)],
         Command::Ack(ack) => vec![ack.lane.slot()],
         Command::Nack(nack) | Command::NackV2(nack) => vec![nack.ack.lane.slot()],
-        Command::Seek(seek) => seek.lane.iter().map(|lane| lane.slot()).collect(),
+        Command::Seek(seek) | Command::SeekV2(seek, _) => seek.lane.iter().map(|lane| lane.slot()).collect(),
         Command::Controls(ControlCommand::Intervene(intervention)) => vec![intervention.lane.slot()],
         Command::Bundle(bundle) => of_bundle(bundle),
         Command::BundleV2(bundle) => of_bundle(&bundle.command),

@@ -401,7 +401,9 @@ impl<'a> Replay<'a> {
     }
 
     fn note_seek(&mut self, (index, at): (u64, usize), applied: &'a Applied, witness: &mut Witness<'a>) {
-        let (Command::Seek(seek), Reply::Sought(_)) = (&applied.command, &applied.reply) else {
+        let (Command::Seek(seek) | Command::SeekV2(seek, _), Reply::Sought(_)) =
+            (&applied.command, &applied.reply)
+        else {
             return;
         };
         self.sought(&seek.group);
@@ -436,6 +438,7 @@ fn stored_by(change: &StoreChange) -> usize {
         | StoreChange::Pinned { .. }
         | StoreChange::Unpinned { .. }
         | StoreChange::DedupRow { .. }
+        | StoreChange::LanesDropped(_)
         | StoreChange::LaneDropped { .. } => 0,
     }
 }
@@ -468,6 +471,7 @@ fn note_names<'a>(command: &'a Command, witness: &mut Witness<'a>) {
         Command::Push(push) => push.rider.as_ref(),
         Command::PutQueue(put) => Some(&put.row),
         Command::RegisterGroup(register) => Some(&register.queue),
+        Command::RegisterGroupV2(register) => Some(&register.queue),
         _ => None,
     };
     if let Some(row) = row {

@@ -327,7 +327,7 @@ impl World {
                 assert!(was.is_some(), "seed {}: {change:?} names no value", self.seed);
             }
             StoreChange::LaneDropped { lane } => self.values.retain(|(other, _), _| *other != lane),
-            StoreChange::DedupRow { .. } => unreachable!("nothing is pushed"),
+            StoreChange::DedupRow { .. } | StoreChange::LanesDropped(_) => unreachable!("nothing is pushed"),
         }
         self.values
             .retain(|(lane, offset), is_pinned| *is_pinned || self.heads.get(lane) <= Some(offset));

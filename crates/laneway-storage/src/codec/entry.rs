@@ -104,6 +104,8 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
         Command::PutQueue(put) => encode_into(out, put),
         Command::DeleteQueue(delete) => encode_into(out, delete),
         Command::RegisterGroup(register) => encode_into(out, register),
+        Command::RegisterGroupV2(register) => encode_into(out, register),
+        Command::SeekV2(seek, offsets) => encode_into(out, &(seek, offsets)),
         Command::Tick => {}
         Command::Messages(command) => encode_into(out, command),
         Command::Split(split) => encode_into(out, split),
@@ -154,6 +156,8 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
         42 => Command::PrepareBundleV2(decode_from(bytes)?),
         43 => Command::ReclaimLanes(decode_from(bytes)?),
         44 => Command::PackLanes(decode_from(bytes)?),
+        45 => Command::RegisterGroupV2(decode_from(bytes)?),
+        46 => decode_from(bytes).map(|(seek, offsets)| Command::SeekV2(seek, offsets))?,
         SPLIT_TAG => Command::Split(decode_from(bytes)?),
         60 => Command::Controls(decode_from(bytes)?),
         105 => Command::NackV2(decode_from(bytes)?),

@@ -1,8 +1,11 @@
 //! The stored forms of dormant lanes.
 
 use bytes::Bytes;
-use laneway_core::command::{Block, Claim, Command, Entry, Push, PushItem, RegisterGroup};
-use laneway_core::ids::{CatalogVersion, LaneId, LeaseId, PartitionId, QueueId, Slot};
+use laneway_core::command::{
+    Block, Claim, Command, Entry, Push, PushItem, RegisterGroup, RegisterGroupV2, Seek, SeekTo,
+};
+use laneway_core::ids::{CatalogVersion, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot};
+use laneway_core::internal::LaneOffsets;
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};
@@ -22,6 +25,47 @@ fn pack_lanes_is_golden() {
     };
     let stored = golden("entry-pack-lanes-v2.bin", &encode_entry(origin(), &entry));
     assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
+fn packed_offsets_are_golden() {
+    let Command::RegisterGroup(mut register) = commands().remove(0) else {
+        panic!("the group is registered first");
+    };
+    register.group.start = GroupStart::At(WallTime(7));
+    register.starts = (0..300).map(|at| (LaneId(at * at), Offset(at % 5))).collect();
+    let seek = Seek {
+        request: None,
+        queue: QUEUE,
+        group: "g".to_owned(),
+        lane: None,
+        to: SeekTo::Offsets(Vec::new()),
+    };
+    let offsets = LaneOffsets::of(&register.starts[..3]);
+    let entry = Entry {
+        stamps: Stamps::default(),
+        commands: vec![
+            Command::RegisterGroupV2(RegisterGroupV2::of(register)),
+            Command::SeekV2(seek, offsets),
+        ],
+        blob: Bytes::new(),
+    };
+    let stored = golden("entry-packed-offsets-v2.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
+fn packed_offsets_are_small_and_validated() {
+    let list: Vec<_> = (0..10_000).map(|at| (LaneId(at), Offset(at % 100))).collect();
+    assert!(encode(&LaneOffsets::of(&list)).len() < 21_000);
+    // One page: its length, and two columns that each have a base, a width and bytes.
+    let page = |len: u8, lanes: [u8; 2]| {
+        decode::<LaneOffsets>(&encode(&[1, len, 0, 1, 2, lanes[0], lanes[1], 0, 0, 0]))
+    };
+    assert_eq!(page(2, [4, 5]).unwrap().count(), 2);
+    for (len, lanes) in [(0, [4, 5]), (3, [4, 5]), (2, [5, 5])] {
+        assert!(page(len, lanes).is_err(), "{len} lanes: {lanes:?}");
+    }
 }
 
 /// Three lanes of one slot: a settled one, a half-settled one and an unread one.

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 85] = [
+const FILES: [&str; 86] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -26,6 +26,7 @@ const FILES: [&str; 85] = [
     "receive-retries-entry-1.bin",
     "receive-fair-entry-1.bin",
     "entry-pack-lanes-v2.bin",
+    "entry-packed-offsets-v2.bin",
     "rows-lane-pack-v1.bin",
     "recovery-entry-1.bin",
     "state-entry-1.bin",

@@ -1,10 +1,8 @@
 //! Changes all lanes of a queue, as a new group, a seek or a pause does, without waking the dormant ones.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-
 use super::PackKey;
 use crate::ids::{LaneId, Offset, QueueId};
+use crate::lane_offsets::LaneOffsets;
 use crate::lane_pack::{Cursors, LanePack};
 use crate::partition::index::QueueIndex;
 use crate::partition::{PartitionMachine, QueueCounts};
@@ -92,43 +90,22 @@ impl PartitionMachine {
     }
 }
 
-/// The offsets that a command lists, sorted by lane. A lane that is not listed has offset 0.
-pub(in crate::partition) struct ListedOffsets<'a>(Cow<'a, [(LaneId, Offset)]>);
-
-impl<'a> ListedOffsets<'a> {
-    /// A leader sorts the list, so that the actor need not copy it.
-    pub(in crate::partition) fn new(list: &'a [(LaneId, Offset)]) -> Self {
-        if list.is_sorted_by(|one, next| one.0 < next.0) {
-            return Self(Cow::Borrowed(list));
+/// The tail of each lane whose messages are all older than `since`, and otherwise its listed offset.
+pub(in crate::partition) fn listed_cursors(list: &LaneOffsets, pack: &LanePack, since: WallTime) -> Cursors {
+    let (first, last) = (pack.id(0), pack.id(pack.positions().len() - 1));
+    let mut listed = list.starting_at(first).peekable();
+    if listed.peek().is_none_or(|it| it.0 > last) && since == WallTime(0) {
+        return Cursors::Zero;
+    }
+    let cursor = |at| {
+        if since > WallTime(0) && pack.newest(at) < since {
+            return pack.tail(at);
         }
-        let sorted: BTreeMap<_, _> = list.iter().copied().collect();
-        Self(sorted.into_iter().collect())
-    }
-
-    pub(in crate::partition) fn get(&self, lane: LaneId) -> Offset {
-        let found = self.0.binary_search_by_key(&lane, |it| it.0);
-        found.map_or(Offset(0), |at| self.0[at].1)
-    }
-
-    /// The tail of each lane whose messages are all older than `since`, and otherwise its listed offset.
-    pub(in crate::partition) fn cursors(&self, pack: &LanePack, since: WallTime) -> Cursors {
-        let (first, last) = (pack.id(0), pack.id(pack.positions().len() - 1));
-        let mut listed = self.0[self.0.partition_point(|it| it.0 < first)..]
-            .iter()
-            .peekable();
-        if listed.peek().is_none_or(|it| it.0 > last) && since == WallTime(0) {
-            return Cursors::Zero;
-        }
-        let cursor = |at| {
-            if since > WallTime(0) && pack.newest(at) < since {
-                return pack.tail(at);
-            }
-            let id = pack.id(at);
-            while listed.next_if(|it| it.0 < id).is_some() {}
-            listed.next_if(|it| it.0 == id).map_or(Offset(0), |it| it.1)
-        };
-        Cursors::Each(pack.positions().map(cursor).collect())
-    }
+        let id = pack.id(at);
+        while listed.next_if(|it| it.0 < id).is_some() {}
+        listed.next_if(|it| it.0 == id).map_or(Offset(0), |it| it.1)
+    };
+    Cursors::Each(pack.positions().map(cursor).collect())
 }
 
 /// What the pack's lanes would add to the sums of their queue if they were awake.

@@ -5,7 +5,7 @@ use super::super::{LaneScan, LoadError, Visit};
 use super::checkpoint::{cut, restore};
 use super::split::{SPLIT, fork};
 use super::*;
-use crate::internal::LaneSizes;
+use crate::internal::{LaneOffsets, LaneSizes};
 use crate::rows::{Row, RowKey};
 
 /// Names of different lengths whose lanes share packs.
@@ -40,6 +40,40 @@ fn a_push_continues_a_dormant_lane() {
     assert_eq!(driver.machine.awake_lanes(), 0);
     assert_eq!(driver.push("a", 1), lane);
     assert_eq!(driver.claim(2, 9, 9), [("a".to_owned(), 2, 3, 1)]);
+}
+
+#[test]
+fn a_seek_sets_awake_and_dormant_lanes_to_their_packed_offsets() {
+    let mut driver = Driver::new();
+    let lanes: Vec<_> = names_in_one_slot(300)
+        .iter()
+        .map(|name| driver.push(name, 2))
+        .collect();
+    consume(&mut driver, GROUP, 300);
+    driver.apply(Command::PackLanes(lanes[20..].to_vec()));
+    let target = |lane: LaneId| Offset(lane.0 % 10);
+    let listed: Vec<_> = lanes
+        .iter()
+        .map(|&lane| (lane, target(lane)))
+        .filter(|it| it.1 > Offset(0))
+        .collect();
+    let seek = Seek {
+        request: None,
+        queue: QUEUE,
+        group: GROUP.to_owned(),
+        lane: None,
+        to: SeekTo::Offsets(Vec::new()),
+    };
+    assert_eq!(
+        driver.apply(Command::SeekV2(seek, LaneOffsets::of(&listed))),
+        Reply::Sought(300)
+    );
+    for lane in lanes {
+        assert_eq!(
+            driver.machine.group(lane, GROUP).unwrap().cursor,
+            target(lane).min(Offset(2))
+        );
+    }
 }
 
 #[test]

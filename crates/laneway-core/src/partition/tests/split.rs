@@ -1,4 +1,5 @@
 use super::*;
+use crate::lane_offsets::LaneOffsets;
 use crate::slots::{Split, SplitReply};
 
 pub(super) const SPLIT: Split = Split {
@@ -15,10 +16,16 @@ pub(crate) fn fork(parent: &mut PartitionMachine, split: Split) -> PartitionMach
     child.finish_load().unwrap();
     let outcome = parent.apply(Command::Split(split));
     assert_eq!(outcome.reply, Reply::Split(SplitReply::Done));
-    let dropped: Vec<_> = child
+    let (dormant, awake): (Vec<_>, Vec<_>) = child
         .heads()
+        .partition(|(lane, _)| child.dormant(*lane).is_some());
+    let mut dropped: Vec<_> = awake
+        .into_iter()
         .map(|(lane, _)| StoreChange::LaneDropped { lane })
         .collect();
+    if !dormant.is_empty() {
+        dropped.push(StoreChange::LanesDropped(LaneOffsets::of(&dormant)));
+    }
     assert_eq!(outcome.changes, dropped);
     child
 }

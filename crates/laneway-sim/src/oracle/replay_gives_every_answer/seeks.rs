@@ -18,7 +18,9 @@ impl Answers<'_> {
             let record = self.journals.record(position.partition.0, position.index);
             let commands = record.into_iter().flat_map(|record| &record.commands);
             for (at, applied) in commands.enumerate() {
-                let (Command::Seek(seek), Reply::Sought(count)) = (&applied.command, &applied.reply) else {
+                let (Command::Seek(seek) | Command::SeekV2(seek, _), Reply::Sought(count)) =
+                    (&applied.command, &applied.reply)
+                else {
                     continue;
                 };
                 if !self.is_asked_for(seek, operation) {
