@@ -21,6 +21,7 @@ mod console;
 mod deploy;
 mod dist;
 mod docs;
+mod flood;
 mod fuzz;
 mod libraries;
 mod licenses;
@@ -136,6 +137,11 @@ enum Task {
     /// See docs/testing.md.
     #[command(disable_help_flag = true)]
     Chaos(chaos::ChaosArgs),
+    /// Drives every route at its largest input against small nodes, and checks their memory and threads.
+    ///
+    /// Needs Linux and `python3`. See docs/testing.md.
+    #[command(disable_help_flag = true)]
+    Flood(flood::FloodArgs),
     /// Benchmarks a release build, alone or beside NATS JetStream. See docs/benchmarks.md.
     #[command(disable_help_flag = true)]
     Bench(bench::BenchArgs),
@@ -195,6 +201,7 @@ fn main() -> ExitCode {
         Task::Libraries(args) => libraries::run_all(&args),
         Task::Console => console::run_all(),
         Task::Chaos(args) => chaos::run_all(&args),
+        Task::Flood(args) => flood::run_all(&args),
         Task::Bench(args) => bench::run_all(&args),
         Task::Mutants(args) => mutants::run_all(&args),
         Task::Sim(args) => sim::run(&args),

@@ -82,6 +82,7 @@ pub(crate) const RELEASE: &[Step] = &[
         Cargo("clippy --profile ci --workspace --all-targets --all-features -- -D warnings"),
     ),
     Step::new("instructions", Lint, Measure("bench instructions --check")),
+    Step::new("flood", Lint, Measure("flood")),
     Step::new("mutants", Lint, Xtask("mutants")),
     // Last, because the brokers that record its profile need a quiet machine.
     Step::new("dist", Lint, Measure("dist --check")),
