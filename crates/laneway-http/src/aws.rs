@@ -108,8 +108,9 @@ impl Exchange<'_> {
         }
         let service = self.service;
         let caller = match proof {
-            Some((signature, secret)) => {
-                signature.verify(service, &secret, &parts, &body.bytes)?;
+            Some((signature, secrets)) => {
+                let check = |secret: &str| signature.verify(service, secret, &parts, &body.bytes);
+                let secret = first_accepted(secrets, check)?;
                 let holder = Box::pin(gateway.node.access().authenticate(&secret)).await;
                 holder
                     .map_err(laneway_node::messages::Error::from)?
@@ -141,8 +142,9 @@ impl Exchange<'_> {
         Ok(self.protocol.success(service, action.name, output))
     }
 
-    /// The signature and the secret that must match once the body is read. `None` if authentication is off.
-    async fn identify(&mut self, parts: &Parts) -> Result<Option<(Signature, String)>> {
+    /// The signature and the secrets of which one must match once the body is read. `None` if
+    /// authentication is off.
+    async fn identify(&mut self, parts: &Parts) -> Result<Option<(Signature, Vec<String>)>> {
         let gateway = self.gateway;
         if !gateway.requires_credentials() {
             // The Query protocol can change state with a GET.
@@ -156,13 +158,26 @@ impl Exchange<'_> {
         }
         let signature = Signature::parse(parts)?;
         self.service = signature.service;
-        let key = Box::pin(gateway.node.access().signing_secret(&signature.key_id)).await;
-        let secret = key
-            .map_err(laneway_node::messages::Error::from)?
-            .ok_or_else(unknown_key)?;
+        let key = Box::pin(gateway.node.access().signing_secrets(&signature.key_id)).await;
+        let secrets = key.map_err(laneway_node::messages::Error::from)?;
+        if secrets.is_empty() {
+            return Err(unknown_key());
+        }
         signature.check_time(SystemTime::now())?;
-        Ok(Some((signature, secret)))
+        Ok(Some((signature, secrets)))
     }
+}
+
+/// The first secret that passes `check`, or else the last error.
+fn first_accepted(secrets: Vec<String>, check: impl Fn(&str) -> Result<()>) -> Result<String> {
+    let mut rejection = None;
+    for secret in secrets {
+        match check(&secret) {
+            Ok(()) => return Ok(secret),
+            Err(error) => rejection = Some(error),
+        }
+    }
+    Err(rejection.unwrap_or_else(unknown_key))
 }
 
 fn frees_memory(action: &action::Action) -> bool {

@@ -24,6 +24,7 @@ pub use principal::{Denied, Principal};
 
 use crate::api::RequestError;
 use crate::background::Runner;
+use crate::encryption::Keyring;
 use crate::quotas::Quotas;
 use crate::routing::Router;
 
@@ -32,7 +33,7 @@ use crate::routing::Router;
 pub struct Access {
     router: Arc<Router>,
     background: Runner,
-    master_key: Option<MasterKey>,
+    keyring: Arc<Keyring>,
     cache: Arc<keys::KeyCache>,
     watched: Arc<revocation::Watched>,
     recent_reads: Arc<audit::RecentReads>,
@@ -59,14 +60,14 @@ pub enum AccessError {
 impl Access {
     pub(crate) fn new(
         router: Arc<Router>,
-        master_key: Option<MasterKey>,
+        keyring: Arc<Keyring>,
         quotas: Arc<Quotas>,
         background: Runner,
     ) -> Self {
         Self {
             router,
             background,
-            master_key,
+            keyring,
             cache: Arc::default(),
             watched: Arc::default(),
             recent_reads: Arc::default(),
@@ -76,6 +77,19 @@ impl Access {
 
     /// A key for the purpose that `label` names, the same on every node. `None` without a master key.
     pub fn derive_key(&self, label: &str) -> Option<[u8; 32]> {
-        Some(credentials::derive(self.master_key.as_ref()?, "label", label))
+        Some(credentials::derive(
+            self.keyring.active_master_key()?,
+            "label",
+            label,
+        ))
+    }
+
+    /// Like [`Self::derive_key`], from each of the node's master keys.
+    #[doc(hidden)]
+    pub fn derive_keys(&self, label: &str) -> Vec<[u8; 32]> {
+        let masters = self.keyring.master_keys().iter();
+        masters
+            .map(|master| credentials::derive(master, "label", label))
+            .collect()
     }
 }

@@ -6,13 +6,14 @@ mod exchange;
 mod inventory;
 
 use bytes::Bytes;
+use laneway_replica::options::{MasterKey, NodeSettings};
 use parking_lot::{RwLock, RwLockReadGuard};
 
-use crate::access::MasterKey;
 use crate::api::{ErrorClass, ErrorCode, PoppedMessage, RequestError};
 use crate::options::EncryptionKey;
 pub(crate) use cipher::is_sealed;
 use cipher::{Cipher, KeyId};
+pub(crate) use exchange::ListMasterKeys;
 use inventory::Inventory;
 pub(crate) use inventory::KeyIds;
 
@@ -27,9 +28,12 @@ pub(crate) fn key_id_of(payload: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(id.0))
 }
 
-/// This node's encryption keys. One encrypts, and all decrypt.
+/// This node's encryption keys and master keys. One of each kind is used for new data, and all for reading.
 #[derive(Debug, Default)]
-pub(crate) struct Keyring(RwLock<State>);
+pub(crate) struct Keyring {
+    state: RwLock<State>,
+    master_keys: Vec<MasterKey>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -55,9 +59,25 @@ impl Keyring {
     }
 
     /// Has the nodes compare their master keys too.
-    pub(crate) fn with_master_key(self, key: Option<&MasterKey>) -> Self {
-        self.update(|state| state.inventory.own.master = key.map(|key| KeyId::of_key(key.expose())));
+    pub(crate) fn with_master_keys(mut self, settings: &NodeSettings) -> Self {
+        let keys = settings.master_key.iter().chain(&settings.old_master_keys);
+        self.master_keys = keys.cloned().collect();
+        let ids = self.master_keys.iter().map(|key| KeyId::of_key(key.expose()));
+        self.update(|state| state.inventory.own_masters = ids.collect());
         self
+    }
+
+    /// The master keys that tokens and stored secrets may derive from.
+    pub(crate) fn master_keys(&self) -> &[MasterKey] {
+        &self.master_keys
+    }
+
+    /// The master key for new tokens and secrets.
+    pub(crate) fn active_master_key(&self) -> Option<&MasterKey> {
+        let active = self.read().inventory.own.master?;
+        self.master_keys
+            .iter()
+            .find(|key| KeyId::of_key(key.expose()) == active)
     }
 
     pub(crate) fn replace(&self, keys: &[EncryptionKey]) {
@@ -177,12 +197,13 @@ impl Keyring {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.0.read()
+        self.state.read()
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.0.write();
+        let mut state = self.state.write();
         change(&mut state);
+        state.inventory.own.master = state.inventory.active_master_key();
         let active = state.inventory.active_key(&state.inventory.own);
         if let Some(key) = active.filter(|_| active != state.active) {
             tracing::info!(%key, "encryption key selected");

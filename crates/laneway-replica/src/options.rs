@@ -19,6 +19,9 @@ pub struct NodeSettings {
     pub follows_clock_jumps: bool,
     /// The key that API keys and other secrets derive from. The same on every node.
     pub master_key: Option<MasterKey>,
+    /// Earlier master keys, newest first. What was derived from them stays valid.
+    #[doc(hidden)]
+    pub old_master_keys: Vec<MasterKey>,
     /// The highest feature level that this node offers. At most [`FeatureLevel::LATEST`].
     pub feature_level_max: FeatureLevel,
     /// Replaces plain TCP between nodes, for example with TLS.
@@ -63,6 +66,7 @@ impl Default for NodeSettings {
             clock_jump_ms_max: 72 * 3_600_000,
             follows_clock_jumps: false,
             master_key: None,
+            old_master_keys: Vec::new(),
             feature_level_max: FeatureLevel::LATEST,
             peer_transport: None,
             spans: None,

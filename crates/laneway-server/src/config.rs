@@ -5,7 +5,7 @@
 use std::io;
 use std::path::PathBuf;
 
-pub(crate) use keys::{DevKey, MASTER_KEY_FILE, read_master_key};
+pub(crate) use keys::{DevKey, MASTER_KEY_FILE, read_master_keys};
 pub use keys::{ENCRYPTION_KEY_FILE, own_key};
 pub(crate) use parse::{decode, in_plain_words};
 pub use raw::{RawClusterLimits, RawClusterNode, RawGroupStart, RawRaft, RawStorage};

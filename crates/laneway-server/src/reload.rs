@@ -58,7 +58,8 @@ impl Reloader {
             "turning JWTs or API keys on or off needs a restart"
         );
         ensure!(
-            setup.node.settings.master_key == self.initial.node.settings.master_key,
+            setup.node.settings.master_key == self.initial.node.settings.master_key
+                && setup.node.settings.old_master_keys == self.initial.node.settings.old_master_keys,
             "changing the master key needs a restart"
         );
         ensure!(

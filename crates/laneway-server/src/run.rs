@@ -256,6 +256,7 @@ fn prepare_dev(setup: &mut Setup, data_dir: &Path) -> Result<Vec<DevKey>> {
     let master = DevKey::load_or_generate(data_dir, MASTER_KEY_FILE)?;
     setup.node.encryption_keys.clone_from(&encryption.keys);
     setup.node.settings.master_key = Some(MasterKey::new(master.keys[0].0));
+    setup.node.settings.old_master_keys = master.keys[1..].iter().map(|key| MasterKey::new(key.0)).collect();
     Ok(vec![encryption, master])
 }
 

@@ -84,24 +84,27 @@ impl Credentials {
 #[derive(Debug)]
 pub struct SecretCipher {
     encryption: LessSafeKey,
+    /// One for each master key.
+    decryption: Vec<LessSafeKey>,
     digest: hmac::Key,
 }
 
 impl SecretCipher {
     /// `None` if the node has no master key.
     pub fn of(node: &Node) -> Option<Self> {
-        let derive = |label| node.access().derive_key(label);
-        Some(Self::new(
-            derive("webhook secret encryption")?,
-            derive("webhook secret digest")?,
-        ))
+        let (access, label) = (node.access(), "webhook secret encryption");
+        let mut cipher = Self::new(
+            access.derive_key(label)?,
+            access.derive_key("webhook secret digest")?,
+        );
+        cipher.decryption = access.derive_keys(label).into_iter().map(aead_key).collect();
+        Some(cipher)
     }
 
     fn new(encryption: [u8; 32], digest: [u8; 32]) -> Self {
         Self {
-            encryption: LessSafeKey::new(
-                UnboundKey::new(&AES_256_GCM, &encryption).expect("the key has 256 bits"),
-            ),
+            encryption: aead_key(encryption),
+            decryption: vec![aead_key(encryption)],
             digest: hmac::Key::new(hmac::HMAC_SHA256, &digest),
         }
     }
@@ -146,18 +149,24 @@ impl SecretCipher {
         Ok([digest.as_ref(), &nonce, &sealed].concat().into())
     }
 
-    /// `None` if it is corrupt or was sealed under another master key.
+    /// `None` if it is corrupt or was sealed under a master key that this node lacks.
     pub fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (digest, rest) = sealed.split_at_checked(SHA256_OUTPUT_LEN)?;
         let (nonce, ciphertext) = rest.split_first_chunk()?;
-        let mut buffer = ciphertext.to_vec();
-        let secret = self.encryption.open_in_place(
-            Nonce::assume_unique_for_key(*nonce),
-            Aad::from(digest),
-            &mut buffer,
-        );
-        Some(secret.ok()?.to_vec())
+        self.decryption.iter().find_map(|key| {
+            let mut buffer = ciphertext.to_vec();
+            let secret = key.open_in_place(
+                Nonce::assume_unique_for_key(*nonce),
+                Aad::from(digest),
+                &mut buffer,
+            );
+            Some(secret.ok()?.to_vec())
+        })
     }
+}
+
+fn aead_key(bytes: [u8; 32]) -> LessSafeKey {
+    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &bytes).expect("the key has 256 bits"))
 }
 
 #[cfg(test)]

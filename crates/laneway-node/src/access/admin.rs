@@ -1,10 +1,9 @@
 //! What operators need beyond their key's own project, and while the catalog has no quorum.
 
 use laneway_core::ids::PartitionId;
-use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 
-use super::credentials::{self, Credential};
+use super::credentials::Credential;
 use super::keys::check_project;
 use super::{Access, AccessError, Denied, Permission, Principal};
 use crate::api::RequestError;
@@ -25,8 +24,7 @@ impl Access {
 
     fn local_holder(&self, token: &str) -> Option<Principal> {
         let replicas = &self.router.replicas;
-        let now = WallTime(replicas.clock.own_wall_us());
-        let Credential::Key(id) = credentials::verify(self.master_key.as_ref()?, token, now)? else {
+        let Credential::Key(id) = self.verify(token)? else {
             return None;
         };
         let key = replicas.catalog.machine().api_key(id).cloned();

@@ -34,17 +34,18 @@ impl Access {
     /// The holder of `token`, or `None` if the token is invalid or revoked. Fails if the catalog has no
     /// leader, unless the node is set to trust its own replica then.
     pub async fn authenticate(&self, token: &str) -> Result<Option<Principal>, RequestError> {
-        let now = WallTime(self.router.replicas.clock.own_wall_us());
-        let id = match self
-            .master_key
-            .as_ref()
-            .and_then(|master| credentials::verify(master, token, now))
-        {
+        let id = match self.verify(token) {
             Some(Credential::Key(id)) => id,
             Some(Credential::Bootstrap) => return Ok(Some(Principal::admin("master-key"))),
             None => return Ok(None),
         };
         self.holder(id).await
+    }
+
+    pub(super) fn verify(&self, token: &str) -> Option<Credential> {
+        let now = WallTime(self.router.replicas.clock.own_wall_us());
+        let mut masters = self.keyring.master_keys().iter();
+        masters.find_map(|master| credentials::verify(master, token, now))
     }
 
     /// The holder of a key, or `None` if the key is revoked.
@@ -78,7 +79,7 @@ impl Access {
     ///
     /// This authenticates nobody: the caller must verify the request's signature with the token.
     pub async fn signing_key(&self, id: &str) -> Result<Option<(Principal, String)>, RequestError> {
-        let Some(token) = self.signing_secret(id).await? else {
+        let Some(token) = self.signing_secrets(id).await?.into_iter().next() else {
             return Ok(None);
         };
         // Authenticating would register the initial key for a caller who has proved nothing.
@@ -92,17 +93,21 @@ impl Access {
             .map(|principal| (principal, token)))
     }
 
-    /// The token to verify a signature with. If the signature matches, pass the token to
-    /// [`Self::authenticate`].
+    /// The tokens to verify a signature with, one for each master key, or none if the key is unknown. Pass
+    /// the one that matches to [`Self::authenticate`].
     #[doc(hidden)]
-    pub async fn signing_secret(&self, id: &str) -> Result<Option<String>, RequestError> {
-        let (Some(master), Some(id)) = (&self.master_key, ApiKeyId::parse(id)) else {
-            return Ok(None);
+    pub async fn signing_secrets(&self, id: &str) -> Result<Vec<String>, RequestError> {
+        let masters = self.keyring.master_keys();
+        let Some(id) = ApiKeyId::parse(id).filter(|_| !masters.is_empty()) else {
+            return Ok(Vec::new());
         };
         // The initial key is not in the catalog until its first use, and this node's replica may lack a new
         // key.
         let may_exist = id == ApiKeyId::INITIAL || self.knows_key(id) || self.read_key(id).await?.is_some();
-        Ok(may_exist.then(|| credentials::token(master, &id.to_string())))
+        let masters = masters.iter().filter(|_| may_exist);
+        Ok(masters
+            .map(|master| credentials::token(master, &id.to_string()))
+            .collect())
     }
 
     async fn read_key(&self, id: ApiKeyId) -> Result<Option<ApiKey>, RequestError> {
@@ -139,7 +144,10 @@ impl Access {
         idempotency_key: Option<&str>,
     ) -> Result<(ApiKey, String), AccessError> {
         caller.check(Permission::Keys)?;
-        let master = self.master_key.as_ref().ok_or(AccessError::KeysDisabled)?;
+        let master = self
+            .keyring
+            .active_master_key()
+            .ok_or(AccessError::KeysDisabled)?;
         let spec = validate(spec)?;
         if caller
             .managed_project()

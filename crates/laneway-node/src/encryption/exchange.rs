@@ -15,7 +15,14 @@ const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Asks a node for the ids of all its master keys. A node before 0.7 has only one, and rejects the call.
+pub(crate) struct ListMasterKeys;
+
 impl Keyring {
+    pub(crate) async fn send_master_key_ids(&self, _peer: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
+        Ok(vec![codec::encode(&self.read().inventory.own_masters).into()])
+    }
+
     /// Takes a peer's key ids and responds with this node's.
     pub(crate) async fn exchange(&self, peer: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         self.record_peer(peer, codec::decode(body).map_err(|error| error.to_string())?);
@@ -28,6 +35,9 @@ impl Keyring {
             return;
         };
         loop {
+            if self.master_keys.len() > 1 {
+                self.fetch_master_key_ids(&peers, peer).await;
+            }
             let (own, in_use) = {
                 let inventory = &self.read().inventory;
                 (
@@ -51,6 +61,14 @@ impl Keyring {
         }
     }
 
+    async fn fetch_master_key_ids(&self, peers: &Peers, peer: u16) {
+        let request = vec![Bytes::from_static(&[ListMasterKeys::NUMBER])];
+        let response = peers.call_small(peer, CALL_TIMEOUT, request).await;
+        if let Some(ids) = response.ok().and_then(|body| codec::decode(&body).ok()) {
+            self.update(|state| drop(state.inventory.peer_masters.insert(peer, ids)));
+        }
+    }
+
     fn record_peer(&self, peer: u16, ids: KeyIds) {
         self.update(|state| drop(state.inventory.peers.insert(peer, ids)));
     }
@@ -63,7 +81,10 @@ impl Drop for ForgetPeer<'_> {
     fn drop(&mut self) {
         // After a panic the peer is still a member, and must go on blocking a key that it lacks.
         if !std::thread::panicking() {
-            self.0.update(|state| drop(state.inventory.peers.remove(&self.1)));
+            self.0.update(|state| {
+                state.inventory.peers.remove(&self.1);
+                state.inventory.peer_masters.remove(&self.1);
+            });
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Which node holds which keys, and what follows: the key to encrypt with, and the keys that this node lacks.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use super::cipher::KeyId;
 pub(crate) struct KeyIds {
     /// In order of preference.
     pub(super) encryption: Vec<KeyId>,
+    /// The active one.
     pub(super) master: Option<KeyId>,
 }
 
@@ -22,6 +24,10 @@ pub(super) struct Inventory {
     pub(super) peers: BTreeMap<u16, KeyIds>,
     /// Keys that a peer holds and that a read here needed.
     pub(super) needed: BTreeSet<KeyId>,
+    /// All master keys of this node, in order of preference.
+    pub(super) own_masters: Vec<KeyId>,
+    /// All master keys of each peer that has listed them.
+    pub(super) peer_masters: BTreeMap<u16, Vec<KeyId>>,
 }
 
 impl Inventory {
@@ -62,10 +68,26 @@ impl Inventory {
         missing
     }
 
-    /// Whether this node has a master key that is not the majority's.
+    /// The first of the master keys that the most nodes hold, so that a new one is unused until it is
+    /// everywhere.
+    pub(super) fn active_master_key(&self) -> Option<KeyId> {
+        let holders = |key: &KeyId| {
+            let lists = |peer: &u16| self.peer_masters.get(peer).is_some_and(|keys| keys.contains(key));
+            let peers = self.peers.iter();
+            peers
+                .filter(|(peer, ids)| ids.master == Some(*key) || lists(peer))
+                .count()
+        };
+        self.own_masters
+            .iter()
+            .copied()
+            .min_by_key(|key| Reverse(holders(key)))
+    }
+
+    /// Whether this node has master keys, but not those that a majority uses.
     pub(super) fn master_key_differs(&self) -> bool {
-        self.own.master.is_some()
-            && 2 * self.count(|ids| ids.master == self.own.master) <= self.count(|ids| ids.master.is_some())
+        let agreeing = self.count(|ids| ids.master.is_some_and(|key| self.own_masters.contains(&key)));
+        self.own.master.is_some() && 2 * agreeing <= self.count(|ids| ids.master.is_some())
     }
 
     pub(super) fn count(&self, holds: impl Fn(&KeyIds) -> bool) -> usize {
@@ -81,17 +103,22 @@ impl Inventory {
 mod tests {
     use super::*;
 
-    /// The view of node `own`. Each letter is a key, and a node's first is also its master key.
+    /// The view of node `own`. Each letter is a key, which is also a master key.
     fn inventory(nodes: [&str; 3], own: u16) -> Inventory {
         let ids = nodes.map(|keys| {
             let encryption: Vec<_> = keys.bytes().map(|key| KeyId([key; 4])).collect();
             KeyIds {
-                master: encryption.first().copied(),
+                master: encryption.last().copied(),
                 encryption,
             }
         });
         let mut peers: BTreeMap<_, _> = (0..).zip(ids).collect();
         Inventory {
+            own_masters: peers[&own].encryption.clone(),
+            peer_masters: peers
+                .iter()
+                .map(|(node, ids)| (*node, ids.encryption.clone()))
+                .collect(),
             own: peers.remove(&own).unwrap(),
             peers,
             needed: BTreeSet::new(),
@@ -118,6 +145,19 @@ mod tests {
         assert_eq!(states(["BA", "BA", "A"]), ["A"; 3]);
         assert_eq!(states(["BA", "BA", "BA"]), ["B"; 3]);
         assert_eq!(states(["B", "BA", "BA"]), ["B"; 3]);
+    }
+
+    #[test]
+    fn new_master_key_is_used_once_every_node_has_it() {
+        for (nodes, active) in [
+            (["BA", "A", "A"], b'A'),
+            (["BA", "BA", "A"], b'A'),
+            (["BA", "BA", "BA"], b'B'),
+            (["B", "BA", "BA"], b'B'),
+        ] {
+            let chosen = [0, 1, 2].map(|own| inventory(nodes, own).active_master_key());
+            assert_eq!(chosen, [Some(KeyId([active; 4])); 3], "{nodes:?}");
+        }
     }
 
     #[test]

@@ -313,9 +313,8 @@ impl Foundation {
         let recovered = self.recovered(started);
         let router = new_router(&replicas, local, peers, self.config.raft.quorum_lost_after());
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
-        let master_key = replicas.settings.master_key.clone();
         let keyring =
-            Arc::new(Keyring::new(&self.config.encryption_keys).with_master_key(master_key.as_ref()));
+            Arc::new(Keyring::new(&self.config.encryption_keys).with_master_keys(&replicas.settings));
         let quotas = crate::quotas::Quotas::new(Arc::clone(&router), crate::schedules::rates::of_entry);
         let quotas = Arc::new(quotas);
         let messages = Arc::new(Messages::new(
@@ -336,7 +335,7 @@ impl Foundation {
         let cluster = Cluster::new(Arc::clone(&router), self.config.peers, self.clock_guard);
         let cluster = Arc::new(cluster);
         let inner = Arc::new(Inner {
-            access: Access::new(Arc::clone(&router), master_key, quotas, background.clone()),
+            access: Access::new(Arc::clone(&router), keyring.clone(), quotas, background.clone()),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
             relay: Relay::new(Arc::clone(&router)),
             keyring,

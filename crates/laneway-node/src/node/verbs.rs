@@ -228,6 +228,7 @@ verbs! {
         51: crate::inspect::workers::ListWorkers => inspector.send_workers,
         52: routing::memory::FullMemory => inspector.report_full_memory,
         54: messages::jobs::names::ReadNames => messages.send_job_names,
+        57: encryption::ListMasterKeys => keyring.send_master_key_ids,
         81: relay::Relay => relay.serve,
         94: messages::controls::dispatch::SurveyNode => messages.serve_survey,
         95: messages::controls::dispatch::UrgentSent => messages.serve_urgent_sent,

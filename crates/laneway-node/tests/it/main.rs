@@ -6,6 +6,8 @@ mod damage;
 mod growth;
 mod light_load;
 mod limits;
+#[cfg(test)]
+mod master_keys;
 mod messages;
 mod nack;
 mod newer;

@@ -18,6 +18,9 @@ pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";
 /// Name of the master key file of `laneway dev`.
 pub(crate) const MASTER_KEY_FILE: &str = "master.key";
 
+/// A wrong token or signature is checked against every master key.
+const MASTER_KEYS_MAX: usize = 8;
+
 /// Where keys are looked for when no file is configured.
 const VARIABLE: &str = "LANEWAY_ENCRYPTION_KEYS";
 
@@ -48,16 +51,15 @@ fn read_keys(path: &Path, remedy: &str) -> Result<Vec<EncryptionKey>, ConfigErro
     Ok(keys)
 }
 
-/// Reads a master key file.
-pub(crate) fn read_master_key(path: &Path) -> Result<MasterKey, ConfigError> {
-    match read_keys(
-        path,
-        "give the cluster's master key, or create one with `openssl rand -hex 32`",
-    )?[..]
-    {
-        [EncryptionKey(bytes)] => Ok(MasterKey::new(bytes)),
-        ref keys => Err(Checker { path }.refusal("keys", keys.len(), "exactly one master key")),
+/// Reads a master key file. It has at least one key, and the newest comes first.
+pub(crate) fn read_master_keys(path: &Path) -> Result<Vec<MasterKey>, ConfigError> {
+    let remedy = "give the cluster's master key, or create one with `openssl rand -hex 32`";
+    let keys = read_keys(path, remedy)?;
+    if keys.len() > MASTER_KEYS_MAX {
+        let wanted = format!("at most {MASTER_KEYS_MAX} master keys");
+        return Err(Checker { path }.refusal("keys", keys.len(), wanted));
     }
+    Ok(keys.iter().map(|key| MasterKey::new(key.0)).collect())
 }
 
 /// The encryption keys in a development broker's data directory. Creates the file if it is missing.

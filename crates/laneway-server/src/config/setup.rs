@@ -93,7 +93,9 @@ impl Setup {
         setup.node.encryption_keys = keys::load(node_file, &raw.encryption_key_file)?;
         setup.http.auth = jwt::auth(&raw.http, &checker)?;
         let settings = &mut setup.node.settings;
-        settings.master_key = master_key(raw, &setup.node.data_dir, &checker)?;
+        let mut masters = master_keys(raw, &setup.node.data_dir, &checker)?.into_iter();
+        settings.master_key = masters.next();
+        settings.old_master_keys = masters.collect();
         settings.defers_small_checkpoints = !sources.sets(&merged.node_text, "storage.checkpoint_ms_max");
         setup.archive = super::archive::settings(&raw.archive, &checker)?;
         settings.archive_hold_bytes_max = setup.archive.as_ref().map(|archive| archive.hold_bytes_max);
@@ -138,24 +140,24 @@ impl Setup {
     }
 }
 
-fn master_key(
+fn master_keys(
     raw: &RawNodeFile,
     data_dir: &Path,
     checker: &Checker<'_>,
-) -> Result<Option<MasterKey>, ConfigError> {
+) -> Result<Vec<MasterKey>, ConfigError> {
     let (key, file) = ("master_key_file", &raw.master_key_file);
     if file.is_empty() {
         if raw.http.api_keys {
             return Err(checker.refusal(key, quoted(file), "set when http.api_keys is true"));
         }
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let path = checker.resolve(key, file)?;
     if absolute(&path).starts_with(absolute(data_dir)) {
         let wanted = "outside data_dir, so that a copy of the data reveals no secret";
         return Err(checker.refusal(key, quoted(file), wanted));
     }
-    keys::read_master_key(&path).map(Some)
+    keys::read_master_keys(&path)
 }
 
 fn tracing_options(raw: &RawTracing, checker: &Checker<'_>) -> Result<Option<otlp::Options>, ConfigError> {

@@ -75,9 +75,9 @@ pub(super) struct AuditArgs {
 
 /// A short-lived admin token. The master key itself is never sent.
 pub(super) fn bootstrap_token(master_key_file: &Path) -> Result<String> {
-    let master = crate::config::read_master_key(master_key_file)?;
+    let masters = crate::config::read_master_keys(master_key_file)?;
     let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed()?.as_secs());
-    Ok(laneway_node::access::bootstrap_token(&master, now))
+    Ok(laneway_node::access::bootstrap_token(&masters[0], now))
 }
 
 /// A client that acts in `project`.

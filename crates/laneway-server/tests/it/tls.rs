@@ -197,3 +197,33 @@ fn only_an_open_port_beyond_loopback_warns() {
         assert_eq!(report.matches("http_unauthenticated").count(), warnings);
     }
 }
+
+#[test]
+fn token_is_valid_while_its_master_key_stays_in_the_file() {
+    let mut cluster = Deployed::init(1);
+    let new = "08".repeat(32) + "\n";
+    cluster.write(
+        "node-1/master.key",
+        &(new.clone() + &cluster.read("node-1/master.key")),
+    );
+    cluster.start(1, "", "");
+    cluster.wait_ready("https");
+    let old_token = cluster.read("admin.token");
+    cluster.write(
+        "admin.token",
+        &cluster.ctl(1, "keys create next --role admin").unwrap(),
+    );
+
+    cluster.write("node-1/master.key", &new);
+    cluster.start(1, "", "");
+    cluster.wait_ready("https");
+    cluster.ctl(1, "keys list").unwrap();
+    cluster.write("admin.token", &old_token);
+    assert_fails(cluster.ctl(1, "keys list"), "pass a token");
+
+    cluster.write("node-1/master.key", &new.repeat(9));
+    assert_fails(
+        cluster.run("check-config node-1/test.toml"),
+        "at most 8 master keys",
+    );
+}

@@ -299,3 +299,21 @@ async fn long_poll_ends_with_its_key() {
     assert!(output["Messages"][0].is_null(), "{output}");
     sqs.run(r#"ReceiveMessage q {"AttributeNames":["All"]} => {"Messages":[{"Attributes":{"ApproximateReceiveCount":"1"}}]}"#).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn keys_of_the_old_and_the_new_master_key_both_sign() {
+    let (broker, node) = Broker::start_with_api_keys().await;
+    let old = key(&node, "a", "operator", None).await;
+    drop(node);
+    let restart = broker.restart_with(|it| {
+        it.settings.master_key = Some(MasterKey::new([8; 32]));
+        it.settings.old_master_keys = vec![MasterKey::new([7; 32])];
+        it.http.api_keys = true;
+    });
+    let (broker, node) = &restart.await.with_node();
+    let mut new = key(node, "a", "operator", None).await;
+    run_as(broker, &old, "CreateQueue q {}").await;
+    run_as(broker, &new, "CreateQueue q {}").await;
+    new.secret = old.secret;
+    run_as(broker, &new, "ListQueues - {} => SignatureDoesNotMatch 403").await;
+}

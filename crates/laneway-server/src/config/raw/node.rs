@@ -47,8 +47,8 @@ pub(crate) struct RawNodeFile {
     /// Unit: text, up to 64 of `A-Z a-z 0-9 . _ -`. Default: `""`.
     pub zone: String,
     /// The key that API keys derive from and that protects webhook secrets: 64 hexadecimal digits
-    /// (`openssl rand -hex 32`), the same on every node, outside `data_dir`. Replacing it invalidates every
-    /// API key.
+    /// (`openssl rand -hex 32`), the same on every node, outside `data_dir`. Up to seven old keys may follow
+    /// on further lines, and what was derived from them stays valid.
     ///
     /// Unit: path. Default: `""`.
     pub master_key_file: String,
