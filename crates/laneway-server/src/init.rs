@@ -22,6 +22,9 @@ use layout::Member;
 
 const DAYS_DEFAULT: u16 = 365;
 
+/// The names of `init --san`, one per line, which `cert` adds to every certificate.
+const SAN_FILE: &str = "san.txt";
+
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
     /// A new or empty directory.
@@ -42,7 +45,7 @@ pub(crate) struct InitArgs {
     /// HTTP port. The peer port is 1000 higher, and nodes that share a host use the next ports.
     #[arg(long, default_value_t = 6632, value_parser = value_parser!(u16).range(1..=64_000))]
     port: u16,
-    /// Further names for every certificate, such as a load balancer's.
+    /// Further names for every certificate, such as a load balancer's. They are saved in san.txt.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     san: Vec<String>,
     /// Lifetime of the node certificates.
@@ -58,7 +61,8 @@ pub(crate) struct CertArgs {
     /// Node number.
     #[arg(long, value_parser = value_parser!(u16).range(1..))]
     node: u16,
-    /// The node's host names or IP addresses [default: those of its current certificate].
+    /// The node's host names or IP addresses [default: those of its current certificate]. The names in
+    /// san.txt are added.
     #[arg(long, visible_alias = "host", value_delimiter = ',')]
     hosts: Vec<String>,
     /// Lifetime of the certificate.
@@ -102,6 +106,9 @@ pub(crate) fn init(args: &InitArgs) -> Result<()> {
             initial_admin_token(&MasterKey::new(master.0)) + "\n",
         ),
     ];
+    if !args.san.is_empty() {
+        files.push((dir.join(SAN_FILE), args.san.join("\n") + "\n"));
+    }
     for member in &members {
         let names = [&[member.host.to_string()], &args.san[..]].concat();
         let issued = authority.issue(member.node, &names, args.days)?;
@@ -128,7 +135,7 @@ pub(crate) fn cert(args: &CertArgs) -> Result<()> {
     let authority = Authority::open(&ca)?;
     let dir = node_dir(&args.dir, args.node);
     let cert = dir.join("tls.crt");
-    let hosts = if args.hosts.is_empty() {
+    let mut hosts = if args.hosts.is_empty() {
         ensure!(
             cert.exists(),
             "node {} has no certificate to renew: give its --hosts",
@@ -142,6 +149,7 @@ pub(crate) fn cert(args: &CertArgs) -> Result<()> {
     } else {
         args.hosts.clone()
     };
+    hosts.extend(shared_names(&args.dir)?);
     let issued = authority.issue(args.node, &hosts, args.days)?;
     if !dir.join("ca.crt").exists() {
         write(&dir.join("ca.crt"), &fs::read_to_string(&ca.cert)?)?;
@@ -154,6 +162,16 @@ pub(crate) fn cert(args: &CertArgs) -> Result<()> {
         cert.display(),
         issued.expires.date()
     )?)
+}
+
+fn shared_names(dir: &Path) -> Result<Vec<String>> {
+    let path = dir.join(SAN_FILE);
+    if !path.exists() {
+        return Ok(Vec::new());
+    }
+    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let names = text.split([',', '\u{feff}']).flat_map(str::split_whitespace);
+    Ok(names.map(str::to_owned).collect())
 }
 
 fn node_dir(dir: &Path, node: u16) -> PathBuf {

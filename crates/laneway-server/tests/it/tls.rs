@@ -227,3 +227,21 @@ fn token_is_valid_while_its_master_key_stays_in_the_file() {
         "at most 8 master keys",
     );
 }
+
+#[test]
+fn cert_keeps_the_shared_names_but_not_those_of_other_hosts() {
+    let cluster = Deployed::init(1);
+    cluster
+        .run("init lb --hosts a.example --san lb.example,10.0.0.9")
+        .unwrap();
+    for node in [4, 1] {
+        cluster
+            .run(&format!("cert lb --node {node} --hosts d.example"))
+            .unwrap();
+        let names = laneway_tls::host_names(&cluster.path(&format!("lb/node-{node}/tls.crt"))).unwrap();
+        assert_eq!(
+            names[1..].join(" "),
+            "d.example lb.example 10.0.0.9 localhost 127.0.0.1 ::1"
+        );
+    }
+}
