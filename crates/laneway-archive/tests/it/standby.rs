@@ -1,5 +1,6 @@
 //! Restores and standbys that follow a real node through an archive in memory.
 
+mod outages;
 mod payloads;
 mod restores;
 mod rotation;

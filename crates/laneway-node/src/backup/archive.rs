@@ -22,14 +22,19 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::create::{Backup, StableCount};
 use super::cut::{self, Moment};
+use super::log::LogRead;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::cluster::Cluster;
-use crate::routing::{AtLeader, Router};
+use crate::routing::{AtLeader, Router, group_name};
 
 /// Part of the report's error while the archive's directory can be read, and is empty.
 pub const ARCHIVE_MISSING: &str = "the archive is missing";
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the archive waits for a node that may have the only copy of unshipped entries. No point is
+/// written meanwhile.
+const HOLDER_WAIT: Duration = Duration::from_secs(30);
 
 /// Variants are only ever appended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +67,15 @@ pub struct Archiving {
     pub(super) router: Arc<Router>,
     cluster: Arc<Cluster>,
     report: Mutex<ArchiveReport>,
+    awaited: Mutex<Option<AwaitedEntry>>,
+}
+
+/// The last entry that no responding node had.
+#[derive(Debug)]
+struct AwaitedEntry {
+    group: PartitionId,
+    index: u64,
+    since: Instant,
 }
 
 impl Archiving {
@@ -70,6 +84,7 @@ impl Archiving {
             router,
             cluster,
             report: Mutex::default(),
+            awaited: Mutex::default(),
         };
         archiving.load_fence_file();
         archiving
@@ -203,13 +218,45 @@ impl Archiving {
         })
     }
 
-    /// About 1 MiB from the start of a committed range; `None` if it was purged.
+    /// About 1 MiB from the start of a committed range; `None` if it was purged. While a node that does not
+    /// respond may still have it, this fails instead, for up to 30 s.
     pub fn entries(
         &self,
         group: PartitionId,
         range: Range<u64>,
     ) -> BoxFuture<'_, Result<Option<Vec<WalEntry>>, RequestError>> {
-        Box::pin(self.router.read_log(group, range))
+        Box::pin(async move {
+            let index = range.start;
+            match self.router.read_log(group, range).await? {
+                LogRead::Entries(entries) => Ok(Some(entries)),
+                LogRead::Purged {
+                    possible_holder: Some(node),
+                } if self.awaited_for(group, index) < HOLDER_WAIT => {
+                    let message = format!(
+                        "only node {node} may have the next entries of {}; if it is not back within {} s, the archive gets a gap",
+                        group_name(group),
+                        HOLDER_WAIT.as_secs()
+                    );
+                    Err(RequestError::of(
+                        ErrorClass::Unavailable,
+                        ErrorCode::Retry,
+                        message,
+                    ))
+                }
+                LogRead::Purged { .. } => Ok(None),
+            }
+        })
+    }
+
+    /// The time since this entry was first missed.
+    fn awaited_for(&self, group: PartitionId, index: u64) -> Duration {
+        let mut awaited = self.awaited.lock();
+        awaited.take_if(|entry| (entry.group, entry.index) != (group, index));
+        let since = Instant::now();
+        awaited
+            .get_or_insert(AwaitedEntry { group, index, since })
+            .since
+            .elapsed()
     }
 
     /// Starts an ordinary backup, which pauses writes no longer at a time than [`Self::cut`].

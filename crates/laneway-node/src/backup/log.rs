@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_raft::{Peers, SNAPSHOT_CHUNK_BYTES_MAX, run_blocking};
+use laneway_raft::{SNAPSHOT_CHUNK_BYTES_MAX, run_blocking};
 use laneway_storage::backup::StoredEntry;
 use laneway_storage::codec;
 use laneway_storage::wal::{WalEntry, WalError};
@@ -35,32 +35,42 @@ enum Found {
     Behind,
 }
 
+#[derive(Debug)]
+pub(super) enum LogRead {
+    /// At least one.
+    Entries(Vec<WalEntry>),
+    /// The leader has purged them, and no node that responds has applied and kept them.
+    Purged {
+        /// A member that may still have them, because it is silent or behind.
+        possible_holder: Option<u16>,
+    },
+}
+
 impl Router {
-    /// The first entries of a committed range; at least one.
-    /// `None` if the leader has purged them, and no other node that responds has them.
+    /// The first entries of a committed range.
     pub(super) async fn read_log(
         &self,
         group: PartitionId,
         range: Range<u64>,
-    ) -> Result<Option<Vec<WalEntry>>, RequestError> {
+    ) -> Result<LogRead, RequestError> {
         let (us, leader) = (self.local.identity().node, self.leader_of(group));
-        let mut nodes: Vec<u16> = self.peers.iter().flat_map(Peers::nodes).collect();
-        nodes.retain(|node| self.liveness.answers(*node));
+        let mut possible_holder = self.silent_members().first().copied();
+        let mut nodes = self.responding_peers();
         nodes.sort_by_key(|node| Some(*node) != leader);
         let request = ReadLog { group, range };
         let (mut is_purged, mut failure) = (false, None);
         for node in [us].into_iter().chain(nodes) {
             match self.read_log_at(node, request.clone()).await {
                 Ok(Found::Entries(entries)) => {
-                    return Ok(Some(entries.into_iter().map(Into::into).collect()));
+                    return Ok(LogRead::Entries(entries.into_iter().map(Into::into).collect()));
                 }
                 Ok(Found::Gone) => is_purged |= Some(node) == leader,
-                Ok(Found::Behind) => {}
+                Ok(Found::Behind) => possible_holder = Some(node),
                 Err(error) => failure = Some(format!("node {node}: {error}")),
             }
         }
         if is_purged && failure.is_none() {
-            return Ok(None);
+            return Ok(LogRead::Purged { possible_holder });
         }
         let reason = failure.unwrap_or_else(|| "its leader does not respond".to_owned());
         let message = format!("cannot read the log of {}: {reason}", group_name(group));

@@ -161,6 +161,14 @@ impl Router {
         self.raft_id_of(peer).is_some() && self.liveness.answers(peer)
     }
 
+    /// The other members of the cluster that do not respond.
+    pub(crate) fn silent_members(&self) -> Vec<u16> {
+        let peers = self.peers.iter().flat_map(|peers| peers.nodes());
+        peers
+            .filter(|peer| !self.responds(*peer) && !self.is_outsider(*peer))
+            .collect()
+    }
+
     /// The peers that respond.
     pub(crate) fn responding_peers(&self) -> Vec<u16> {
         let peers = self.peers.iter().flat_map(|peers| peers.nodes());
