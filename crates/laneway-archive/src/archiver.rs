@@ -65,6 +65,7 @@ impl Archiver {
     /// Returns once the node may serve: it is fenced if the archive shows a promotion, and serves if the
     /// archive is unreachable.
     pub async fn start(node: Node, chain: Chain, settings: &ArchiveSettings, is_authenticated: bool) -> Self {
+        node.archive().set_interval(settings.interval);
         let context = Arc::new(Context {
             node,
             chain,

@@ -135,7 +135,7 @@ fn to_api_error(error: HandOverError) -> ApiError {
 }
 
 fn describe(archive: &Archiving) -> ArchiveStatus {
-    let (report, fence) = (archive.report(), archive.fence());
+    let (report, fence) = (archive.checked_report(), archive.fence());
     let mut status = ArchiveStatus::default();
     status.state = match report.state {
         _ if fence == Some(Fence::Superseded) => ArchiveState::Superseded,

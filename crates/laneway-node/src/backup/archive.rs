@@ -13,7 +13,7 @@ use laneway_core::registry::tables;
 use laneway_core::time::WallTime;
 use laneway_raft::{FeatureLevel, Peers};
 use laneway_replica::clock::Clock;
-use laneway_replica::internal::Shipped;
+use laneway_replica::internal::{Fence, Shipped};
 use laneway_storage::wal::WalEntry;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the archive waits for a node that may have the only copy of unshipped entries. No point is
 /// written meanwhile.
 const HOLDER_WAIT: Duration = Duration::from_secs(30);
+
+/// The newest point is overdue after this many intervals plus [`POINT_GRACE`].
+const OVERDUE_INTERVALS: u32 = 3;
+
+/// Allows for an election and an upload.
+const POINT_GRACE: Duration = Duration::from_secs(15);
 
 /// Variants are only ever appended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +74,15 @@ pub struct Archiving {
     cluster: Arc<Cluster>,
     report: Mutex<ArchiveReport>,
     awaited: Mutex<Option<AwaitedEntry>>,
+    schedule: Mutex<PointSchedule>,
+}
+
+/// When points are due.
+#[derive(Clone, Copy, Debug, Default)]
+struct PointSchedule {
+    interval: Duration,
+    /// When the cluster was last seen handed over. It takes no writes then, and so needs no points.
+    handed_over_at: WallTime,
 }
 
 /// The last entry that no responding node had.
@@ -85,6 +100,7 @@ impl Archiving {
             cluster,
             report: Mutex::default(),
             awaited: Mutex::default(),
+            schedule: Mutex::default(),
         };
         archiving.load_fence_file();
         archiving
@@ -134,8 +150,35 @@ impl Archiving {
         self.report.lock().clone()
     }
 
+    /// Sets the time between points.
+    pub fn set_interval(&self, interval: Duration) {
+        self.schedule.lock().interval = interval;
+    }
+
+    /// The report for operators, which is failing if the newest point is overdue. The archiver cannot report
+    /// that itself while it hangs, or while the catalog has no leader.
+    pub fn checked_report(&self) -> ArchiveReport {
+        let mut report = self.report();
+        let schedule = *self.schedule.lock();
+        let newest = report
+            .newest_point_at
+            .unwrap_or_default()
+            .max(schedule.handed_over_at);
+        let age = Duration::from_micros(self.now().0.saturating_sub(newest.0));
+        let is_overdue =
+            age.saturating_sub(POINT_GRACE) > schedule.interval.saturating_mul(OVERDUE_INTERVALS);
+        if report.state == ArchiveState::Ok && is_overdue {
+            report.state = ArchiveState::Failing;
+            report.last_error = Some(format!("no point was written for {} s", age.as_secs()));
+        }
+        report
+    }
+
     /// Changes the report, and with it the part of the log that this node holds.
     pub fn update(&self, change: impl FnOnce(&mut ArchiveReport)) {
+        if matches!(self.fence(), Some(Fence::HandedOver | Fence::Resuming)) {
+            self.schedule.lock().handed_over_at = self.now();
+        }
         let mut report = self.report.lock();
         change(&mut report);
         self.router.replicas.hold().set(report.shipped.clone());
