@@ -32,6 +32,10 @@ const REPEATS: &str = "\
 Messages that were settled after this point are delivered again, schedules and webhooks repeat,
 and the offsets of lost messages are used again.";
 
+const NEW_PREFIX: &str = "\
+This is a new cluster, so it archives nothing under the old cluster's archive.url.
+Give every node a new prefix there, and check it with `laneway ctl archive status`.";
+
 const RISKS: &str = "\
 What may be lost:
   * Writes after these times, even acknowledged ones. Messages settled since are delivered again.
@@ -231,6 +235,9 @@ fn print_next_steps(config: &NodeConfig) -> Result<()> {
             out,
             "Start node {node} at {address} with an empty data directory; it joins by itself."
         )?;
+    }
+    if config.settings.archive_hold_bytes_max.is_some() {
+        writeln!(out, "{NEW_PREFIX}")?;
     }
     Ok(())
 }

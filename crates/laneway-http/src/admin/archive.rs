@@ -134,7 +134,7 @@ fn to_api_error(error: HandOverError) -> ApiError {
     ApiError::with_code(status, code, error.to_string())
 }
 
-fn describe(archive: &Archiving) -> ArchiveStatus {
+pub(crate) fn describe(archive: &Archiving) -> ArchiveStatus {
     let (report, fence) = (archive.checked_report(), archive.fence());
     let mut status = ArchiveStatus::default();
     status.state = match report.state {

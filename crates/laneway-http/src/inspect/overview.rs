@@ -99,6 +99,11 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     if call.caller().check(Permission::Monitor).is_ok() {
         body.large_histories = large_histories(warnings.large_histories, call.caller());
         body.full_nodes = warnings.full_nodes.into_iter().map(full_node).collect();
+        body.down_nodes = call.gateway.node.silent_members();
+        let archive = call.gateway.node.archive();
+        body.archive = archive
+            .is_configured()
+            .then(|| crate::admin::archive::describe(archive));
     }
     Ok(json::response(StatusCode::OK, &body))
 }

@@ -22,6 +22,12 @@ impl Node {
         self.inner.router.is_outsider(node)
     }
 
+    /// The other members of the cluster that do not respond.
+    #[doc(hidden)]
+    pub fn silent_members(&self) -> Vec<u16> {
+        self.inner.router.silent_members()
+    }
+
     /// Whether the message totals cover every partition. After a start, they lack those that were down ever
     /// since.
     #[doc(hidden)]

@@ -79,6 +79,14 @@ impl ArchiveCommand {
     }
 }
 
+/// The line of `ctl overview` about an archive that does not work.
+pub(super) fn warning(status: &ArchiveStatus) -> Option<String> {
+    let problem = problem(status.state)?;
+    Some(format!(
+        "new writes are not archived, because {problem}; see laneway ctl archive status"
+    ))
+}
+
 fn problem(state: ArchiveState) -> Option<&'static str> {
     Some(match state {
         ArchiveState::Ok => return None,

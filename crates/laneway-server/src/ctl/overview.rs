@@ -65,6 +65,15 @@ fn summary(overview: &OverviewReport) -> String {
         "{} queue(s): {} waiting, {} in flight, {} dead letter(s)",
         overview.queues, load.backlog, load.in_flight, load.dead_letters
     );
+    for node in &overview.down_nodes {
+        let _ = write!(
+            totals,
+            "\nnode {node} does not respond: start it, or see laneway ctl cluster status"
+        );
+    }
+    if let Some(warning) = overview.archive.as_ref().and_then(super::archive::warning) {
+        let _ = write!(totals, "\n{warning}");
+    }
     totals.extend(overview.retention_warnings.iter().map(retention_warning));
     for name in &overview.twins {
         let _ = write!(
@@ -105,6 +114,10 @@ fn summary(overview: &OverviewReport) -> String {
         };
         return format!("{totals}\n{verdict}");
     }
+    format!("{totals}\n\n{}", attention(overview))
+}
+
+fn attention(overview: &OverviewReport) -> String {
     let mut table = Table::new([
         "NEEDS ATTENTION",
         "KIND",
@@ -126,7 +139,7 @@ fn summary(overview: &OverviewReport) -> String {
             reasons.join(", "),
         ]);
     }
-    format!("{totals}\n\n{table}")
+    table.to_string()
 }
 
 fn full_memory(node: &FullNode) -> String {

@@ -182,6 +182,26 @@ fn running_cluster_turns_tls_on_in_stages() {
 }
 
 #[test]
+fn overview_names_a_node_that_is_down() {
+    let mut cluster = Deployed::init(3);
+    (1..=3).for_each(|node| cluster.start(node, "", ""));
+    cluster.wait_ready("https");
+    eventually(|| {
+        cluster
+            .ctl(1, "overview")
+            .ok()
+            .filter(|text| !text.contains("node"))
+    });
+    cluster.nodes.remove(&3);
+    eventually(|| {
+        cluster
+            .ctl(1, "overview")
+            .ok()
+            .filter(|text| text.contains("node 3 does not respond"))
+    });
+}
+
+#[test]
 fn only_an_open_port_beyond_loopback_warns() {
     let files = Deployed::init(1);
     files.write("cluster.toml", "name = 'open'\npartitions = 1");

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{GroupLag, Load, QueueSummary, TimelinePoint};
+use crate::archive::ArchiveStatus;
 use crate::queues::Rate;
 
 /// The figures that show a lack of progress. Both are null below feature level 3.
@@ -125,6 +126,12 @@ pub struct OverviewReport {
     /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub large_histories: Vec<LargeHistory>,
+    /// The members that do not respond to this node. Needs the monitor permission. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub down_nodes: Vec<u16>,
+    /// The archive's status. Needs the monitor permission. Absent if no archive is configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveStatus>,
 }
 
 /// A node whose stored state takes at least 95% of its limit. At the limit, writes that add data get 429.

@@ -30,6 +30,7 @@ async fn purged_queue_is_restored_to_the_second_before() {
     assert!(popped.contains("second order"), "{popped}");
     // The copy has the live cluster's settings, and must leave its archive alone.
     copy.http.until(200, "foreign", "GET /admin/v1/archive").await;
+    site.ctl(&copy, "overview", 0, "give this one its own archive.url");
     node.archived().await;
     live.run("archive verify --config 1.toml", 0, "");
 

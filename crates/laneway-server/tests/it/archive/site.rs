@@ -86,7 +86,9 @@ impl Site {
     pub(super) async fn restored(bucket: &Bucket, at: SystemTime) -> (Self, Node, SystemTime) {
         let site = Self::new(1, bucket, "");
         let line = format!("restore --archive --config 1.toml --at {}", format_time(at));
-        let point = times_in(&site.run(&line, 0, "delivered again"))[0];
+        let report = site.run(&line, 0, "delivered again");
+        assert!(report.contains("a new prefix"), "{report}");
+        let point = times_in(&report)[0];
         assert!(point <= at, "{} is after {}", format_time(point), format_time(at));
         let node = site.serve(1).await.remove(0);
         (site, node, point)
