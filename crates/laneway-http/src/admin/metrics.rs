@@ -86,6 +86,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     super::topics::totals(&mut page, &gateway);
     super::webhooks::totals(&mut page, gateway.node.message_queues());
     series::tasks(&mut page, &gateway.node);
+    series::message_queue_totals(&mut page, &gateway.node);
     series::timer_totals(&mut page, &gateway.node);
     series::schedule_totals(&mut page, &gateway.node);
     super::jobs::throttled(&mut page, gateway.node.message_queues(), gateway.principal());

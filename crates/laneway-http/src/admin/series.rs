@@ -83,6 +83,15 @@ pub(super) fn message_totals(page: &mut Page, metrics: &Metrics) {
 }
 
 #[rustfmt::skip]
+pub(super) fn message_queue_totals(page: &mut Page, node: &Node) {
+    let messages = node.message_queues();
+    page.add_all(&[], &[
+        ("message_queues_sent_total", messages.sent_total(), "Messages and jobs sent to message queues through this node, without duplicates."),
+        ("message_queues_acknowledged_total", messages.acknowledged_total(), "Messages and jobs of message queues acknowledged through this node."),
+    ]);
+}
+
+#[rustfmt::skip]
 pub(super) fn cluster(page: &mut Page, node: &Node, cluster: &ClusterStatus) {
     let quorum = cluster.unserved.is_empty().into();
     page.add_all(&[], &[("quorum", quorum, "1 if every partition has a reachable leader with a quorum.")]);

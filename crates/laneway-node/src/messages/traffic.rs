@@ -41,6 +41,18 @@ impl Traffic {
 }
 
 impl Messages {
+    /// The messages that were sent through this node, without duplicates.
+    #[doc(hidden)]
+    pub fn sent_total(&self) -> u64 {
+        self.traffic.sent.load(Relaxed)
+    }
+
+    /// The messages that were acknowledged through this node.
+    #[doc(hidden)]
+    pub fn acknowledged_total(&self) -> u64 {
+        self.traffic.acknowledged.load(Relaxed)
+    }
+
     pub(super) fn count_reply(&self, queue: QueueId, operation: &Operation, reply: &MessageReply) {
         match (operation.as_settle(), reply) {
             (_, MessageReply::Sent(sent)) => {
