@@ -22,6 +22,7 @@ mod repair;
 pub(crate) mod replica_views;
 pub(crate) mod requests;
 pub(crate) mod restored;
+mod silence;
 pub(crate) mod totals;
 
 use std::collections::BTreeMap;

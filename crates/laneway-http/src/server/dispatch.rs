@@ -34,10 +34,12 @@ pub(super) async fn respond(gateway: Gateway, request: Request) -> Response {
     if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
         return preflight;
     }
+    let is_probe = request.uri().path() == "/livez";
     let mut response = match sqs::Protocol::of(&request) {
         Some(protocol) => Box::pin(run_aws(&gateway, protocol, request)).await,
         None => router::call(gateway.clone(), request).await,
     };
+    failover::describe_cluster(&gateway, is_probe, &mut response);
     if let Some(cors) = cors {
         cors.allow(&mut response);
     }

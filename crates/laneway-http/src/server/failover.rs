@@ -1,13 +1,14 @@
 //! The headers that help a client through a node's failure.
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::Response;
 use laneway_node::access::Permission;
 use laneway_node::internal::{Avoid, ReceiveIds};
 use laneway_node::{ErrorClass, ErrorCode, RequestError};
 use laneway_wire::failover::{
-    AVOID_HEADER, FAIL_FAST_HEADER, LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX, RECEIVE_ID_HEADER,
+    AVOID_HEADER, CLUSTER_HEADER, FAIL_FAST_HEADER, LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX,
+    RECEIVE_ID_HEADER, SILENT_NODE,
 };
 
 use super::dispatch::reject;
@@ -45,6 +46,16 @@ pub(super) async fn reject_without_quorum(request: Request) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
+}
+
+/// Tells a client with one address that a new connection may lead to another node, and when to make one.
+pub(super) fn describe_cluster(gateway: &Gateway, is_probe: bool, response: &mut Response) {
+    if gateway.node.has_peers() {
+        let is_silent = is_probe && gateway.node.has_silent_peer();
+        let value = HeaderValue::from_static(if is_silent { SILENT_NODE } else { "1" });
+        let name = const { HeaderName::from_static(CLUSTER_HEADER) };
+        response.headers_mut().insert(name, value);
+    }
 }
 
 /// The ids in a receive or pop, if it has any.

@@ -147,3 +147,17 @@ async fn node_with_a_low_disk_forwards_sends_and_says_so() {
     broker.push_numbers("q", "a", 0..1).await;
     assert_eq!(messages(&broker.pop("q", "").await).len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn probe_reports_a_silent_node_for_a_limited_time() {
+    let cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
+    let broker = Broker::serve(cluster.node(0)).await;
+    let reports =
+        async |path: &str, value: &str| broker.get(path).await.header("x-laneway-cluster") == Some(value);
+    assert!(reports("/livez", "1").await);
+    cluster.isolate(&[2]);
+    eventually(async || reports("/livez", "silent-node").await.then_some(())).await;
+    assert!(reports("/no-such-route", "1").await);
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    assert!(reports("/livez", "1").await);
+}

@@ -44,6 +44,18 @@ impl Node {
         self.with_local_problems(self.inner.cluster.own_problems(self.inner.started.elapsed()))
     }
 
+    /// Whether the cluster has other nodes.
+    #[doc(hidden)]
+    pub fn has_peers(&self) -> bool {
+        self.inner.cluster.has_peers()
+    }
+
+    /// Whether another node has just stopped responding, and may still hold clients' requests.
+    #[doc(hidden)]
+    pub fn has_silent_peer(&self) -> bool {
+        self.inner.cluster.has_silent_peer()
+    }
+
     /// Why clients should use another node, if they should. Cheap enough for every request.
     #[doc(hidden)]
     pub fn avoid(&self) -> Option<Avoid> {

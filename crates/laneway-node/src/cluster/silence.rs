@@ -1,0 +1,32 @@
+//! Whether a peer hangs. Behind a balancer, a client cannot tell that from a slow cluster by itself.
+
+use std::time::Duration;
+
+use super::Cluster;
+
+/// About three pings.
+const SILENCE_MIN: Duration = Duration::from_secs(1);
+
+/// By then a balancer's health check has removed the node.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+impl Cluster {
+    pub(crate) fn has_peers(&self) -> bool {
+        let peers = self.router.peers.as_ref();
+        peers.is_some_and(|peers| peers.nodes().next().is_some())
+    }
+
+    pub(crate) fn has_silent_peer(&self) -> bool {
+        let Some(peers) = &self.router.peers else {
+            return false;
+        };
+        let liveness = &self.router.liveness;
+        peers.nodes().any(|node| {
+            // A process that has ended holds no requests.
+            let is_gone = peers.view(node).is_some_and(|view| view.borrow().gone);
+            !is_gone
+                && liveness.answered_within(node, SILENCE_MAX)
+                && !liveness.answered_within(node, SILENCE_MIN)
+        })
+    }
+}
