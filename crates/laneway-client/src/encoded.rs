@@ -28,7 +28,7 @@ impl Queue {
         traceparent: Option<&str>,
     ) -> Result<Results, LanewayError> {
         // The id makes a repeat at another node safe even in a queue that does not deduplicate.
-        let id = (self.cluster.node_count() > 1).then(|| unique_id().into());
+        let id = self.cluster.can_fail_over().then(|| unique_id().into());
         let call = |mut client: Client| {
             client.request_id.clone_from(&id);
             self.post_encoded(client, items, traceparent)

@@ -3,8 +3,10 @@
 mod any_node;
 mod error;
 mod health;
+mod one_address;
 
 use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use crate::{Client, ClientError, normalize_pem};
 
 pub(crate) use any_node::is_read;
 pub use error::LanewayError;
+pub(crate) use error::is_other_site;
 pub(crate) use health::{Health, Status, Tracker};
 
 const URL_DEFAULT: &str = "http://127.0.0.1:6632";
@@ -29,6 +32,9 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest backoff during that time, so that a call ends soon after the election.
 const FAILOVER_BACKOFF_MAX: Duration = Duration::from_millis(200);
+
+/// How many nodes an address is taken to have behind it.
+const BALANCED_ATTEMPTS: usize = 3;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -71,18 +77,19 @@ impl Cluster {
     /// `LANEWAY_CA_FILE`.
     pub fn from_env() -> Result<Self, LanewayError> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
-        let read = |path: String| {
-            std::fs::read(&path)
+        let read = |path: &str| {
+            std::fs::read(path)
                 .map(|pem| normalize_pem(&pem))
                 .map_err(|error| {
                     LanewayError::invalid(format!("cannot read LANEWAY_CA_FILE {path}: {error}"))
                 })
         };
-        let ca = variable("LANEWAY_CA_FILE").map(read).transpose()?;
+        let ca_file = variable("LANEWAY_CA_FILE");
+        let ca = ca_file.as_deref().map(read).transpose()?;
         let urls = variable("LANEWAY_URL").unwrap_or_else(|| URL_DEFAULT.to_owned());
         let mut clients = Vec::new();
         for url in urls.split(',').map(str::trim).filter(|url| !url.is_empty()) {
-            let client = connect(url, ca.as_deref())?;
+            let client = connect(url, ca_file.as_deref(), ca.as_deref())?;
             clients.push(match variable("LANEWAY_TOKEN") {
                 Some(token) => client.with_token(token.trim()),
                 None => client,
@@ -173,7 +180,12 @@ impl Cluster {
         F: Future<Output = Result<T, E>>,
     {
         let deadline = Instant::now() + FAILOVER_TIMEOUT;
-        let mut nodes_left = self.node_count();
+        let is_balanced = self.health.is_balanced();
+        let mut nodes_left = if is_balanced {
+            BALANCED_ATTEMPTS
+        } else {
+            self.node_count()
+        };
         let mut failed = None;
         loop {
             let error = match self.attempt(self.choose(None), &call).await {
@@ -181,12 +193,39 @@ impl Cluster {
                 Err(error) => error.after(failed.as_ref()),
             };
             nodes_left -= 1;
-            let has_alternative = nodes_left > 0 && self.health.has_alternative();
+            let reconnects = is_balanced && (error.status().is_none() || error.is_node_degraded());
+            let has_alternative = nodes_left > 0 && (reconnects || self.health.has_alternative());
             if !error.is_node_failure() || !has_alternative || Instant::now() >= deadline {
                 return Err(error);
             }
             failed = Some(error);
         }
+    }
+
+    /// Gives `call` the time that it may wait, and after a failure retries it for `retry_timeout`.
+    ///
+    /// A retry does not wait. So it succeeds also behind a proxy that ends every long request.
+    pub(crate) async fn long_poll<T, E, F>(
+        &self,
+        wait: Duration,
+        retry_timeout: Option<Duration>,
+        call: impl Fn(Client, Duration) -> F,
+    ) -> Result<T, LanewayError>
+    where
+        E: Into<LanewayError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let started = Instant::now();
+        let error = match self.attempt(self.choose(None), |client| call(client, wait)).await {
+            Ok(output) => return Ok(output),
+            Err(error) => error,
+        };
+        // A poll that was cut off needs neither a warning nor a pause.
+        let was_cut =
+            error.is_node_failure() && (one_address::LONG_POLL_LATE..wait).contains(&started.elapsed());
+        let deadline = retry_timeout.map(|timeout| Instant::now() + timeout);
+        let read = |client| call(client, Duration::ZERO);
+        self.retry((!was_cut).then_some(error), deadline, read).await
     }
 
     pub(crate) fn waits(&self) -> &Waits {
@@ -203,6 +242,10 @@ impl Cluster {
 
     pub(crate) fn node_count(&self) -> usize {
         self.health.clients.len()
+    }
+
+    pub(crate) fn can_fail_over(&self) -> bool {
+        self.node_count() > 1 || self.health.is_balanced()
     }
 
     /// `preferred` if that is up, and otherwise the current node.
@@ -225,7 +268,7 @@ impl Cluster {
             .clone()
             .with_answer_wait(self.request_timeout);
         client.in_cluster = true;
-        client.tracker = (self.node_count() > 1).then(|| Tracker {
+        client.tracker = Some(Tracker {
             health: Arc::clone(&self.health),
             node,
             may_abort: self.may_abort,
@@ -284,8 +327,8 @@ impl std::fmt::Debug for Cluster {
 }
 
 /// With a CA it uses HTTPS only, so that a forgotten scheme cannot expose the token.
-fn connect(url: &str, ca: Option<&str>) -> Result<Client, LanewayError> {
-    let Some(ca) = ca else {
+fn connect(url: &str, ca_file: Option<&str>, ca: Option<&str>) -> Result<Client, LanewayError> {
+    let Some((path, ca)) = ca_file.zip(ca) else {
         return Ok(Client::new(url)?);
     };
     if url.to_ascii_lowercase().starts_with("http://") {
@@ -295,7 +338,7 @@ fn connect(url: &str, ca: Option<&str>) -> Result<Client, LanewayError> {
     }
     let scheme = if url.contains("://") { "" } else { "https://" };
     Client::new(&format!("{scheme}{url}"))?
-        .with_ca_certificates(ca)
+        .with_ca_file(Path::new(path), ca)
         .ok_or_else(|| LanewayError::invalid("LANEWAY_CA_FILE has no valid PEM certificates"))
 }
 
@@ -311,7 +354,7 @@ struct Retries {
 impl Retries {
     fn has_time(&mut self, cluster: &Cluster, error: &LanewayError, deadline: Instant) -> bool {
         let now = Instant::now();
-        if error.is_disk_full() && cluster.node_count() > 1 {
+        if error.is_disk_full() && cluster.can_fail_over() {
             return now < deadline.min(*self.full_since.get_or_insert(now) + FAILOVER_TIMEOUT);
         }
         !error.is_full() && now < deadline

@@ -17,6 +17,7 @@ mod backup;
 mod cluster;
 mod cluster_operations;
 mod configure;
+mod connections;
 mod controls;
 mod dead_letters;
 mod dev;

@@ -1,35 +1,33 @@
 //! One HTTP exchange.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use laneway_wire::failover::FAIL_FAST_HEADER;
+use laneway_wire::failover::{AVOID_HEADER, CLUSTER_HEADER, FAIL_FAST_HEADER};
 use laneway_wire::limits::{
     CHECK_KIND_HEADER, PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_HEADER, WANT_HINTS_HEADER,
     WORKER_HEADER,
 };
 use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
 use laneway_wire::{ErrorBody, ReadyResponse};
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode};
+use reqwest::header::{CONNECTION, CONTENT_TYPE};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::connections::Connections;
 use crate::error::{ClientError, Refusal};
-use crate::failover::{Health, Status, Tracker, is_read};
+use crate::failover::{Health, Status, Tracker, is_other_site, is_read};
 use crate::partial::MissingPartitions;
 use crate::path::dot_segment;
-use crate::pem::normalize_pem;
 
 /// Longest wait for an answer, beyond a pop's own wait.
 const ANSWER_WAIT_DEFAULT: Duration = Duration::from_secs(35);
 
-/// Longest wait for a connection.
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
-
-/// An idle connection is not reused after this time, because a load balancer may have dropped it silently.
-const IDLE_MAX: Duration = Duration::from_secs(15);
+/// A client works without these, so a proxy may hide them.
+const OPTIONAL_ROUTES: [&str; 3] = ["/livez", "/v1/routing", "/cluster/features"];
 
 /// Bytes of an unreadable answer that are shown.
 const SHOWN_BYTES_MAX: usize = 200;
@@ -37,9 +35,8 @@ const SHOWN_BYTES_MAX: usize = 200;
 /// A client of one node. Cheap to clone; clones share connections.
 #[derive(Clone)]
 pub struct Client {
-    http: reqwest::Client,
+    pub(crate) connections: Arc<Connections>,
     pub(crate) base: Arc<str>,
-    roots: Arc<[Certificate]>,
     pub(crate) request_id: Option<Arc<str>>,
     token: Option<Arc<str>>,
     project: Option<Arc<str>>,
@@ -49,7 +46,7 @@ pub struct Client {
     /// Set for the requests of a `Cluster`. They are retried, so they need not wait for a quorum, and they
     /// must not create a lane queue with the name of a message queue.
     pub(crate) in_cluster: bool,
-    /// Set if its node is one of several.
+    /// Set if its requests fail over.
     pub(crate) tracker: Option<Tracker>,
     /// Set if it chooses a node for each request.
     pub(crate) any_node: Option<Arc<Health>>,
@@ -89,11 +86,10 @@ impl Client {
         if !matches!(url.scheme(), "http" | "https") || url.host_str().is_none() {
             return Err(bad());
         }
-        let http = builder(&trimmed, &[]).build().map_err(|_| bad())?;
+        let connections = Connections::new(&trimmed, None, None).ok_or_else(bad)?;
         Ok(Self {
-            http,
+            connections: Arc::new(connections),
             base: trimmed.into(),
-            roots: Arc::default(),
             request_id: None,
             token: None,
             project: None,
@@ -112,11 +108,15 @@ impl Client {
     /// Trusts the CA certificates in `pem` instead of the system's. Returns `None` if there are none, or one
     /// is invalid.
     pub fn with_ca_certificates(mut self, pem: &str) -> Option<Self> {
-        self.roots = Certificate::from_pem_bundle(normalize_pem(pem.as_bytes()).as_bytes())
-            .ok()?
-            .into();
-        self.http = builder(&self.base, &self.roots).build().ok()?;
-        (!self.roots.is_empty()).then_some(self)
+        self.connections = Arc::new(Connections::new(&self.base, Some(pem), None)?);
+        Some(self)
+    }
+
+    /// Like [`Self::with_ca_certificates`], where `pem` is the content of the file at `path`. A
+    /// [`Cluster`](crate::Cluster) reads that file again when it cannot connect, so it follows a CA rotation.
+    pub fn with_ca_file(mut self, path: &Path, pem: &str) -> Option<Self> {
+        self.connections = Arc::new(Connections::new(&self.base, Some(pem), Some(path))?);
+        Some(self)
     }
 
     /// The same client with a longest wait for answers.
@@ -159,16 +159,15 @@ impl Client {
 
     pub(crate) fn with_address_of(&self, other: &Self) -> Self {
         Self {
-            http: other.http.clone(),
+            connections: Arc::clone(&other.connections),
             base: Arc::clone(&other.base),
-            roots: Arc::clone(&other.roots),
             any_node: None,
             ..self.clone()
         }
     }
 
     pub(crate) fn liveness_request(&self) -> RequestBuilder {
-        self.http.get(format!("{}/livez", self.base))
+        self.connections.pool().get(format!("{}/livez", self.base))
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
@@ -236,7 +235,7 @@ impl Client {
             Some(health) => &self.at(health, Box::pin(self.responsive_node(health)).await, false),
             None => self,
         };
-        let builder = builder(&node.base, &node.roots).read_timeout(self.answer_wait);
+        let builder = node.connections.builder().read_timeout(self.answer_wait);
         let failed = |error: reqwest::Error| node.failed(&error);
         let http = builder.build().map_err(failed)?;
         let request = self.with_credentials(http.get(format!("{}{path}", node.base)));
@@ -287,7 +286,8 @@ impl Client {
 
     fn request(&self, method: Method, path: &str, extra: Duration) -> RequestBuilder {
         let requires_complete = method == Method::GET && self.missing.is_none();
-        let mut request = self.with_credentials(self.http.request(method, format!("{}{path}", self.base)));
+        let url = format!("{}{path}", self.base);
+        let mut request = self.with_credentials(self.connections.pool().request(method, url));
         if requires_complete {
             request = request.header(REQUIRE_COMPLETE_HEADER, "1");
         }
@@ -341,7 +341,40 @@ impl Client {
         if let Some(missing) = &self.missing {
             missing.record(response.headers());
         }
-        Answer::read(response).await.map_err(|error| self.failed(&error))
+        let is_optional = OPTIONAL_ROUTES
+            .iter()
+            .any(|route| response.url().path().ends_with(route));
+        let answer = Answer::read(response)
+            .await
+            .map_err(|error| self.failed(&error))?;
+        if self.tracker.is_some() {
+            self.observe(&answer, is_optional)?;
+        }
+        Ok(answer)
+    }
+
+    /// Learns where the address leads. Fails if the request has not reached a broker, and a retry may.
+    fn observe(&self, answer: &Answer, is_optional: bool) -> Result<(), ClientError> {
+        let status = answer.status.as_u16();
+        let code = (!answer.status.is_success()).then(|| answer.refusal().code);
+        // Every release gives its errors a code.
+        if answer.is_cluster || code.as_deref() != Some("") {
+            self.connections.on_broker_response(answer.is_cluster);
+            if status == 507 && answer.is_cluster || code.as_deref().is_some_and(is_other_site) {
+                self.connections.renew();
+            } else if answer.asks_to_avoid && !answer.closes {
+                // A node that closes its own connections spares those to the better nodes.
+                self.connections.on_avoid();
+            }
+        } else if matches!(status, 502 | 503) {
+            self.connections.renew();
+        } else if matches!(status, 404 | 405 | 421) && !is_optional && self.connections.on_misrouted() {
+            return Err(ClientError::Connect {
+                url: self.base.to_string(),
+                reason: format!("the response with status {status} is not a broker's"),
+            });
+        }
+        Ok(())
     }
 
     fn with_credentials(&self, mut request: RequestBuilder) -> RequestBuilder {
@@ -357,27 +390,18 @@ impl Client {
     pub(crate) fn failed(&self, error: &reqwest::Error) -> ClientError {
         let url = self.base.to_string();
         let reason = innermost(error);
+        if error.is_connect() {
+            self.connections.on_connect_failure();
+        } else if error.is_timeout() && self.tracker.is_some() {
+            // The idle connections may lead to the same node.
+            self.connections.renew();
+        }
         if error.is_connect() || error.is_builder() {
             ClientError::Connect { url, reason }
         } else {
             ClientError::NoAnswer { url, reason }
         }
     }
-}
-
-fn builder(base: &str, roots: &[Certificate]) -> reqwest::ClientBuilder {
-    let is_https = base.to_ascii_lowercase().starts_with("https:");
-    let builder = reqwest::Client::builder()
-        .user_agent(concat!("laneway-rust/", env!("CARGO_PKG_VERSION")))
-        .connect_timeout(CONNECT_WAIT)
-        .pool_idle_timeout(IDLE_MAX)
-        .https_only(is_https)
-        .tls_built_in_root_certs(is_https && roots.is_empty())
-        .no_proxy();
-    roots
-        .iter()
-        .cloned()
-        .fold(builder, reqwest::ClientBuilder::add_root_certificate)
 }
 
 /// The prose of an error from the state store's routes, whose `error` only repeats the code.
@@ -389,6 +413,9 @@ struct Detail {
 pub(crate) struct Answer {
     status: StatusCode,
     pub(crate) node_status: Status,
+    is_cluster: bool,
+    asks_to_avoid: bool,
+    closes: bool,
     retry_after: Option<u64>,
     body: Vec<u8>,
 }
@@ -398,6 +425,12 @@ impl Answer {
         Ok(Self {
             status: response.status(),
             node_status: Status::of(&response),
+            is_cluster: response.headers().contains_key(CLUSTER_HEADER),
+            asks_to_avoid: response.headers().contains_key(AVOID_HEADER),
+            closes: response
+                .headers()
+                .get(CONNECTION)
+                .is_some_and(|value| value == "close"),
             retry_after: retry_after(&response),
             body: response.bytes().await?.to_vec(),
         })

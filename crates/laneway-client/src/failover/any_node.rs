@@ -8,20 +8,19 @@ use tokio::time::{Instant, sleep};
 
 use super::health::{Health, Tracker, blames_node};
 use super::{FAILOVER_TIMEOUT, Retries};
+use crate::connections::MISROUTED_MAX;
 use crate::transport::Answer;
 use crate::{Client, ClientError};
 
 impl Client {
-    /// Uses the addresses of `others` when this client's node is down. It repeats only reads, requests with
-    /// an id, and those that did nothing.
+    /// Uses the addresses of `others`, or a new connection, when this client's node is down. It repeats only
+    /// reads, requests with an id, and those that did nothing.
     #[doc(hidden)]
     #[must_use]
     pub fn with_fallbacks(mut self, mut others: Vec<Self>) -> Self {
-        if !others.is_empty() {
-            others.insert(0, self.clone());
-            self.base = Vec::from_iter(others.iter().map(Self::base)).join(",").into();
-            self.any_node = Some(Health::new(others, 0));
-        }
+        others.insert(0, self.clone());
+        self.base = Vec::from_iter(others.iter().map(Self::base)).join(",").into();
+        self.any_node = Some(Health::new(others, 0));
         self
     }
 
@@ -42,14 +41,16 @@ impl Client {
             } else {
                 self.responsive_node(health).await
             };
-            let client = self.at(health, node, may_repeat);
+            // Behind one address a request moves once. It may be late only because it asks the silent node.
+            let may_move = health.clients.len() > 1 || retries.failing_since.is_none();
+            let client = self.at(health, node, may_repeat && may_move);
             let error = match client.execute(request(&client), extra).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
             let is_final = matches!(&error, ClientError::Refused(refusal) if !blames_node(refusal.status))
                 || error.outcome_unknown() && !may_repeat
-                || retries.failing_for() >= FAILOVER_TIMEOUT
+                || retries.failing_for() >= client.retry_time(health, &error, started)
                 || started.elapsed() >= self.answer_wait + extra;
             if is_final {
                 return Err(unknown_write.unwrap_or(error));
@@ -62,8 +63,30 @@ impl Client {
         }
     }
 
+    /// How long a request is repeated after its first failure.
+    fn retry_time(&self, health: &Health, error: &ClientError, started: Instant) -> Duration {
+        let may_reach_another = match error {
+            ClientError::Connect { .. } if self.connections.is_misrouted() => return MISROUTED_MAX,
+            _ if health.clients.len() > 1 => true,
+            ClientError::Connect { .. } => self.connections.is_cluster().is_some(),
+            ClientError::Refused(refusal) => {
+                let is_local = matches!(refusal.code.as_str(), "no_leader" | "storage_full");
+                is_local && health.is_balanced() && started.elapsed() < FAILOVER_TIMEOUT
+            }
+            _ => health.is_balanced(),
+        };
+        if may_reach_another {
+            FAILOVER_TIMEOUT
+        } else {
+            Duration::ZERO
+        }
+    }
+
     /// Checks the node first, for a request that cannot move to another once it is sent.
     pub(crate) async fn responsive_node(&self, health: &Arc<Health>) -> usize {
+        if health.clients.len() == 1 {
+            return 0;
+        }
         let started = Instant::now();
         for _ in &health.clients {
             let node = health.choose(None);

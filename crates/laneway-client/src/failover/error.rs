@@ -125,7 +125,7 @@ impl LanewayError {
 }
 
 /// Whether the node belongs to a site that does not serve.
-fn is_other_site(code: &str) -> bool {
+pub(crate) fn is_other_site(code: &str) -> bool {
     matches!(code, codes::STANDBY | codes::SUPERSEDED)
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::one_address::OneAddress;
 use crate::transport::Answer;
 use crate::{Client, ClientError};
 
@@ -55,6 +56,8 @@ pub(crate) struct Health {
     /// For each node, aborts its requests that are safe to repeat.
     aborts: Vec<Notify>,
     state: Mutex<State>,
+    /// Takes the place of the monitors if there is one client.
+    one_address: Arc<OneAddress>,
 }
 
 struct State {
@@ -89,6 +92,7 @@ impl Health {
         Arc::new(Self {
             aborts: clients.iter().map(|_| Notify::new()).collect(),
             state: Mutex::new(state),
+            one_address: Arc::default(),
             clients,
         })
     }
@@ -99,6 +103,11 @@ impl Health {
         preferred
             .filter(|node| state.nodes[*node].status == Status::Up)
             .unwrap_or(state.current)
+    }
+
+    /// Whether the only address may lead to several nodes.
+    pub(super) fn is_balanced(&self) -> bool {
+        matches!(&self.clients[..], [only] if only.connections.is_cluster() == Some(true))
     }
 
     /// Whether there are several nodes, and one is up.
@@ -214,6 +223,18 @@ impl Tracker {
         is_long_poll: bool,
         exchange: impl Future<Output = Result<Answer, ClientError>>,
     ) -> Result<Answer, ClientError> {
+        if let [only] = &self.health.clients[..] {
+            return tokio::select! {
+                biased;
+                result = exchange => result,
+                () = Box::pin(self.health.one_address.until_stuck(only, is_long_poll)), if self.may_abort => {
+                    Err(ClientError::NoAnswer {
+                        url: only.base().to_owned(),
+                        reason: "a node of the cluster has stopped responding".to_owned(),
+                    })
+                }
+            };
+        }
         let aborted = pin!(self.health.aborts[self.node].notified());
         let in_flight = InFlight::begin(self, is_long_poll);
         let result = tokio::select! {

@@ -8,6 +8,7 @@ use laneway_wire::workflows::{Job, JobState, Workflow, WorkflowState};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use crate::failover::RETRY_TIMEOUT;
 use crate::{Client, Cluster, LanewayError};
 
 /// The broker does not hold a long poll for a job that it lacks.
@@ -113,8 +114,8 @@ impl<R> JobHandle<R> {
     }
 
     async fn read(&self, wait: Duration) -> Result<Job, LanewayError> {
-        let read = |client: Client| async move { client.job(&self.id, wait).await };
-        self.cluster.request(read).await
+        let read = |client: Client, wait| async move { client.job(&self.id, wait).await };
+        self.cluster.long_poll(wait, Some(RETRY_TIMEOUT), read).await
     }
 }
 
@@ -185,8 +186,8 @@ impl WorkflowHandle {
     }
 
     async fn read(&self, wait: Duration) -> Result<Workflow, LanewayError> {
-        let read = |client: Client| async move { client.workflow(&self.id, wait).await };
-        self.cluster.request(read).await
+        let read = |client: Client, wait| async move { client.workflow(&self.id, wait).await };
+        self.cluster.long_poll(wait, Some(RETRY_TIMEOUT), read).await
     }
 }
 

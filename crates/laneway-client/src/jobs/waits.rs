@@ -14,7 +14,7 @@ const LONG_POLLS_MAX: usize = 64;
 /// others.
 const SHORT_POLLS_MAX: usize = 8;
 
-/// With one URL, a node that hangs is noticed after this time plus the request timeout.
+/// A hang that no probe reveals is noticed after this time plus the request timeout.
 const LONG_POLL: Duration = Duration::from_secs(20);
 
 /// The shortest turn, which limits the rate of all short polls together.

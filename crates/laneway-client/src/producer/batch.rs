@@ -166,7 +166,7 @@ impl Batch {
             return Err(error.clone().maybe_done());
         }
         let full = errors.find(|error| error.is_disk_full()).cloned();
-        let Some(full) = full.filter(|_| self.queue.cluster.node_count() > 1) else {
+        let Some(full) = full.filter(|_| self.queue.cluster.can_fail_over()) else {
             return Ok(results);
         };
         let mut decided = self.decided();

@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 use super::lock::LOCK_LOST;
 use super::{Page, number};
 use crate::encode::to_json;
+use crate::failover::RETRY_TIMEOUT;
 use crate::handle::whole_seconds;
 use crate::{Client, Cluster, LanewayError};
 
@@ -154,17 +155,12 @@ impl Kv {
                 version: *version,
             });
         }
-        let read = |wait: Duration| {
+        let post = |client: Client, wait: Duration| {
             let mut request = request.clone();
             request.wait_ms = u64::try_from(wait.as_millis()).unwrap_or(KV_WAIT_MS_MAX);
-            async move {
-                let request = &request;
-                let post = |client: Client| async move {
-                    client.post_waiting("/api/v1/kv/wait", request, wait).await
-                };
-                self.cluster.request(post).await
-            }
+            async move { client.post_waiting("/api/v1/kv/wait", &request, wait).await }
         };
+        let read = |wait| self.cluster.long_poll(wait, Some(RETRY_TIMEOUT), post);
         let has_any = |changes: &KvChanges| !changes.rows.is_empty() || !changes.missing.is_empty();
         let changes = self.cluster.waits().until(has_any, read).await?;
         let mut entries: BTreeMap<_, _> = changes.missing.into_iter().map(|key| (key, None)).collect();

@@ -28,9 +28,6 @@ use crate::failover::unique_id;
 use crate::handle::{Kind, whole_seconds};
 use crate::{Client, LanewayError, Pop};
 
-/// With one URL, a node that hangs is noticed after this time plus the request timeout.
-const LONG_POLL_SECONDS: u32 = 5;
-
 const REASON_BYTES_MAX: usize = 4_096;
 
 /// The results in one request. A proxy may reset a larger upload instead of responding with a 413.
@@ -68,25 +65,23 @@ pub(super) struct Ack {
 pub(super) type Verdict = Result<(), LanewayError>;
 
 impl Worker {
-    /// Receives up to `count` messages, and returns a verdict for each of `acks`. Without acks it is a long
-    /// poll.
+    /// Receives up to `count` messages, and returns a verdict for each of `acks`. With acks, `wait` is zero.
     pub(super) async fn receive(
         self: &Arc<Self>,
         mut client: Client,
         count: usize,
         one_per_group: bool,
         acks: &[Ack],
+        wait: Duration,
     ) -> Result<(Vec<Run>, Vec<Verdict>), LanewayError> {
         client.wants_hints = true;
         client.worker.clone_from(&self.identity);
         let count = u32::try_from(count).expect("at most one batch");
-        let wait_seconds = if acks.is_empty() { LONG_POLL_SECONDS } else { 0 };
-        let wait = Duration::from_secs(wait_seconds.into());
         if self.queue.kind == Kind::Message {
             let mut request = ReceiveOptions::default();
             request.max_messages = Some(count);
             request.one_per_group = one_per_group;
-            request.wait_time = Some(wait_seconds);
+            request.wait_time = u32::try_from(wait.as_secs()).ok();
             request.visibility_timeout = Some(self.lease_seconds);
             // The acks of a receive take no results.
             let mut verdicts = None;
@@ -109,7 +104,7 @@ impl Worker {
             group: self.group.clone(),
             batch: Some(count),
             lanes_max: Some(u16::try_from(count).unwrap_or(u16::MAX).min(LANES_PER_POP_MAX)),
-            wait: acks.is_empty().then_some(wait),
+            wait: (!wait.is_zero()).then_some(wait),
             lease_seconds: Some(self.lease_seconds.into()),
             start: Some(self.start.clone()),
             ..Pop::new(&self.queue.name)

@@ -19,6 +19,9 @@ use super::run::{Handler, Phase, Progress, Shared};
 use crate::handle::Kind;
 use crate::{Client, LanewayError};
 
+/// A hang that no probe reveals is noticed after this time plus the request timeout.
+const LONG_POLL: Duration = Duration::from_secs(5);
+
 /// First attempts with acks in flight. Acks that arrive meanwhile form the next request.
 const REQUESTS_MAX: usize = 4;
 
@@ -211,10 +214,12 @@ async fn long_poll(shared: Arc<Shared>, asked: usize, one_per_group: bool) -> Re
         shared.reaches(Phase::Stopping).await;
         sleep_until(started + POLL_GRACE).await;
     };
-    let receive = |client| worker.receive(client, asked, one_per_group, &[]);
+    let receive = |client, wait| worker.receive(client, asked, one_per_group, &[], wait);
     tokio::select! {
         biased;
-        received = worker.queue.cluster.retry(None, None, receive) => Ok(Event::Polled(asked, received?.0)),
+        received = worker.queue.cluster.long_poll(LONG_POLL, None, receive) => {
+            Ok(Event::Polled(asked, received?.0))
+        }
         // The broker releases what it has claimed for a client that is gone.
         () = stopped => Ok(Event::Polled(asked, Vec::new())),
     }
@@ -231,7 +236,11 @@ async fn send_acks(
     let (worker, sent) = (&worker, &acks);
     let request = |client: Client| async move {
         match asked {
-            Some(count) => worker.receive(client, count, one_per_group, sent).await,
+            Some(count) => {
+                worker
+                    .receive(client, count, one_per_group, sent, Duration::ZERO)
+                    .await
+            }
             None => Ok((Vec::new(), worker.ack(client, sent).await?)),
         }
     };

@@ -45,6 +45,6 @@ fn node_client(url: &str, ca_file: Option<&Path>, pem: &mut Vec<u8>) -> Result<C
             .with_context(|| format!("cannot read {}", path.display()))?;
     }
     Client::new(&url)?
-        .with_ca_certificates(&normalize_pem(pem))
+        .with_ca_file(path, &normalize_pem(pem))
         .with_context(|| format!("{} has no valid PEM certificates", path.display()))
 }

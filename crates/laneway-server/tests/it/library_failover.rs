@@ -1,5 +1,6 @@
 //! How `laneway-client` and `ctl` choose a node. Proxies in front of one real node stand in for a cluster.
 
+mod one_address;
 mod workers;
 
 use std::sync::Arc;

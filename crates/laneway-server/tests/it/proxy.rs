@@ -16,6 +16,8 @@ pub(crate) enum Action {
     Forward,
     /// Forwards it, and adds the header that asks for another node.
     Avoid,
+    /// Forwards it, and adds this header line.
+    Header(&'static str),
     /// Asks the rule again until that says something else.
     Hold,
     /// Forwards it, and closes the connection in place of the response.
@@ -126,6 +128,7 @@ impl Proxy {
         let header = match action {
             Action::LoseResponse => return None,
             Action::Avoid => "x-laneway-avoid: disk-full\r\n",
+            Action::Header(line) => line,
             _ => "",
         };
         if let Ok(mut json) = serde_json::from_str(&text) {

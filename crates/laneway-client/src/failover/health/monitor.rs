@@ -181,8 +181,13 @@ impl Health {
             .and_then(WeakShared::upgrade)
             .unwrap_or_else(|| {
                 let response = self.clients[node].liveness_request().send();
-                let status =
-                    response.map(|response| response.as_ref().map_or(Status::Unreachable, Status::of));
+                let connections = Arc::clone(&self.clients[node].connections);
+                let status = response.map(move |response| {
+                    if response.as_ref().is_err_and(reqwest::Error::is_connect) {
+                        connections.on_connect_failure();
+                    }
+                    response.as_ref().map_or(Status::Unreachable, Status::of)
+                });
                 let probe = timeout(PROBE_TIMEOUT, status).map(Result::ok).boxed().shared();
                 *in_flight = probe.downgrade();
                 probe

@@ -28,6 +28,9 @@ async fn messages_of_a_lost_receive_come_again_before_their_lease_ends() {
         .expect(201, r#"POST /v1/queues {"name":"q"}"#)
         .await;
     let (proxy, cluster) = proxied(&broker.url).await;
+    // From its first response on, the client knows that there is no other node.
+    cluster.check_credentials().await.unwrap();
+    proxy.requests.lock().clear();
     for queue in [cluster.message_queue("q"), cluster.lane_queue("lanes")] {
         queue.producer().send(message()).await.unwrap();
         // More rejections follow than the header has room for.

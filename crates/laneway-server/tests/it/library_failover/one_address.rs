@@ -1,0 +1,106 @@
+//! A client whose only address is that of a proxy.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use laneway_client::Expiry::Forever;
+use laneway_client::{Client, Cluster};
+use serde_json::json;
+
+use super::{HOUR, ends, message};
+use crate::broker::until;
+use crate::http::{Http, ctl};
+use crate::library_named_jobs::{start, working};
+use crate::proxy::{Action, Proxy};
+
+const HEALTHY: Action = Action::Header("x-laneway-cluster: 1\r\n");
+const SILENT: Action = Action::Header("x-laneway-cluster: silent-node\r\n");
+
+async fn balanced(url: &str) -> (Arc<Proxy>, Cluster) {
+    let proxy = Proxy::start(url, |_| ()).await;
+    proxy.set_rule(|_, _| HEALTHY);
+    let cluster = Cluster::new([Client::new(&proxy.url).unwrap()]).unwrap();
+    cluster.check_credentials().await.unwrap();
+    (proxy, cluster.with_request_timeout(HOUR))
+}
+
+fn first_then_forward(proxy: &Proxy, actions: Vec<Action>) {
+    let mut actions = actions.into_iter();
+    proxy.set_rule(move |_, _| actions.next().unwrap_or(Action::Forward));
+}
+
+#[tokio::test]
+async fn late_send_is_repeated_only_while_a_node_is_silent() {
+    let (_dir, broker, ..) = start().await;
+    let (proxy, cluster) = balanced(&broker.url).await;
+    let report = |probe: Action| {
+        proxy.set_rule(move |head, _| {
+            if head.contains("/livez") {
+                probe.clone()
+            } else {
+                Action::Hold
+            }
+        });
+    };
+    report(HEALTHY);
+    let producer = cluster.lane_queue("q").producer();
+    let sent = producer.enqueue(message()).await.unwrap();
+    until(async || proxy.count("/livez") >= 3).await;
+    assert_eq!(proxy.count("/push"), 1);
+    report(SILENT);
+    until(async || proxy.count("/push") > 1).await;
+    proxy.set_rule(|_, _| HEALTHY);
+    assert_eq!(ends(sent).await.unwrap().offset, 0);
+}
+
+#[tokio::test]
+async fn node_that_cannot_serve_loses_its_connection() {
+    let (_dir, broker, ..) = start().await;
+    let fenced = Action::Respond(503, json!({"error": "", "code": "superseded"}).to_string());
+    for action in [fenced, Action::Avoid, Action::Respond(503, "<html>".to_owned())] {
+        let (proxy, cluster) = balanced(&broker.url).await;
+        let before = proxy.connections.load(SeqCst);
+        first_then_forward(&proxy, vec![action]);
+        let producer = cluster.lane_queue("q").producer();
+        for _ in 0..2 {
+            ends(producer.send(message())).await.unwrap();
+        }
+        assert!(proxy.connections.load(SeqCst) > before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn only_a_404_of_the_broker_is_final() {
+    let (_dir, broker, ..) = start().await;
+    let (proxy, cluster) = balanced(&broker.url).await;
+    let pages = ["404 page not found", r#"{"error":"Not Found"}"#];
+    let pages = pages.map(|page| Action::Respond(404, page.to_owned()));
+    first_then_forward(&proxy, pages.to_vec());
+    let kv = cluster.kv("n");
+    assert_eq!(ends(kv.incr("sum", 1, Forever, ..)).await.unwrap(), Ok(1));
+    let producer = cluster.message_queue("q").producer();
+    assert_eq!(
+        ends(producer.send(message())).await.unwrap_err().code(),
+        "queue_not_found"
+    );
+
+    first_then_forward(&proxy, pages.to_vec());
+    ctl(&Http::new(&proxy.url, ""), "queue create jobs", 0, "jobs");
+}
+
+#[tokio::test]
+async fn result_arrives_through_a_proxy_that_ends_every_long_poll() {
+    let (_dir, broker, ..) = start().await;
+    let (proxy, cluster) = balanced(&broker.url).await;
+    proxy.set_rule(|text, _| {
+        if text.contains("waitTime=20") || text.contains(r#""waitTime":5"#) {
+            Action::Respond(504, "<html>".to_owned())
+        } else {
+            Action::Forward
+        }
+    });
+    let queue = cluster.message_queue("q");
+    let job = queue.job::<u8, u8>("echo");
+    let test = async { assert_eq!(job.send(&7).await.unwrap().result().await.unwrap(), 7) };
+    working(queue.worker().job(&job, async |_, n| Ok(n)), Box::pin(test)).await;
+}
