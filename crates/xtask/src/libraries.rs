@@ -94,6 +94,8 @@ enum Part {
     Faults,
     /// Some of the Python tests on Celery 5.3 and 5.6. They too run only when asked for.
     OlderCelery,
+    /// Programs that run through a new CA, a new master key and a move to the standby. Only when asked for.
+    Rotations,
 }
 
 #[derive(Clone, Copy)]
@@ -121,6 +123,9 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     let agents = packages::install(&languages)?;
     if args.only == Some(Part::Faults) {
         return packages::check_under_faults(&agents, &binary);
+    }
+    if args.only == Some(Part::Rotations) {
+        return packages::check_rotations(&agents, &binary);
     }
     let is_chosen =
         |name: &str| args.scenario.is_empty() || args.scenario.iter().any(|chosen| chosen == name);

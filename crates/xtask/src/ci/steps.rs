@@ -43,6 +43,7 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("clients", Heavy, Xtask("clients")),
     Step::new("celery", Heavy, Xtask("celery")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
+    Step::new("rotations", Heavy, Xtask("libraries --only rotations")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
     Step::new("worst-day", Heavy, Xtask("chaos worst-day")),
     Step::new("ageing", Light, Xtask("chaos ageing")),

@@ -69,6 +69,17 @@ pub(super) fn check(languages: &[Language], binary: &Path) -> Result<()> {
 pub(super) fn check_under_faults(agents: &[Agent], binary: &Path) -> Result<()> {
     install_python()?;
     run(python_module("pip").args(PIP_INSTALL).arg("boto3==1.45.8"))?;
+    run_with_agents("tests/slow_faults.py", agents, binary)?;
+    let chaos = repo::binary("chaos-tests", "chaos", &[])?;
+    run(Command::new(chaos).args(["injected", "--binary"]).arg(binary))
+}
+
+pub(super) fn check_rotations(agents: &[Agent], binary: &Path) -> Result<()> {
+    install_python()?;
+    run_with_agents("tests/slow_rotations.py", agents, binary)
+}
+
+fn run_with_agents(tests: &str, agents: &[Agent], binary: &Path) -> Result<()> {
     let command = |agent: &Agent| {
         let args = agent.args.iter().map(|arg| arg.to_string_lossy());
         let words: Vec<_> = [agent.program.to_string_lossy()]
@@ -80,11 +91,9 @@ pub(super) fn check_under_faults(agents: &[Agent], binary: &Path) -> Result<()> 
     };
     let commands: serde_json::Value = agents.iter().map(command).collect();
     run(python_module("pytest")
-        .args(["--quiet", "-p", "no:cacheprovider", "tests/slow_faults.py"])
+        .args(["--quiet", "-p", "no:cacheprovider", tests])
         .env("FAULT_AGENTS", commands.to_string())
-        .env("LANEWAY_BINARY", binary))?;
-    let chaos = repo::binary("chaos-tests", "chaos", &[])?;
-    run(Command::new(chaos).args(["injected", "--binary"]).arg(binary))
+        .env("LANEWAY_BINARY", binary))
 }
 
 pub(super) fn generate(binary: &Path) -> Result<()> {
