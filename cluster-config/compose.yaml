@@ -9,6 +9,8 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # A node sizes itself by this limit. For existing volumes, see "Memory" in docs/deployment.md first.
+  mem_limit: ${NODE_MEMORY:-2g}
   stop_grace_period: 30s
   healthcheck:
     test: [CMD, laneway, ctl, ready, --node]

@@ -7,6 +7,7 @@ image:
   pullSecrets: []
 
 # Changing this changes the pods, not the members: also run `laneway ctl cluster add-node` or `remove-node`.
+# Before going beyond three, run `laneway ctl cluster configure --replicas 3`, or every node stores everything.
 nodes: 3
 # The initial count. Keep it as it is after the first start.
 partitions: 4
@@ -22,6 +23,8 @@ tls:
   existingSecret: ""
   # Further host names for the generated certificate.
   extraNames: []
+  # Raise this to renew the generated certificate under the same CA. A change of extraNames also does that.
+  revision: 1
 
 keys:
   # Require an API key on the HTTP port.
@@ -30,7 +33,7 @@ keys:
   existingSecret: ""
 
 podMonitor:
-  # Have the Prometheus Operator scrape the nodes, under the job names that the alerts expect.
+  # Have the Prometheus Operator scrape the nodes and the relay, under the job names that the alerts expect.
   enabled: false
   # Required if API keys are on: a secret whose `token` is a key with the permission cluster.monitor.
   tokenSecret: ""
@@ -101,6 +104,8 @@ storage:
   size: 20Gi
   className: ""
 
+# A node sizes itself by limits.memory. A new cluster with generated keys gets its request as the limit; give any other a limit
+# yourself. See "Memory" in docs/deployment.md.
 resources:
   requests:
     cpu: "1"
@@ -116,3 +121,12 @@ tolerations: []
 podAnnotations: {}
 extraVolumes: []
 extraVolumeMounts: []
+# How long a node keeps serving before it is stopped, while services and balancers take it out.
+preStopSeconds: 5
+
+# These four apply to the nodes and to the relay.
+podLabels: {}
+priorityClassName: ""
+# Each field replaces the chart's own, and "" removes it: OpenShift needs that for runAsUser, runAsGroup and fsGroup.
+podSecurityContext: {}
+securityContext: {}

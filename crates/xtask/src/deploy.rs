@@ -54,6 +54,8 @@ pub(crate) fn check(args: &DeployArgs) -> Result<()> {
     helm::check_outbox()?;
     helm::check_pod_monitor()?;
     helm::check_service_account()?;
+    helm::check_as_dependency(&dir)?;
+    helm::check_memory_limit()?;
     monitoring::lint(&dir)?;
     if args.kubernetes {
         let pods =

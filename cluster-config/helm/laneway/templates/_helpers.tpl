@@ -33,6 +33,37 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{/* Takes the root and a pod's own labels, which selectors rely on. */}}
+{{- define "laneway.podLabels" -}}
+{{- $labels := last . }}
+{{- range $key, $value := (first .).Values.podLabels }}
+{{- if hasKey $labels $key }}{{ fail (printf "podLabels cannot set %s, which the chart sets" $key) }}{{ end }}
+{{- $_ := set $labels $key (ternary $value (toJson $value) (kindIs "string" $value)) }}
+{{- end }}
+{{- toJson $labels }}
+{{- end }}
+
+{{/* Takes defaults and the fields that replace them. The defaults are not in values.yaml, which --reuse-values ignores. */}}
+{{- define "laneway.override" -}}
+{{- $fields := first . }}
+{{- range $key, $value := last . }}
+{{- $_ := set $fields $key $value }}
+{{- if has (toJson $value) (list "null" `""`) }}{{ $_ = unset $fields $key }}{{ end }}
+{{- end }}
+{{- toJson $fields }}
+{{- end }}
+
+{{- define "laneway.podSecurityContext" -}}
+{{- $user := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- $volumes := dict "fsGroup" 10001 "fsGroupChangePolicy" "OnRootMismatch" }}
+{{- include "laneway.override" (list (merge $user $volumes) .Values.podSecurityContext) }}
+{{- end }}
+
+{{- define "laneway.securityContext" -}}
+{{- $defaults := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+{{- include "laneway.override" (list $defaults .Values.securityContext) }}
+{{- end }}
+
 {{/* The DNS domain of the pods. */}}
 {{- define "laneway.domain" -}}
 {{ include "laneway.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}

@@ -20,9 +20,7 @@ spec:
       app.kubernetes.io/instance: {{ .Release.Name | quote }}
   template:
     metadata:
-      labels:
-        app.kubernetes.io/name: laneway-outbox
-        app.kubernetes.io/instance: {{ .Release.Name | quote }}
+      labels: {{ include "laneway.podLabels" (list . (dict "app.kubernetes.io/name" "laneway-outbox" "app.kubernetes.io/instance" .Release.Name)) }}
       annotations: {{ toJson .Values.outbox.podAnnotations }}
     spec:
       automountServiceAccountToken: false
@@ -32,12 +30,10 @@ spec:
       tolerations: {{ toJson .Values.tolerations }}
       # It finishes its batch, which takes at most 60 s.
       terminationGracePeriodSeconds: 70
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile:
-          type: RuntimeDefault
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      securityContext: {{ include "laneway.podSecurityContext" . }}
       containers:
         - name: relay
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
@@ -60,11 +56,7 @@ spec:
           ports:
             - { name: metrics, containerPort: 6640 }
           resources: {{ toJson .Values.outbox.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+          securityContext: {{ include "laneway.securityContext" . }}
           volumeMounts:
             {{- if .Values.tls.enabled }}
             - { name: tls, mountPath: /etc/laneway/tls, readOnly: true }

@@ -3,6 +3,7 @@
 {{- include "laneway.checkStorageSize" . }}
 {{- include "laneway.checkStandby" . }}
 {{- $archiveSecrets := include "laneway.archiveSecrets" . | fromYaml }}
+{{- $pause := ternary .Values.preStopSeconds 5 (hasKey .Values "preStopSeconds") | int }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -24,7 +25,7 @@ spec:
     matchLabels: {{- include "laneway.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "laneway.labels" . | nindent 8 }}
+      labels: {{ include "laneway.podLabels" (list . (include "laneway.labels" . | fromYaml)) }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- with include "laneway.serviceAccount" . }}
@@ -36,14 +37,11 @@ spec:
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+      terminationGracePeriodSeconds: {{ add 30 $pause }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      securityContext: {{ include "laneway.podSecurityContext" . }}
       {{- if .Values.onePerHost }}
       affinity:
         podAntiAffinity:
@@ -78,8 +76,16 @@ spec:
           # Not /readyz, which fails on every node when one partition is down.
           readinessProbe:
             httpGet: { path: /readyz/node, port: http, scheme: {{ $scheme }} }
-            periodSeconds: 5
-            timeoutSeconds: 5
+            periodSeconds: 1
+            timeoutSeconds: 3
+            failureThreshold: 2
+          {{- if $pause }}
+          # Kubernetes stops a pod while new connections still reach it.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sleep, {{ quote $pause }}]
+          {{- end }}
           {{- end }}
           env:
             - name: LANEWAY_NODE
@@ -104,12 +110,8 @@ spec:
             {{- if .Values.tyo.enabled }}
             - { name: tyo, containerPort: 17352 }
             {{- end }}
-          resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+          resources: {{ include "laneway.resources" . }}
+          securityContext: {{ include "laneway.securityContext" . }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/laneway }
             - { name: keys, mountPath: /etc/laneway/keys, readOnly: true }

@@ -32,6 +32,7 @@ pub(super) fn render(image: &Container) -> Result<Vec<Container>> {
             test == ["CMD", "laneway", "ctl", "ready", "--node"],
             "{name}: the health check must be the probe for the node alone"
         );
+        ensure!(!service["mem_limit"].is_null(), "{name} has no memory limit");
         container.probes = vec![Probe::Exec(test[2..].to_vec())];
         for port in items(&service["ports"]) {
             container

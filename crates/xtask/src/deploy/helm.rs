@@ -1,10 +1,13 @@
 //! The pods of the Helm chart.
 
+use std::fs;
+use std::path::Path;
+
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::sandbox::Probe;
 use super::{Container, fields, items, output, text};
@@ -40,8 +43,11 @@ pub(super) fn lint(values: &str) -> Result<()> {
 }
 
 pub(super) fn template(release: &str, values: &str) -> Result<Vec<Value>> {
-    let yaml = helm(&["template", release], values)?;
-    let documents = serde_norway::Deserializer::from_str(&yaml);
+    parse(&helm(&["template", release], values)?)
+}
+
+fn parse(yaml: &str) -> Result<Vec<Value>> {
+    let documents = serde_norway::Deserializer::from_str(yaml);
     Ok(documents.map(Value::deserialize).collect::<Result<_, _>>()?)
 }
 
@@ -135,6 +141,68 @@ pub(super) fn check_service_account() -> Result<()> {
     Ok(())
 }
 
+/// A parent chart can turn this one on, and give its pods the options that platforms require.
+pub(super) fn check_as_dependency(scratch: &Path) -> Result<()> {
+    let parent = scratch.join("parent");
+    fs::create_dir_all(parent.join("charts"))?;
+    std::os::unix::fs::symlink(repo::root().join(CHART), parent.join("charts/laneway"))?;
+    let chart = json!({
+        "apiVersion": "v2", "name": "shop", "version": "1.0.0",
+        "dependencies": [{"name": "laneway", "version": ">0.0.0-0", "condition": "laneway.enabled"}],
+    });
+    let values = json!({"laneway": {
+        "enabled": true, "outbox": {"enabled": true, "existingSecret": "relay"}, "image": {"repository": "laneway"},
+        "podLabels": {"team": 7}, "priorityClassName": "high",
+        "podSecurityContext": {"runAsUser": "", "fsGroup": 5}, "securityContext": {"readOnlyRootFilesystem": false},
+    }});
+    fs::write(parent.join("Chart.yaml"), chart.to_string())?;
+    fs::write(parent.join("values.yaml"), values.to_string())?;
+    let args = ["template", "--kube-version", "1.28.0", "shop"];
+    let objects = parse(&output(repo::command("helm").args(args).arg(&parent))?)?;
+    for (kind, name) in [
+        ("StatefulSet", "shop-laneway"),
+        ("Deployment", "shop-laneway-outbox"),
+    ] {
+        let pod = &find(&objects, kind, name)?["spec"]["template"];
+        for (field, expected) in [
+            ("/metadata/labels/team", Some(json!("7"))),
+            ("/spec/priorityClassName", Some(json!("high"))),
+            ("/spec/securityContext/runAsUser", None),
+            ("/spec/securityContext/fsGroup", Some(json!(5))),
+            ("/spec/securityContext/runAsNonRoot", Some(json!(true))),
+            (
+                "/spec/containers/0/securityContext/readOnlyRootFilesystem",
+                Some(json!(false)),
+            ),
+        ] {
+            ensure!(
+                pod.pointer(field) == expected.as_ref(),
+                "{name} has the wrong {field}: {pod}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Only a cluster that is known to be new gets a limit that nobody asked for.
+pub(super) fn check_memory_limit() -> Result<()> {
+    for (values, expected) in [
+        ("nodes=3", Some("2Gi")),
+        ("resources.requests.memory=8Gi", Some("8Gi")),
+        ("resources.limits.memory=3Gi", Some("3Gi")),
+        ("keys.existingSecret=ours", None),
+    ] {
+        let objects = template("laneway", &format!("tls.enabled=false,{values}"))?;
+        let pod = &find(&objects, "StatefulSet", "laneway")?["spec"]["template"]["spec"];
+        let limit = &pod["containers"][0]["resources"]["limits"]["memory"];
+        ensure!(
+            limit.as_str() == expected,
+            "{values} gives the memory limit {limit}"
+        );
+    }
+    Ok(())
+}
+
 pub(super) fn render(image: &Container, values: &str) -> Result<Vec<Container>> {
     lint(values)?;
     pods(image, &template("laneway", values)?)
@@ -203,6 +271,10 @@ fn pod(mut container: Container, index: u64, set: &Value, objects: &[Value]) -> 
         spec["readinessProbe"]["httpGet"]["path"] == "/readyz/node",
         "one partition that is down would take every pod out of service"
     );
+    ensure!(
+        spec["lifecycle"]["preStop"]["exec"]["command"] == json!(["sleep", "5"]),
+        "a node would stop while it still gets new connections"
+    );
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
         let get = &spec[probe]["httpGet"];
         let port = &named(&spec["ports"], &get["port"])?["containerPort"];
@@ -217,6 +289,7 @@ fn pod(mut container: Container, index: u64, set: &Value, objects: &[Value]) -> 
         if !items(&set["volumeClaimTemplates"]).any(|claim| claim["metadata"]["name"] == mount["name"]) {
             let secret = text(&named(&pod["volumes"], &mount["name"])?["secret"]["secretName"]);
             for (file, data) in fields(&find(objects, "Secret", &secret)?["data"]) {
+                ensure!(file != "ca.key", "a node must not get the CA's key");
                 container
                     .files
                     .insert(format!("{path}/{file}"), BASE64_STANDARD.decode(text(data))?);

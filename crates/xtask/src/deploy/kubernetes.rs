@@ -14,6 +14,7 @@ use crate::{release, repo};
 
 const NODES: usize = 3;
 const VALUES: &str = "image.repository=laneway,storage.className=expandable";
+const MEMORY_LIMIT: &str = "/spec/template/spec/containers/0/resources/limits/memory";
 
 /// Returns the pods as Kubernetes stores them after all these steps.
 pub(super) fn check(image: &Container, dir: &Path) -> Result<Vec<Container>> {
@@ -27,7 +28,12 @@ pub(super) fn check(image: &Container, dir: &Path) -> Result<Vec<Container>> {
         pod_template(&cluster)?,
     );
 
+    let limit = cluster.field("statefulsets", MEMORY_LIMIT)?;
     install(&cluster, "laneway", &chart)?;
+    ensure!(
+        cluster.field("statefulsets", MEMORY_LIMIT)? == limit,
+        "the upgrade changed the nodes' memory"
+    );
     ensure!(pod_template(&cluster)? != previous, "the upgrade changed no pod");
     output(cluster.command("helm").args(["rollback", "laneway"]))?;
     ensure!(
@@ -47,7 +53,35 @@ pub(super) fn check(image: &Container, dir: &Path) -> Result<Vec<Container>> {
     }
     let pending = vec!["Pending"; NODES * (1 + AWKWARD_RELEASES.len())];
     cluster.wait_for_field("pods", "/status/phase", &pending)?;
+    check_new_release(&cluster, &chart)?;
     helm::pods(image, &objects)
+}
+
+/// Upgrades keep the CA, renew the certificate on request, and shrink the nodes only to an explicit limit.
+fn check_new_release(cluster: &ControlPlane, chart: &Path) -> Result<()> {
+    let upgrade = |values: &str| {
+        let mut helm = cluster.command("helm");
+        helm.args(["upgrade", "--install", "new"]).arg(chart);
+        output(helm.args(["--set", VALUES, "--set", values]))
+    };
+    let files = |name: &str| cluster.field("secrets", &format!("/data/{name}"));
+    upgrade("resources.requests.memory=3000Mi")?;
+    let (authorities, certificates) = (files("ca.crt")?, files("tls.crt")?);
+    upgrade("resources.requests.memory=4Gi")?;
+    ensure!(
+        files("tls.crt")? == certificates,
+        "an upgrade replaced the certificate"
+    );
+    ensure!(
+        upgrade("nodes=3").is_err_and(|error| error.to_string().contains("shrink from 4Gi to 2Gi")),
+        "an upgrade without the earlier values was not rejected"
+    );
+    upgrade("resources.limits.memory=2Gi,tls.revision=2")?;
+    ensure!(
+        files("ca.crt")? == authorities && files("tls.crt")? != certificates,
+        "tls.revision must renew the certificate under the same CA"
+    );
+    Ok(())
 }
 
 /// Installs or upgrades a release.
