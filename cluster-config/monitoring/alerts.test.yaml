@@ -191,22 +191,22 @@ tests:
   - name: failing and overdue timers fire, also through an outage, but brief failures and a small lag do not
     interval: 1m
     input_series:
-      - series: laneway_timers_failing{instance="failing"}
+      - series: laneway_timers_failing{cluster="failing"}
         values: 2x7 stale
-      - series: laneway_timers_failing{instance="failing", partial="true"}
+      - series: laneway_timers_failing{cluster="failing", partial="true"}
         values: _x8 1x5
-      - series: laneway_timer_lag_seconds{instance="overdue"}
+      - series: laneway_timer_lag_seconds{cluster="overdue"}
         values: 0+60x12
-      - series: laneway_timers_failing{instance="healthy"}
+      - series: laneway_timers_failing{cluster="healthy"}
         values: 0x7 3x4
-      - series: laneway_timer_lag_seconds{instance="healthy"}
+      - series: laneway_timer_lag_seconds{cluster="healthy"}
         values: 2x12
     promql_expr_test:
-      - expr: count by (instance) (ALERTS{alertname="LanewayTimersLate", alertstate="firing"})
+      - expr: count by (cluster) (ALERTS{alertname="LanewayTimersLate", alertstate="firing"})
         eval_time: 10m
         exp_samples:
-          - { labels: '{instance="failing"}', value: 1 }
-          - { labels: '{instance="overdue"}', value: 1 }
+          - { labels: '{cluster="failing"}', value: 1 }
+          - { labels: '{cluster="overdue"}', value: 1 }
 
   - name: an outbox fires for old rows, a lost database, a stopped relay and failed rows, but not for a small lag
     interval: 1m
@@ -304,3 +304,16 @@ tests:
         exp_samples:
           - { labels: '{instance="stuck"}', value: 1 }
           - { labels: '{instance="stopped"}', value: 1 }
+
+  - name: a queue that several nodes report has one alert, which outlasts a node
+    interval: 1m
+    input_series:
+      - series: laneway_group_oldest_ready_seconds{instance="a", queue="q"}
+        values: 1000x6 stale
+      - series: laneway_group_oldest_ready_seconds{instance="b", queue="q"}
+        values: 1000x10
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="LanewayConsumersBehind", alertstate="firing"}[10m])
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="LanewayConsumersBehind", alertstate="firing", queue="q", severity="warning"}', value: 6 }

@@ -143,9 +143,10 @@ groups:
           summary: "{{ $labels.instance }} cannot load its new certificate files."
           runbook_url: docs/operations.md#lanewaycertificatereloadfailed
       # Series gain the label "partial" while partitions are down. Dropping it keeps an alert firing through an outage.
+      # Several nodes may report the same queue, so "instance" is dropped too.
       - alert: LanewayConsumersBehind
         expr: |
-          max without (partial) (
+          max without (instance, partial) (
             laneway_group_oldest_ready_seconds > 900
             or (laneway_message_queue_oldest_visible_seconds > 900 unless laneway_message_queue_is_dead_letter_queue == 1)
           )
@@ -157,7 +158,7 @@ groups:
       - alert: LanewayLanesStuck
         # A busy queue always has some message that is being retried, so the age must be high as well.
         expr: |
-          max without (partial) (
+          max without (instance, partial) (
             (laneway_group_stuck_lanes > 0 and laneway_group_oldest_unsettled_seconds > 300)
             or (
               laneway_message_queue_stuck_lanes > 0 and laneway_message_queue_oldest_unsettled_seconds > 300
@@ -171,7 +172,7 @@ groups:
           runbook_url: docs/operations.md#lanewaylanesstuck
       - alert: LanewayMessageUnsettled
         expr: |
-          max without (partial) (
+          max without (instance, partial) (
             laneway_group_oldest_unsettled_seconds > 3600
             or (laneway_message_queue_oldest_unsettled_seconds > 3600 unless laneway_message_queue_is_dead_letter_queue == 1)
           )
@@ -189,7 +190,7 @@ groups:
           summary: "Webhook deliveries fail. laneway ctl overview names the queue."
           runbook_url: docs/operations.md#lanewaywebhookfailing
       - alert: LanewayTopicBacklog
-        expr: max without (partial) (laneway_topic_backlog_oldest_seconds > 300)
+        expr: max without (instance, partial) (laneway_topic_backlog_oldest_seconds > 300)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -204,14 +205,14 @@ groups:
           runbook_url: docs/operations.md#lanewaytopicmessagesdropped
       - alert: LanewayTimersLate
         # A failing timer adds no lag while it waits for its next attempt, so both conditions are needed.
-        expr: max without (partial) (laneway_timers_failing > 0 or laneway_timer_lag_seconds > 60)
+        expr: max without (instance, partial) (laneway_timers_failing > 0 or laneway_timer_lag_seconds > 60)
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Timers fail to fire, or are over a minute late."
           runbook_url: docs/operations.md#lanewaytimerslate
       - alert: LanewayMessagesOverdue
-        expr: max without (partial) (laneway_message_queue_overdue_seconds > 60)
+        expr: max without (instance, partial) (laneway_message_queue_overdue_seconds > 60)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -225,7 +226,7 @@ groups:
           summary: "A schedule cannot send its message. Its lastError says why."
           runbook_url: docs/operations.md#lanewayschedulefailing
       - alert: LanewayDeadLettersGrowing
-        expr: delta(laneway_queue_dead_letters[15m]) > 0 or delta(laneway_message_queue_dead_letters[15m]) > 0
+        expr: max without (instance) (delta(laneway_queue_dead_letters[15m]) > 0 or delta(laneway_message_queue_dead_letters[15m]) > 0)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -233,14 +234,14 @@ groups:
           runbook_url: docs/operations.md#lanewaydeadlettersgrowing
       - alert: LanewayWorkflowParked
         # Each node counts the partitions that it leads, and leaders change.
-        expr: sum without (instance) (laneway_workflows_parked) > 0
+        expr: sum without (instance, pod) (laneway_workflows_parked) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "A workflow is parked until a dead letter is replayed or discarded."
           runbook_url: docs/operations.md#lanewayworkflowparked
       - alert: LanewayQuotaNearlyFull
-        expr: max without (partial) (laneway_quota_used / (laneway_quota_limit > 0)) > 0.9
+        expr: max without (instance, partial) (laneway_quota_used / (laneway_quota_limit > 0)) > 0.9
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -263,7 +264,7 @@ groups:
           runbook_url: docs/operations.md#lanewayoutboxrowsfailed
       - alert: LanewayArchiveStale
         # The age, so that a dead archiver fires too. Raise the limit if archive.interval is over a minute.
-        expr: time() - max without (instance) (laneway_archive_newest_point_timestamp_seconds) > 120
+        expr: time() - max without (instance, pod) (laneway_archive_newest_point_timestamp_seconds) > 120
         for: 3m
         labels: { severity: critical }
         annotations:

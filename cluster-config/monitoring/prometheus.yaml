@@ -1,6 +1,4 @@
-# Scrapes the Compose cluster from its host. It has no authentication. For a cluster that has, give the jobs laneway and
-# laneway-queues a key with the permission cluster.monitor, or no series names a queue:
-#   authorization: { credentials_file: /etc/prometheus/laneway.token }
+# Scrapes the Compose cluster from its host. For a cluster with TLS and API keys, use prometheus-tls.yaml.
 global:
   scrape_interval: 15s
 rule_files: [alerts.yaml]
@@ -9,11 +7,11 @@ scrape_configs:
     metrics_path: /metrics/prometheus
     static_configs:
       - targets: ["127.0.0.1:6632", "127.0.0.1:6633", "127.0.0.1:6634"]
-  # Any one node reports all queues.
+  # Any one node reports all queues. List three, or only a load balancer, so that the loss of a node hides no queue.
   - job_name: laneway-queues
     metrics_path: /metrics/detailed
     static_configs:
-      - targets: ["127.0.0.1:6632"]
+      - targets: ["127.0.0.1:6632", "127.0.0.1:6633", "127.0.0.1:6634"]
   # The --listen address of each outbox relay, if you run any.
   - job_name: laneway-outbox
     static_configs:

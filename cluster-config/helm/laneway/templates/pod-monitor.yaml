@@ -36,8 +36,26 @@ spec:
       relabelings:
         - { action: replace, targetLabel: job, replacement: {{ $job }} }
         {{- if eq $page "detailed" }}
-        # Any one node reports all queues.
-        - { action: keep, sourceLabels: [__meta_kubernetes_pod_name], regex: {{ $name }}-1 }
+        # Any one node reports all queues. Prometheus merges equal targets, so it scrapes once, through the service.
+        - { action: replace, targetLabel: __address__, replacement: "{{ $name }}.{{ $.Release.Namespace }}.svc:6632" }
+        - { action: labeldrop, regex: pod }
         {{- end }}
     {{- end }}
+{{- if (.Values.outbox).enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}-outbox
+  labels: {{ merge (include "laneway.labels" . | fromYaml) ($monitor.labels | default dict) | toJson }}
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: laneway-outbox
+      app.kubernetes.io/instance: {{ .Release.Name | quote }}
+  podMetricsEndpoints:
+    - port: metrics
+      relabelings:
+        - { action: replace, targetLabel: job, replacement: laneway-outbox }
+{{- end }}
 {{- end }}

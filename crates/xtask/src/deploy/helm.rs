@@ -100,7 +100,7 @@ pub(super) fn check_pod_monitor() -> Result<()> {
     );
     let objects = template(
         "laneway",
-        "podMonitor.enabled=true,podMonitor.tokenSecret=scraper",
+        "podMonitor.enabled=true,podMonitor.tokenSecret=scraper,outbox.enabled=true,outbox.existingSecret=relay",
     )?;
     let scrapes = &find(&objects, "PodMonitor", "laneway")?["spec"]["podMetricsEndpoints"];
     let with_key =
@@ -110,6 +110,18 @@ pub(super) fn check_pod_monitor() -> Result<()> {
         paths.eq(["/metrics/prometheus", "/metrics/detailed"]),
         "both pages must be scraped with the key: {scrapes}"
     );
+    ensure!(
+        scrapes[1]["relabelings"][1]["replacement"] == format!("laneway.{NAMESPACE}.svc:6632"),
+        "the queues must be scraped through the service, which outlasts any node"
+    );
+    let monitor = &find(&objects, "PodMonitor", "laneway-outbox")?["spec"];
+    let relay = &find(&objects, "Deployment", "laneway-outbox")?["spec"];
+    ensure!(
+        monitor["selector"] == relay["selector"],
+        "the relay is not scraped"
+    );
+    let ports = &relay["template"]["spec"]["containers"][0]["ports"];
+    named(ports, &monitor["podMetricsEndpoints"][0]["port"])?;
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{items, output, text};
 use crate::repo::{self, say};
 
-const DIR: &str = "cluster-config/monitoring";
+pub(super) const DIR: &str = "cluster-config/monitoring";
 const RUNBOOKS: &str = "docs/operations.md";
 
 pub(super) fn lint(scratch: &Path) -> Result<()> {
@@ -31,11 +31,12 @@ pub(super) fn lint(scratch: &Path) -> Result<()> {
         json!({"groups": [{"name": "dashboard", "rules": rules.collect::<Value>()}]}).to_string(),
     )?;
     for (args, file) in [
-        (["check", "config"], dir.join("prometheus.yaml")),
-        (["test", "rules"], dir.join("alerts.test.yaml")),
-        (["check", "rules"], queries),
+        ("check config", dir.join("prometheus.yaml")),
+        ("check config --syntax-only", dir.join("prometheus-tls.yaml")),
+        ("test rules", dir.join("alerts.test.yaml")),
+        ("check rules", queries),
     ] {
-        output(repo::command("promtool").args(args).arg(file))?;
+        output(repo::command("promtool").args(args.split(' ')).arg(file))?;
     }
     Ok(())
 }
@@ -77,7 +78,10 @@ pub(super) fn check_names(scraped: &str) -> Result<()> {
     for file in ["alerts.yaml", "dashboard.json"] {
         let source = repo::read(&Path::new(DIR).join(file))?;
         let words = source.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let named: BTreeSet<_> = words.filter(|word| word.starts_with("laneway_")).collect();
+        let named: BTreeSet<_> = words
+            .filter(|word| word.starts_with("laneway_"))
+            .map(|name| name.trim_end_matches("_bucket"))
+            .collect();
         ensure!(
             named.is_subset(&served),
             "{file} names metrics that no node serves: {:?}",
