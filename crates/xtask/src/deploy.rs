@@ -6,6 +6,7 @@ mod helm;
 mod image;
 mod kubernetes;
 mod monitoring;
+pub(crate) mod prometheus;
 mod sandbox;
 mod standby;
 mod unit;

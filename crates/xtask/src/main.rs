@@ -97,6 +97,10 @@ enum Task {
     ///
     /// Also lints the GitHub workflows. Needs helm, docker-compose 2 or later, promtool, actionlint and curl.
     DeployCheck(deploy::DeployArgs),
+    /// Has Prometheus scrape a secure cluster with the shipped files, and runs every query of the dashboard.
+    ///
+    /// Needs `prometheus` and curl.
+    Monitoring,
     /// Fuzzes one parser with libFuzzer until the time is up. Needs a C++ compiler.
     ///
     /// Starts from `crates/laneway-fuzz/corpus/TARGET/` and the golden files. A panic, a hang or an abort
@@ -194,6 +198,7 @@ fn main() -> ExitCode {
         Task::Advisories(args) => advisories::check(&args),
         Task::Publish(args) => publish::run(&args),
         Task::DeployCheck(args) => deploy::check(&args),
+        Task::Monitoring => deploy::prometheus::check(),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
         Task::QueenSuites(args) => queen_suites::run_all(args),
