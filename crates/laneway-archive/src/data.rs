@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use laneway_core::time::WallTime;
+use laneway_storage::Buffer;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::buffer::Buffer;
 use crate::chain::{Chain, Head};
 use crate::error::Error;
 use crate::names::{self, Upload};
@@ -106,8 +106,7 @@ impl Chain {
 impl DataWriter {
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
-            let buffer =
-                (self.buffer).get_or_insert_with(|| Buffer::with_capacity(self.objects.part_bytes()));
+            let buffer = (self.buffer).get_or_insert_with(|| Buffer::for_bulk(self.objects.part_bytes()));
             let (now, later) = bytes.split_at(bytes.len().min(buffer.room()));
             buffer.extend(now);
             bytes = later;

@@ -12,10 +12,10 @@
 //! another.
 
 use bytes::Bytes;
+use laneway_storage::Buffer;
 use ring::aead::Aad;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::buffer::Buffer;
 use crate::error::Error;
 use crate::key::Key;
 
@@ -30,8 +30,7 @@ const OVERHEAD_BYTES_MAX: usize = 46 + 16 + 8;
 pub(crate) const OBJECT_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) fn seal(key: Option<&Key>, name: &str, content: &[u8]) -> Bytes {
-    let mut object =
-        Buffer::with_capacity(zstd::zstd_safe::compress_bound(content.len()) + OVERHEAD_BYTES_MAX);
+    let mut object = Buffer::for_bulk(zstd::zstd_safe::compress_bound(content.len()) + OVERHEAD_BYTES_MAX);
     object.extend(MAGIC);
     object.extend(&[VERSION, if key.is_some() { ENCRYPTED } else { PLAIN }]);
     let cipher = key.map(Key::active).map(|key| {
@@ -84,7 +83,7 @@ fn decrypt(key: &Key, name: &str, body: &[u8]) -> Result<Bytes, Error> {
         return Err(Error::WrongKey { name });
     };
     let (cipher, nonce) = key.for_object(salt);
-    let mut copy = Buffer::with_capacity(body.len());
+    let mut copy = Buffer::for_bulk(body.len());
     copy.extend(body);
     let compressed = cipher
         .open_in_place(nonce, Aad::from(name), copy.as_mut())
@@ -99,7 +98,7 @@ fn decompress(name: &str, compressed: &[u8]) -> Result<Bytes, Error> {
         .and_then(|size| usize::try_from(size).ok())
         .filter(|size| *size <= OBJECT_BYTES_MAX)
         .ok_or_else(|| Error::damaged(name, "its size is invalid"))?;
-    let mut content = Buffer::with_capacity(size);
+    let mut content = Buffer::for_bulk(size);
     content
         .fill(|room| zstd::bulk::decompress_to_buffer(compressed, room))
         .map_err(|_| Error::damaged(name, "it cannot be decompressed"))?;

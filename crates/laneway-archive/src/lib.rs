@@ -17,7 +17,6 @@
 //! This crate serves `laneway-server`. Its items may change in any release.
 
 mod archiver;
-mod buffer;
 mod chain;
 mod data;
 mod entries;

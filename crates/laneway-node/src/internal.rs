@@ -6,7 +6,7 @@ pub use laneway_core::internal::controls::{Due, Flag, Limit, Once, Rate, Setting
 pub use laneway_raft::internal::{offload_rest, rare_event, requeue};
 pub use laneway_replica::internal::PipelineFaults;
 pub use laneway_replica::seams::Seams;
-pub use laneway_storage::release_free_pages;
+pub use laneway_storage::{Buffer, release_free_pages};
 
 pub use self::ports::reserve_address;
 pub use crate::api::unsettled::Unsettled;

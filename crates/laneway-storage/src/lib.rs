@@ -14,6 +14,7 @@
 mod allocator;
 mod backlog;
 pub mod backup;
+mod buffer;
 pub mod checkpoint;
 pub mod codec;
 mod damage;
@@ -33,6 +34,8 @@ pub mod wal;
 #[doc(hidden)]
 pub use allocator::release_free_pages;
 pub use backlog::check_backlog_bytes;
+#[doc(hidden)]
+pub use buffer::Buffer;
 pub use damage::{DamagedFile, ScrubCursor};
 pub use log_limit::LogLimit;
 pub use sealed::FileError;

@@ -11,7 +11,6 @@
 //! See `docs/internals/wal.md` for the terms, invariants and order of syncs.
 
 mod batch;
-mod buffer;
 mod error;
 mod format;
 mod fuzz;

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use laneway_storage::Buffer;
 use tokio::sync::Semaphore;
 
 use super::{Created, Store};
-use crate::buffer::Buffer;
 use crate::envelope::OBJECT_BYTES_MAX;
 use crate::error::Error;
 use crate::names;
@@ -101,7 +101,7 @@ impl Store for FileStore {
             };
             // The envelope rejects an object that is cut here.
             let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-            let mut object = Buffer::with_capacity(bytes.min(OBJECT_BYTES_MAX));
+            let mut object = Buffer::for_bulk(bytes.min(OBJECT_BYTES_MAX));
             object.fill(|room| file.read_exact(room).map(|()| room.len()))?;
             Ok(Some(object.into()))
         };

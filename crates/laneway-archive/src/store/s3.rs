@@ -17,6 +17,7 @@ use aws_sigv4::http_request::{
 use aws_sigv4::sign::v4::SigningParams;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use laneway_storage::Buffer;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use reqwest::header::HeaderValue;
 use reqwest::{Certificate, Client, ClientBuilder, Method, RequestBuilder, StatusCode, Url, redirect};
@@ -24,7 +25,6 @@ use ring::digest::{SHA256, digest};
 
 use self::credentials::{Source, variable};
 use super::{Created, Store};
-use crate::buffer::Buffer;
 use crate::envelope::OBJECT_BYTES_MAX;
 use crate::error::Error;
 use crate::settings::{ArchiveSettings, read_text};
@@ -288,7 +288,7 @@ async fn exchange(request: RequestBuilder, upload: Duration) -> Result<Response,
         .content_length()
         .map_or(Ok(OBJECT_BYTES_MAX), usize::try_from);
     let bytes = bytes.ok().filter(|bytes| *bytes <= OBJECT_BYTES_MAX);
-    let mut body = Buffer::with_capacity(bytes.ok_or_else(too_large)?);
+    let mut body = Buffer::for_bulk(bytes.ok_or_else(too_large)?);
     loop {
         let chunk = tokio::time::timeout(RESPONSE_TIMEOUT, response.chunk()).await;
         let Some(chunk) = chunk.map_err(timed_out)?.map_err(describe)? else {

@@ -50,7 +50,9 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
     kinds::reject_message_queues(&gateway, &parts, queues).await?;
     headers::fit_to_level(&gateway, &mut request.items).await?;
     let traced = TracedPush::start(&gateway, &parts.headers, &mut request.items);
-    let items = request.items.clone();
+    // The node frees the body once it has copied the payloads.
+    received.bytes = Bytes::new();
+    let items: Vec<_> = request.items.iter().map(without_payload).collect();
     let replies = if items.is_empty() {
         Vec::new()
     } else {
@@ -83,6 +85,17 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         &results,
         items.len() * RESULT_BYTES,
     ))
+}
+
+fn without_payload(item: &PushItem) -> PushItem {
+    PushItem {
+        queue: Arc::clone(&item.queue),
+        lane: Arc::clone(&item.lane),
+        transaction_id: Arc::clone(&item.transaction_id),
+        trace_id: item.trace_id,
+        producer: None,
+        payload: Bytes::new(),
+    }
 }
 
 /// Who sends the messages of a request.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::{TryFutureExt, join_all};
 use futures_util::stream::{self, StreamExt};
 use laneway_core::command::RequestKey;
@@ -17,8 +17,8 @@ use laneway_replica::Replicas;
 use laneway_replica::clock::Clock;
 use laneway_replica::partition::{Ask, PushAsk, PushAskItem};
 use laneway_replica::position::{At, note};
-use laneway_storage::codec;
 use laneway_storage::dedup::DedupStore;
+use laneway_storage::{Buffer, codec};
 use tokio::time::Instant;
 
 use super::names::check_request_id;
@@ -39,6 +39,9 @@ pub(super) const COMMAND_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The most parts of one push that are in flight. A partition admits more than this, so a push cannot
 /// overload it alone.
 const PARTS_IN_FLIGHT_MAX: usize = 4_096;
+
+/// A frame's header, trace id and the length of its producer's name.
+const FRAME_OVERHEAD_BYTES_MAX: usize = codec::FRAME_HEADER_BYTES + size_of::<u128>() + size_of::<u16>();
 
 /// When a push encrypts its payloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +66,16 @@ impl LanePart {
     /// The part's size in a log entry.
     pub(crate) fn bytes(&self) -> usize {
         self.frames.len()
+    }
+
+    /// Points the items' payloads into the frames, so that the request's body can be freed.
+    fn share_payloads(&self, items: &mut [PushItem]) {
+        let mut end = 0;
+        for (index, frame_bytes) in self.indexes.iter().zip(&self.frame_bytes) {
+            end += *frame_bytes as usize;
+            let payload = &mut items[*index].payload;
+            *payload = self.frames.slice(end - payload.len()..end);
+        }
     }
 
     /// A copy of the part with encrypted payloads.
@@ -108,7 +121,7 @@ impl Lanes {
 
     pub(crate) async fn push_with(
         &self,
-        request: PushRequest,
+        mut request: PushRequest,
         encrypt: Encrypt,
     ) -> Result<Vec<PushReply>, RequestError> {
         check_request_id(request.request_id.as_ref())?;
@@ -123,6 +136,9 @@ impl Lanes {
         self.router.check_gateway_disk()?;
         let queues = self.queues_for_push(&request.items).await?;
         let parts = group_by_lane(&request.items);
+        for part in &parts {
+            part.share_payloads(&mut request.items);
+        }
         let id = request.request_id.as_ref();
         let keys = (0u32..).zip(&parts).map(|(number, part)| match id {
             Some(id) => request_key(id, number, part),
@@ -458,24 +474,20 @@ pub(crate) fn group_by_lane(items: &[PushItem]) -> Vec<LanePart> {
 
 /// Encodes each item with the given payload. Returns the frames and the length of each.
 fn encode_frames<'a>(messages: impl Iterator<Item = (&'a PushItem, &'a Bytes)> + Clone) -> (Bytes, Vec<u32>) {
-    let bytes = messages
-        .clone()
-        .map(|(item, payload)| payload.len() + item.transaction_id.len() + 16);
-    let mut frames = BytesMut::with_capacity(bytes.sum());
+    let bytes = messages.clone().map(|(item, payload)| {
+        let producer = item.producer.as_deref().map_or(0, str::len);
+        FRAME_OVERHEAD_BYTES_MAX + item.transaction_id.len() + producer + payload.len()
+    });
+    let mut frames = Buffer::with_capacity(bytes.sum());
     let mut frame_bytes = Vec::with_capacity(messages.size_hint().0);
     for (item, payload) in messages {
-        let before = frames.len();
-        let producer = item.producer.as_deref();
-        codec::push_frame(
-            &mut frames,
-            &item.transaction_id,
-            item.trace_id,
-            producer,
-            payload,
-        );
-        frame_bytes.push(u32::try_from(frames.len() - before).expect("a request body is far below 4 GiB"));
+        let before = frames.as_ref().len();
+        let (id, producer) = (&item.transaction_id, item.producer.as_deref());
+        frames.put(|mut out| codec::push_frame(&mut out, id, item.trace_id, producer, payload));
+        let bytes = frames.as_ref().len() - before;
+        frame_bytes.push(u32::try_from(bytes).expect("a request body is far below 4 GiB"));
     }
-    (frames.freeze(), frame_bytes)
+    (frames.into(), frame_bytes)
 }
 
 fn lane_part(first: &PushItem, indexes: Vec<usize>, items: &[PushItem]) -> LanePart {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use laneway_core::ids::PartitionId;
+use laneway_storage::Buffer;
 use laneway_storage::codec::checksum;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -37,7 +38,7 @@ pub(crate) const BODY_BYTES_MAX: usize = 256 << 20;
 /// Largest body on the control connection, and of a handshake.
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 
-/// The most memory that is allocated for a body before its bytes arrive. The buffer then doubles as needed.
+/// The most memory that is allocated for a body before its bytes arrive.
 const READ_STEP_BYTES: usize = 1 << 20;
 
 /// The most slices in one vectored write.
@@ -276,17 +277,22 @@ async fn read_header<R: AsyncRead + Unpin>(
 }
 
 async fn read_body<R: AsyncRead + Unpin>(input: &mut R, bytes: usize) -> io::Result<Bytes> {
-    let mut body = BytesMut::with_capacity(bytes.min(READ_STEP_BYTES));
-    while body.len() < bytes {
-        if body.len() == body.capacity() {
-            offload(body.len(), || body.reserve(body.len().min(bytes - body.len())));
-        }
-        let wanted = (bytes - body.len()).min(body.capacity() - body.len());
-        if (&mut *input).take(wanted as u64).read_buf(&mut body).await? == 0 {
+    let start_bytes = bytes.min(READ_STEP_BYTES);
+    let mut start = BytesMut::with_capacity(start_bytes);
+    while start.len() < start_bytes {
+        let wanted = start_bytes - start.len();
+        if (&mut *input).take(wanted as u64).read_buf(&mut start).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-    Ok(body.freeze())
+    if start_bytes == bytes {
+        return Ok(start.freeze());
+    }
+    let mut body = Buffer::zeroed(bytes);
+    body.as_mut()[..start_bytes].copy_from_slice(&start);
+    drop(start);
+    input.read_exact(&mut body.as_mut()[start_bytes..]).await?;
+    Ok(body.into())
 }
 
 #[cfg(test)]

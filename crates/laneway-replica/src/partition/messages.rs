@@ -257,7 +257,7 @@ fn place_new_frames(lane: &mut SendLane, blob: &Bytes, draft: &mut Draft) {
         lane.block = draft.put_block(&frames);
         return;
     }
-    lane.block = draft.put_block(&[]);
+    lane.block = draft.put_block(&Bytes::new());
     let mut rest = frames.clone();
     for (item, frame) in lane.items.iter().zip(codec::frames(&frames).flatten()) {
         let frame = rest.split_to(frame.bytes as usize);

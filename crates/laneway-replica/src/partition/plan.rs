@@ -3,8 +3,6 @@
 //! `docs/internals/push-deduplication.md` has the cases, and defines push rows, kept answers and mixed
 //! pushes.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use laneway_core::command::{Block, Claim, Command, Push, PushItem, RequestKey};
 use laneway_core::controls::ControlCommand;
@@ -51,7 +49,7 @@ impl Running {
         }
     }
 
-    fn plan_command(&mut self, mut command: Command, blob: &[u8], draft: &mut Draft) -> Plan {
+    fn plan_command(&mut self, mut command: Command, blob: &Bytes, draft: &mut Draft) -> Plan {
         if let Some(request) = command.request() {
             self.overlay.add_request(request);
         }
@@ -402,24 +400,20 @@ pub(super) fn dedup_window(known: Option<&QueueRow>, row: &QueueRow) -> u64 {
 }
 
 /// The frames of the items that are stored.
-pub(super) fn stored_frames<'a>(
-    block: &'a Bytes,
-    asked: &[PushAskItem],
-    items: &[PushItem],
-) -> Cow<'a, [u8]> {
+pub(super) fn stored_frames(block: &Bytes, asked: &[PushAskItem], items: &[PushItem]) -> Bytes {
     if items.iter().all(|item| matches!(item, PushItem::Store)) {
-        return Cow::Borrowed(block);
+        return block.clone();
     }
-    let mut frames = Vec::with_capacity(block.len());
+    let mut frames = laneway_storage::Buffer::with_capacity(block.len());
     let mut at = 0;
     for (asked, item) in asked.iter().zip(items) {
         let end = at + asked.frame_bytes as usize;
         if matches!(item, PushItem::Store) {
-            frames.extend_from_slice(&block[at..end]);
+            frames.extend(&block[at..end]);
         }
         at = end;
     }
-    Cow::Owned(frames)
+    frames.into()
 }
 
 #[cfg(test)]

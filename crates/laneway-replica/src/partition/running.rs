@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use laneway_core::command::{Ack, AckItem, Bundle, Command, Entry, NackContext, Seek, SeekTo};
+use bytes::Bytes;
+use laneway_core::command::{Ack, AckItem, Bundle, Command, NackContext, Seek, SeekTo};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::controls::ControlOp;
@@ -127,14 +127,9 @@ impl Replica for Running {
                     draft.callers.len(),
                     "one caller per command"
                 );
-                let entry = Entry {
-                    stamps,
-                    commands: draft.commands,
-                    blob: draft.blob.freeze(),
-                };
-                self.driver
-                    .propose(draft.callers, |origin| codec::encode_entry(origin, &entry));
-                if !entry.commands.iter().all(allows_pipelining) {
+                let encode = |origin| codec::encode_entry_from(origin, stamps, &draft.commands, &draft.blob);
+                self.driver.propose(draft.callers, encode);
+                if !draft.commands.iter().all(allows_pipelining) {
                     self.driver.drain();
                 }
             }
@@ -210,9 +205,6 @@ impl Running {
         let bytes_max = self.limits.entry_bytes_max as usize;
         let (mut draft, fence_error) = (Draft::new(stamps), self.fence_error());
         self.overlay.begin_entry(self.driver.next_proposal());
-        // Growing the blob would copy its payloads again.
-        let queued_bytes = self.handle.link.admission.bytes_in_flight();
-        draft.blob.reserve(queued_bytes.min(bytes_max));
         while draft.bytes < bytes_max {
             let Some((next, _)) = self.driver.queued().next() else {
                 break;
@@ -352,7 +344,8 @@ pub(super) struct Draft {
     /// One for each command.
     pub(super) callers: Vec<Option<Caller>>,
     /// The payloads of all commands, which refer to them as *blocks*: ranges of these bytes.
-    pub(super) blob: BytesMut,
+    blob: Vec<Bytes>,
+    blob_bytes: usize,
     pub(super) bytes: usize,
 }
 
@@ -362,7 +355,8 @@ impl Draft {
             stamps,
             commands: Vec::new(),
             callers: Vec::new(),
-            blob: BytesMut::new(),
+            blob: Vec::new(),
+            blob_bytes: 0,
             bytes: 0,
         }
     }
@@ -380,11 +374,12 @@ impl Draft {
     }
 
     /// Puts payload frames into the entry's blob.
-    pub(super) fn put_block(&mut self, frames: &[u8]) -> laneway_core::command::Block {
-        let at = u32::try_from(self.blob.len())
+    pub(super) fn put_block(&mut self, frames: &Bytes) -> laneway_core::command::Block {
+        let at = u32::try_from(self.blob_bytes)
             .expect("an entry is far below 4 GiB: see entry_bytes_max and the body limit");
         let bytes = u32::try_from(frames.len()).expect("a request body is far below 4 GiB");
-        self.blob.extend_from_slice(frames);
+        self.blob.push(frames.clone());
+        self.blob_bytes += frames.len();
         self.bytes += frames.len();
         laneway_core::command::Block { at, bytes }
     }

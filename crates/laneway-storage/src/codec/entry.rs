@@ -8,13 +8,14 @@
 
 use std::cell::RefCell;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use laneway_core::command::{Block, Bundle, Command, Entry, WithNacks};
 use laneway_core::internal::state::{LaneWork, StateCommand, Transaction};
 use laneway_core::slots::Split;
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use super::{DecodeError, decode_from, encode_into};
+use crate::buffer::Buffer;
 
 /// Bytes in front of the commands.
 pub const ENTRY_HEADER_BYTES: usize = 38;
@@ -47,12 +48,23 @@ pub struct Origin {
 ///
 /// Panics if the commands take 4 GiB or more. The limits on batches are far lower.
 pub fn encode_entry(origin: Origin, entry: &Entry) -> Bytes {
+    encode_entry_from(
+        origin,
+        entry.stamps,
+        &entry.commands,
+        std::slice::from_ref(&entry.blob),
+    )
+}
+
+/// Like [`encode_entry`], for a blob that is still in parts.
+#[doc(hidden)]
+pub fn encode_entry_from(origin: Origin, stamps: Stamps, commands: &[Command], blob: &[Bytes]) -> Bytes {
     let encode = |out: &mut Vec<u8>| {
-        for command in &entry.commands {
+        for command in commands {
             push_command(out, command.tag(), |out| encode_command(out, command));
         }
     };
-    assemble(KIND_PARTITION, origin, entry.stamps, encode, &entry.blob)
+    assemble(KIND_PARTITION, origin, stamps, encode, blob)
 }
 
 /// Decodes a partition's entry. Its blob is a slice of `body`, and the `u32` is the blob's position there.
@@ -256,25 +268,30 @@ pub(super) fn assemble(
     origin: Origin,
     stamps: Stamps,
     encode: impl FnOnce(&mut Vec<u8>),
-    blob: &[u8],
+    blob: &[Bytes],
 ) -> Bytes {
     SCRATCH.with_borrow_mut(|commands| {
         commands.clear();
         encode(commands);
-        let mut out = BytesMut::with_capacity(ENTRY_HEADER_BYTES + commands.len() + blob.len());
-        out.put_u8(ENTRY_VERSION);
-        out.put_u8(kind);
-        out.put_u64_le(origin.node);
-        out.put_u64_le(origin.proposal);
-        out.put_u64_le(stamps.lease.0);
-        out.put_u64_le(stamps.wall.0);
-        out.put_u32_le(u32::try_from(commands.len()).expect("commands are far smaller than 4 GiB"));
-        out.put_slice(commands);
-        out.put_slice(blob);
+        let blob_bytes: usize = blob.iter().map(Bytes::len).sum();
+        let mut body = Buffer::with_capacity(ENTRY_HEADER_BYTES + commands.len() + blob_bytes);
+        body.put(|out| {
+            out.put_u8(ENTRY_VERSION);
+            out.put_u8(kind);
+            out.put_u64_le(origin.node);
+            out.put_u64_le(origin.proposal);
+            out.put_u64_le(stamps.lease.0);
+            out.put_u64_le(stamps.wall.0);
+            out.put_u32_le(u32::try_from(commands.len()).expect("commands are far smaller than 4 GiB"));
+            out.put_slice(commands);
+            for part in blob {
+                out.put_slice(part);
+            }
+        });
         if commands.capacity() > SCRATCH_BYTES_MAX {
             *commands = Vec::new();
         }
-        out.freeze()
+        body.into()
     })
 }
 

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use laneway_core::ids::PartitionId;
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use super::buffer::SegmentBuffer;
 use super::format::{Metadata, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::log::{LogState, PartitionLog, Segment};
 use super::newest::{Newest, SegmentRef};
@@ -24,6 +23,7 @@ use super::writer::WalWriter;
 use super::{
     RecoveredPartition, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, WalOpenError, WalOptions, WalRecovery,
 };
+use crate::buffer::Buffer;
 use crate::failpoint;
 use crate::log_limit::LogLimit;
 use crate::vfs::{Vfs, VfsFile, VfsLock};
@@ -387,9 +387,9 @@ fn first_segment(shared: &Shared) -> Result<(Arc<Segment>, usize, u64), WalOpenE
     Ok((segment, at, 2))
 }
 
-fn read_all(file: &dyn VfsFile) -> io::Result<SegmentBuffer> {
+fn read_all(file: &dyn VfsFile) -> io::Result<bytes::Bytes> {
     let bytes = usize::try_from(file.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    SegmentBuffer::read(file, bytes)
+    Buffer::read(file, 0, bytes)
 }
 
 fn io_error(path: &Path, source: io::Error) -> WalOpenError {

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::buffer::SegmentBuffer;
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::log::{LogState, ReadPart, Row, Segment, entry_of};
 use super::newest::Newest;
@@ -24,6 +23,7 @@ use super::reader::scan_segment;
 use super::roll::position;
 use super::stats::Counters;
 use super::{Done, OnQueued, RecoveredPartition, WalEntry, WalError, WalOptions, WalStats};
+use crate::buffer::Buffer;
 use crate::failpoint;
 use crate::log_limit::LogLimit;
 use crate::vfs::{Vfs, VfsLock};
@@ -221,11 +221,7 @@ impl Shared {
             let (_, body) = read_record(&file, body_at, body_bytes)?;
             return Ok((u64::from(body_at), body));
         }
-        let mut buffer = vec![0; bytes as usize];
-        file.file
-            .read_exact_at(&mut buffer, at)
-            .map_err(|error| io_error(id, &error))?;
-        Ok((at, buffer.into()))
+        Ok((at, read_range(&file, at32, bytes)?))
     }
 
     /// See [`super::Wal::verify_segment`].
@@ -238,7 +234,7 @@ impl Shared {
             (state.segment.clone(), state.bytes_used)
         };
         let used = usize::try_from(used).expect("segments are at most 1 GiB");
-        let buffer = SegmentBuffer::read(&*file.file, used).map_err(|error| io_error(id, &error))?;
+        let buffer = Buffer::read(&*file.file, 0, used).map_err(|error| io_error(id, &error))?;
         let corrupt = |at: usize| WalError::Corrupt {
             segment,
             at: u64::from(position(at)),
@@ -366,6 +362,10 @@ fn worth_checking(body_bytes: u32, wanted: u32) -> bool {
     body_bytes <= CHECKED_BODY_BYTES_MAX || body_bytes / CHECKED_AMPLIFICATION_MAX <= wanted
 }
 
+pub(super) fn read_range(segment: &Segment, at: u32, bytes: u32) -> Result<Bytes, WalError> {
+    Buffer::read(&*segment.file, u64::from(at), bytes as usize).map_err(|error| io_error(segment.id, &error))
+}
+
 /// Reads the entry record whose body is at `body_at`, and verifies its checksums.
 fn read_record(segment: &Segment, body_at: u32, body_bytes: u32) -> Result<(RecordHeader, Bytes), WalError> {
     let header_bytes = u32::try_from(RECORD_HEADER_BYTES).expect("a small constant");
@@ -374,14 +374,9 @@ fn read_record(segment: &Segment, body_at: u32, body_bytes: u32) -> Result<(Reco
         at: u64::from(body_at),
     };
     let at = body_at.checked_sub(header_bytes).ok_or_else(corrupt)?;
-    let bytes = body_bytes as usize;
-    let mut buffer = vec![0; RECORD_HEADER_BYTES + bytes];
-    segment
-        .file
-        .read_exact_at(&mut buffer, u64::from(at))
-        .map_err(|error| io_error(segment.id, &error))?;
+    let buffer = read_range(segment, at, header_bytes + body_bytes)?;
     let record = RecordHeader::decode(&buffer, segment.salt).ok_or_else(corrupt)?;
-    let body = Bytes::from(buffer).slice(RECORD_HEADER_BYTES..);
+    let body = buffer.slice(RECORD_HEADER_BYTES..);
     let same = record.kind == RecordKind::Entry
         && record.body_bytes == body_bytes
         && record.body_crc == crc32fast::hash(&body);
