@@ -133,7 +133,7 @@ impl PayloadStore {
                         .map_or_else(|| extent.run.end(), |offset| offset.max(first))
                         .min(tail));
                 }
-                Ok(Source::Log(..)) => return Ok(first.min(tail)),
+                Ok(Source::Log(..) | Source::Pieces(..)) => return Ok(first.min(tail)),
                 Err(error) if self.index().change_count == change_count => return Err(error),
                 Err(_) => {}
             }

@@ -21,6 +21,7 @@ use super::{PayloadError, PayloadStore, StoredHeader, StoredMessage};
 use crate::backlog::{BacklogFile, Block};
 use crate::codec::{Frame, frames};
 use crate::sealed::FileError;
+use crate::wal::LargeBlock;
 
 /// Extents looked up each time the index is locked.
 const EXTENTS_MAX: usize = 256;
@@ -439,6 +440,7 @@ impl Collector {
 #[derive(Clone, Debug)]
 pub(super) enum Source {
     Log(u64, Bytes),
+    Pieces(u64, LargeBlock),
     Block(Arc<BacklogFile>, Block),
 }
 
@@ -452,6 +454,7 @@ impl Source {
     ) -> Result<(), PayloadError> {
         match self {
             Self::Log(segment, bytes) => log_messages(*segment, bytes, lane, &extent.run, take),
+            Self::Pieces(segment, block) => piece_messages(*segment, block, lane, &extent.run, take),
             Self::Block(file, block) => block_messages(file, block, lane, &extent.run, take),
         }
     }
@@ -481,6 +484,42 @@ fn log_messages(
         }
     }
     Ok(())
+}
+
+/// Loads only the pieces that hold wanted messages.
+fn piece_messages(
+    segment: u64,
+    block: &LargeBlock,
+    lane: LaneId,
+    run: &Run,
+    take: &mut dyn FnMut(Found) -> bool,
+) -> Result<(), PayloadError> {
+    let (mut first, mut skip, mut left) = (run.first(), run.skip(), run.count);
+    for piece in block.pieces.iter() {
+        if skip >= piece.frames {
+            skip -= piece.frames;
+            continue;
+        }
+        let count = left.min(piece.frames - skip);
+        let part = Run::new(first, skip, count, run.wall_last, run.location());
+        let mut wants_more = true;
+        log_messages(segment, &block.read(piece)?, lane, &part, &mut |found| {
+            wants_more = take(found);
+            wants_more
+        })?;
+        left -= count;
+        if left == 0 || !wants_more {
+            return Ok(());
+        }
+        first = part.end();
+        skip = 0;
+    }
+    Err(PayloadError::Damaged {
+        segment,
+        at: u64::from(run.at),
+        lane,
+        offset: first,
+    })
 }
 
 fn block_messages(

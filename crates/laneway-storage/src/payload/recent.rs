@@ -40,6 +40,11 @@ impl RecentBlocks {
     /// Returns the stored bytes of an extent's whole run.
     pub(super) fn read(&mut self, store: &PayloadStore, extent: &Extent) -> Result<Source, PayloadError> {
         let (at, bytes) = (u64::from(extent.run.at), extent.run.bytes);
+        if let FileId::Segment(segment) = extent.file
+            && let Some(block) = store.shared.wal.large_block(segment, extent.run.at, bytes)?
+        {
+            return Ok(Source::Pieces(segment, block));
+        }
         let found = self.blocks.iter().rposition(|block| {
             block.file == extent.file && block.range.start <= at && at + u64::from(bytes) <= block.range.end
         });
@@ -52,7 +57,7 @@ impl RecentBlocks {
         };
         let source = match &block.source {
             Source::Log(segment, body) => Source::Log(*segment, part_of(body, at - block.range.start, bytes)),
-            Source::Block(..) => block.source.clone(),
+            Source::Block(..) | Source::Pieces(..) => block.source.clone(),
         };
         self.blocks.push_back(block);
         Ok(source)

@@ -33,6 +33,7 @@ pub(crate) struct Segment {
     pub(crate) filled: u64,
     /// Whether it was created for one very large entry. Such a file is never recycled.
     pub(crate) oversize: bool,
+    pub(super) pieces: super::pieces::PieceIndex,
 }
 
 /// A segment and its bookkeeping.

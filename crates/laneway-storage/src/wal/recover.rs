@@ -173,6 +173,7 @@ fn read_segment(
         salt: header.salt,
         file_bytes: length,
         oversize: false,
+        pieces: Default::default(),
     };
     Ok(ReadSegment {
         segment,

@@ -88,6 +88,7 @@ pub(crate) fn create_segment(
         file_bytes,
         filled: free.filled,
         oversize,
+        pieces: Default::default(),
     };
     let installed = install_segment(
         shared,

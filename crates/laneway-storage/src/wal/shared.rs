@@ -17,6 +17,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWri
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::log::{LogState, ReadPart, Row, Segment, entry_of};
 use super::newest::Newest;
+use super::pieces::verify_record;
 use super::pool::{Pool, Spare};
 use super::queue::{Item, Op, Queue};
 use super::reader::scan_segment;
@@ -246,20 +247,27 @@ impl Shared {
         Ok(())
     }
 
+    /// The file of a range, and the position and length of the entry's body that holds it.
+    pub(super) fn body_around(
+        &self,
+        segment: u64,
+        at: u32,
+        bytes: u32,
+    ) -> Option<(Arc<Segment>, (u32, u32))> {
+        let log = self.log_read();
+        let state = log.segment(u32::try_from(segment).ok()?)?;
+        Some((state.segment.clone(), state.body_around(at, bytes)?))
+    }
+
     /// See [`super::Wal::verify_ranges`].
     pub(crate) fn verify_ranges(&self, ranges: &[(u64, u32, u32)]) -> Result<(), WalError> {
         let mut verified = BTreeSet::new();
         for &(segment, at, bytes) in ranges {
-            let found = u32::try_from(segment).ok().and_then(|id| {
-                let log = self.log_read();
-                let state = log.segment(id)?;
-                Some((state.segment.clone(), state.body_around(at, bytes)?))
-            });
-            if let Some((file, (body_at, body_bytes))) = found
+            if let Some((file, (body_at, body_bytes))) = self.body_around(segment, at, bytes)
                 && !worth_checking(body_bytes, bytes)
                 && verified.insert((segment, body_at))
             {
-                read_record(&file, body_at, body_bytes)?;
+                verify_record(&file, body_at, body_bytes)?;
             }
         }
         Ok(())

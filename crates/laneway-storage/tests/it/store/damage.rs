@@ -353,3 +353,54 @@ fn long_entry_damaged_after_a_verification_is_not_copied() {
     world.vfs.corrupt(&path, at, &[1]);
     assert_eq!(world.store.evacuate(segment).unwrap().messages, 1);
 }
+
+#[test]
+fn large_block_is_read_in_verified_pieces() {
+    let mut world = World::new(OPTIONS);
+    let size = |number| if number % 10 == 9 { 300_000 } else { 50_000 };
+    let payloads: Vec<_> = (0..20u8).map(|number| vec![number; size(number)]).collect();
+    let mut body = Vec::new();
+    for payload in &payloads {
+        push_frame(&mut body, "", None, None, payload);
+    }
+    let bytes = u32::try_from(body.len()).unwrap();
+    let long = WalEntry {
+        body: body.into(),
+        ..entry(0, 1, 0)
+    };
+    world.wal.append(P, vec![long, entry(1, 1, 2000)], Box::new(drop));
+    world.writer.step();
+    let EntryLocation {
+        segment, body_at: at, ..
+    } = world.wal.locate(P, 0).unwrap();
+    world.store.stored(
+        LaneId(1),
+        Offset(0),
+        20,
+        WallTime(1),
+        WalBlock { segment, at, bytes },
+    );
+    let read = |from, to| world.store.read(LaneId(1), Offset(from), Offset(to), u64::MAX);
+    let check_all = || {
+        for (from, to) in (0..20).flat_map(|from| [(from, from + 1), (from, 20)]) {
+            let found = read(from, to).unwrap();
+            assert!(found.iter().map(|message| message.offset.0).eq(from..to));
+            for message in found {
+                assert!(message.payload == payloads[usize::try_from(message.offset.0).unwrap()]);
+            }
+        }
+    };
+
+    // The first read verifies the whole entry, and later ones only their own pieces.
+    let (path, at) = (world.wal.segment_path(segment), usize::try_from(at).unwrap() + 50);
+    for is_first in [true, false] {
+        world.vfs.corrupt(&path, at, &[7]);
+        assert!(read(0, 1).is_err());
+        assert_eq!(read(19, 20).is_err(), is_first);
+        assert!(world.store.evacuate(segment).is_err());
+        world.vfs.corrupt(&path, at, &[0]);
+        check_all();
+    }
+    assert_eq!(world.store.evacuate(segment).unwrap().messages, 20);
+    check_all();
+}
