@@ -6,15 +6,16 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_storage::release_free_pages;
+use laneway_raft::internal::IDLE_THREAD_MAX;
+use laneway_storage::{release_free_pages, release_if_asked};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep};
 
-/// The allocator keeps a freed payload for the thread that read it from disk, until that thread works again
-/// or ends.
-const IDLE_THREAD_MAX: Duration = Duration::from_secs(1);
+/// The blocking threads, besides two for each worker. Work that waits for the network or for other work
+/// limits itself to fewer, so the pool cannot deadlock: 64 name lookups, 16 console views and 4 journals.
+const BLOCKING_THREADS: usize = 96;
 
 const TICK: Duration = Duration::from_millis(250);
 
@@ -42,6 +43,8 @@ fn build_for(workers: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .enable_all()
         .worker_threads(workers)
+        .max_blocking_threads(BLOCKING_THREADS + 2 * workers)
+        .on_thread_park(release_if_asked)
         .thread_keep_alive(IDLE_THREAD_MAX)
         .build()
 }

@@ -1,4 +1,7 @@
-//! Runs blocking file I/O off the runtime's worker threads.
+//! Runs blocking file I/O off the runtime's worker threads, in three pools of fixed size.
+//!
+//! Each thread reserves megabytes, so callers must not decide their number. Their reads have two pools of
+//! their own, and so never delay the node's own work. The WAL uses none of the pools.
 
 use std::any::Any;
 use std::num::NonZeroUsize;
@@ -6,20 +9,15 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use laneway_storage::vfs::Vfs;
+use laneway_storage::{release_free_pages, release_if_asked};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
-/// Only its pool of blocking threads is used. The node's own pool must stay large, because some of its tasks
-/// wait for others.
-static READERS: LazyLock<Runtime> = LazyLock::new(|| {
-    Builder::new_current_thread()
-        .thread_name("reader")
-        .max_blocking_threads(readers_max())
-        // The allocator keeps a freed payload until the thread that read it works again or ends.
-        .thread_keep_alive(Duration::from_secs(1))
-        .build()
-        .expect("a runtime without drivers needs nothing from the system")
-});
+static READERS: LazyLock<Runtime> = LazyLock::new(|| pool("reader", readers_max()));
+static SCANNERS: LazyLock<Runtime> = LazyLock::new(|| pool("scanner", readers_max() / 2));
+
+/// An idle thread ends after this time, because the allocator keeps its freed payloads until then.
+pub const IDLE_THREAD_MAX: Duration = Duration::from_millis(250);
 
 /// Blocking work ended without a result: it panicked, or the runtime is shutting down.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,14 +35,22 @@ pub async fn run_blocking<T: Send + 'static>(
     run_on(spawn, vfs, Box::new(move || Box::new(work()))).await
 }
 
-/// Like [`run_blocking`], for reads of messages, which share a few threads. Each thread reserves megabytes
-/// for its stack and heap, so consumers must not decide their number. `work` must not wait for another read.
+/// Like [`run_blocking`], for a short read that a request starts. `work` must not wait for other work.
 #[doc(hidden)]
 pub async fn read_blocking<T: Send + 'static>(
     vfs: &dyn Vfs,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, WorkLost> {
     run_on(spawn_reader, vfs, Box::new(move || Box::new(work()))).await
+}
+
+/// Like [`read_blocking`], for reports, searches and backups, which must not delay consumers.
+#[doc(hidden)]
+pub async fn scan_blocking<T: Send + 'static>(
+    vfs: &dyn Vfs,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, WorkLost> {
+    run_on(spawn_scanner, vfs, Box::new(move || Box::new(work()))).await
 }
 
 async fn run_on<T: 'static>(spawn: fn(Work) -> Spawned, vfs: &dyn Vfs, work: Work) -> Result<T, WorkLost> {
@@ -64,11 +70,33 @@ type Spawned = JoinHandle<Box<dyn Any + Send>>;
 
 #[expect(clippy::disallowed_methods, reason = "this is the one place")]
 fn spawn(work: Work) -> Spawned {
-    tokio::task::spawn_blocking(work)
+    tokio::task::spawn_blocking(after(release_if_asked, work))
 }
 
 fn spawn_reader(work: Work) -> Spawned {
-    READERS.spawn_blocking(work)
+    READERS.spawn_blocking(after(release_if_asked, work))
+}
+
+/// A scan is long enough to pay for returning the memory of the one before it.
+fn spawn_scanner(work: Work) -> Spawned {
+    SCANNERS.spawn_blocking(after(release_free_pages, work))
+}
+
+fn after(release: fn(), work: Work) -> impl FnOnce() -> Box<dyn Any + Send> + Send {
+    move || {
+        release();
+        work()
+    }
+}
+
+/// Only the runtime's blocking threads are used.
+fn pool(name: &str, threads: usize) -> Runtime {
+    Builder::new_current_thread()
+        .thread_name(name)
+        .max_blocking_threads(threads)
+        .thread_keep_alive(IDLE_THREAD_MAX)
+        .build()
+        .expect("a runtime without drivers needs nothing from the system")
 }
 
 fn readers_max() -> usize {
@@ -97,6 +125,7 @@ mod tests {
             assert!(read.as_mut().now_or_never().is_none());
             reads.push(read);
         }
+        scan_blocking(&RealVfs, || ()).await.unwrap();
         run_blocking(&RealVfs, move || disk.set(()).unwrap())
             .await
             .unwrap();

@@ -55,7 +55,7 @@ mod supervise;
 mod timers;
 mod types;
 
-pub use blocking::{WorkLost, read_blocking, run_blocking};
+pub use blocking::{WorkLost, read_blocking, run_blocking, scan_blocking};
 pub use fsm::{AppliedState, CheckpointName, CommittedEntry, CommittedPayload, FsmMsg, Leadership};
 pub use group::{
     ChangeError, ELECTION_MS_MAX, ELECTION_MS_MIN, Group, GroupMetrics, GroupOptions, GroupState,

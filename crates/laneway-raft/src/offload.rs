@@ -34,7 +34,10 @@ tokio::task_local! {
 /// to another thread first.
 pub fn offload<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     if needs_offload(bytes) {
-        tokio::task::block_in_place(work)
+        tokio::task::block_in_place(|| {
+            laneway_storage::release_if_asked();
+            work()
+        })
     } else {
         work()
     }

@@ -162,6 +162,7 @@ impl Maintenance {
             let run = move || {
                 while stopped.recv_timeout(ROUND_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     runtime.block_on(maintainer.step());
+                    laneway_storage::release_if_asked();
                 }
             };
             let thread = std::thread::Builder::new().name("maintenance".to_owned());

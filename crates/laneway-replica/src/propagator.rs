@@ -19,7 +19,7 @@ use laneway_core::internal::LaneOffsets;
 use laneway_core::messages::MessageCommand;
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::read_blocking;
 
 #[doc(hidden)]
 pub use self::starts::starts_at;
@@ -168,7 +168,7 @@ async fn deleted_at(
 ) -> Result<Option<WallTime>, RequestError> {
     let stores = partition.stores()?;
     let vfs = Arc::clone(&stores.vfs);
-    let stamp = run_blocking(&*vfs, move || stores.group_deleted_at(deletion))
+    let stamp = read_blocking(&*vfs, move || stores.group_deleted_at(deletion))
         .await
         .map_err(internal)?;
     let stamp =

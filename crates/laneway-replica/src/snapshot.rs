@@ -397,11 +397,7 @@ impl SnapshotStore for ReplicaSnapshots {
             held.keep(IDLE_MAX);
             let file = usize::try_from(part.file).map_err(|error| error.to_string())?;
             let bytes = usize::try_from(part.bytes).map_err(|error| error.to_string())?;
-            let read = blocking(&*self.vfs, move || {
-                // Another thread freed the earlier chunks, and the allocator would keep those pages.
-                laneway_storage::release_free_pages();
-                held.snapshot.read(file, part.at, bytes)
-            });
+            let read = blocking(&*self.vfs, move || held.snapshot.read(file, part.at, bytes));
             let read = read.await?;
             read.ok_or_else(|| format!("snapshot {:016x} has no file {file}", part.id))
         })

@@ -1,5 +1,28 @@
 //! Makes mimalloc, the binary's allocator, return free memory. With another allocator this has no effect.
 
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Counts the calls of [`ask_threads_to_release`]. It is global because the allocator is.
+static ASKED: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static RELEASED: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Only a thread itself can return its free pages. Each does so at its next [`release_if_asked`].
+pub fn ask_threads_to_release() {
+    ASKED.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Cheap enough to call before each piece of work.
+pub fn release_if_asked() {
+    let asked = ASKED.load(Ordering::Relaxed);
+    if RELEASED.replace(asked) != asked {
+        release_free_pages();
+    }
+}
+
 /// Returns the free pages of this thread's heap to the system. An idle thread would otherwise keep them.
 ///
 /// mimalloc has no safe call for that, but does it before it fails an allocation. This size exceeds the

@@ -32,7 +32,7 @@ pub mod vfs;
 pub mod wal;
 
 #[doc(hidden)]
-pub use allocator::release_free_pages;
+pub use allocator::{ask_threads_to_release, release_free_pages, release_if_asked};
 pub use backlog::check_backlog_bytes;
 #[doc(hidden)]
 pub use buffer::Buffer;

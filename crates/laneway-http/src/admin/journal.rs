@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http_body::Frame;
 use laneway_node::{ErrorClass, Journal, JournalError, RequestError};
 use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -24,24 +24,31 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// Chunks made before the client has taken them.
 const CHUNKS_MAX: usize = 4;
 
+/// Each download occupies a thread until its client has read it.
+static DOWNLOADS: Semaphore = Semaphore::const_new(4);
+
 /// The first line is the journal's summary, each further one a record.
 pub(crate) async fn journal(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let query = Query::parse(request.uri().query().unwrap_or_default())?;
     let (partition, from) = parse(&query)?;
+    let permit = DOWNLOADS.acquire().await;
     let node = gateway.node.clone();
     let read = move || {
         let journal = node.journal(partition)?;
         let summary = journal.summary()?;
-        Ok((journal, summary))
+        Ok((journal, summary, permit))
     };
     let opened = tokio::task::spawn_blocking(read).await;
-    let (journal, summary) = opened
+    let (journal, summary, permit) = opened
         .map_err(|error| ApiError::internal(error.to_string()))?
         .map_err(refusal)?;
     let (to, chunks) = mpsc::channel(CHUNKS_MAX);
     let mut first = Vec::new();
     put(&mut first, &summary);
-    tokio::task::spawn_blocking(move || send(&journal, from, first, &to));
+    tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        send(&journal, from, first, &to);
+    });
     let mut response = Response::new(Body::new(JournalBody { chunks }));
     let lines = HeaderValue::from_static("application/x-ndjson");
     response.headers_mut().insert(header::CONTENT_TYPE, lines);

@@ -27,7 +27,7 @@ const FORWARDED_HEADERS: [&str; 7] = [
     PROJECT_HEADER,
 ];
 
-/// Each render occupies a thread of the blocking pool, which disk reads share.
+/// Each render occupies a thread of the blocking pool, which the node's own work shares.
 static RENDERS: Semaphore = Semaphore::const_new(16);
 
 /// Boxed, because a view calls the dispatcher again.

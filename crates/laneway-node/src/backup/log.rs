@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_raft::{SNAPSHOT_CHUNK_BYTES_MAX, run_blocking};
+use laneway_raft::{SNAPSHOT_CHUNK_BYTES_MAX, scan_blocking};
 use laneway_storage::backup::StoredEntry;
 use laneway_storage::codec;
 use laneway_storage::wal::{WalEntry, WalError};
@@ -116,12 +116,7 @@ impl Router {
             Err(WalError::Purged { .. } | WalError::Corrupt { .. }) => Ok(Found::Gone),
             Err(error) => Err(error.to_string()),
         };
-        let read = move || {
-            // Another thread has freed the earlier entries, which the allocator would keep for this one.
-            laneway_storage::release_free_pages();
-            read()
-        };
-        run_blocking(&*self.replicas.vfs, read)
+        scan_blocking(&*self.replicas.vfs, read)
             .await
             .map_err(|error| error.to_string())?
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_raft::{Group, SNAPSHOT_CHUNK_BYTES_MAX, SnapshotPart, run_blocking};
+use laneway_raft::{Group, SNAPSHOT_CHUNK_BYTES_MAX, SnapshotPart, scan_blocking};
 use laneway_storage::backup::StoredEntry;
 use laneway_storage::codec;
 use laneway_storage::snapshot::SnapshotOffer;
@@ -194,7 +194,7 @@ impl Router {
             let entries: Vec<_> = entries.into_iter().map(StoredEntry::from).collect();
             Ok(codec::encode(&entries).into())
         };
-        run_blocking(&*self.replicas.vfs, read)
+        scan_blocking(&*self.replicas.vfs, read)
             .await
             .map_err(|error| error.to_string())?
     }

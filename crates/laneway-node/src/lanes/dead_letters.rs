@@ -12,7 +12,7 @@ use laneway_core::ids::{DeadLetterId, MessageId, PartitionId};
 use laneway_core::journal::Position;
 use laneway_core::reply::{DeadLetter, Refusal, Replayed, Reply};
 use laneway_core::time::WallTime;
-use laneway_raft::{FeatureLevel, run_blocking};
+use laneway_raft::{FeatureLevel, read_blocking};
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, PartitionHandle, Running};
 use laneway_replica::position::{At, note};
@@ -384,7 +384,7 @@ pub(crate) async fn has_replayed(
     let stores = partition.stores()?;
     let key = DedupStore::key(named.row.queue, &named.lane, &replay_transaction_id(&named.row));
     let vfs = Arc::clone(&stores.vfs);
-    let stored = run_blocking(&*vfs, move || stores.dedup.get(key, WallTime(0)));
+    let stored = read_blocking(&*vfs, move || stores.dedup.get(key, WallTime(0)));
     let stored = stored.await.map_err(|error| unreadable(&error))?;
     Ok(stored.map_err(|error| unreadable(&error))?.is_some())
 }

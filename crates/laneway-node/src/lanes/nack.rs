@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use laneway_core::command::{Ack, AckStatus, NackContext};
 use laneway_core::ids::{MessageId, Offset};
-use laneway_raft::run_blocking;
+use laneway_raft::read_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{PartitionHandle, Running};
 
@@ -78,7 +78,7 @@ async fn unacked_ids(
     };
     let (lane, stores) = (ack.lane, partition.stores()?);
     let vfs = Arc::clone(&stores.vfs);
-    let headers = run_blocking(&*vfs, move || {
+    let headers = read_blocking(&*vfs, move || {
         stores.payloads.headers(lane, first, end, usize::MAX)
     })
     .await

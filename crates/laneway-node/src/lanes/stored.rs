@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use laneway_core::ids::{LaneId, MessageId, Offset};
-use laneway_raft::run_blocking;
+use laneway_raft::read_blocking;
 use laneway_replica::partition::PartitionHandle;
 use laneway_storage::payload::StoredMessage;
 
@@ -21,7 +21,7 @@ pub(crate) async fn read_some(
     let stores = partition.stores()?;
     let vfs = Arc::clone(&stores.vfs);
     let read = move || stores.payloads.read(lane, from, to, u64::MAX);
-    let messages = run_blocking(&*vfs, read)
+    let messages = read_blocking(&*vfs, read)
         .await
         .map_err(|error| unreadable(&error))?;
     let messages = messages.map_err(|error| unreadable(&error))?;

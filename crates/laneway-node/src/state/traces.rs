@@ -14,7 +14,7 @@ use laneway_core::catalog::{Patch, SettingsPatch};
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::settings::HIDDEN_QUEUE;
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::scan_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{PartitionHandle, Running};
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredHeader};
@@ -329,7 +329,7 @@ async fn read<T: Send + 'static>(
 ) -> Result<T, RequestError> {
     let stores = partition.stores()?;
     let vfs = Arc::clone(&stores.vfs);
-    run_blocking(&*vfs, move || read(&stores.payloads))
+    scan_blocking(&*vfs, move || read(&stores.payloads))
         .await
         .map_err(|error| unreadable(&error))?
         .map_err(|error| unreadable(&error))

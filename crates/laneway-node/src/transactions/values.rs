@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::internal::state::{Record, TimerMessage, Value, value_lane};
 use laneway_core::time::{Stamps, WallTime};
-use laneway_raft::run_blocking;
+use laneway_raft::read_blocking;
 use laneway_replica::partition::{PartitionHandle, Stores};
 use laneway_storage::codec;
 
@@ -37,7 +37,7 @@ impl Read {
             return Ok(self.read_all(&stores));
         }
         let vfs = Arc::clone(&stores.vfs);
-        run_blocking(&*vfs, move || self.read_all(&stores))
+        read_blocking(&*vfs, move || self.read_all(&stores))
             .await
             .map_err(|error| unreadable(&error))
     }

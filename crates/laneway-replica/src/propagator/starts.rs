@@ -7,7 +7,7 @@ use laneway_core::ids::{LaneId, Offset, QueueId};
 use laneway_core::internal::LaneOffsets;
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::scan_blocking;
 use laneway_storage::payload::{PayloadError, PayloadStore};
 use tokio::time::Instant;
 
@@ -43,7 +43,7 @@ pub async fn starts_at(
             let vfs = Arc::clone(&stores.vfs);
             let may_wait = waiting_since.is_none_or(|since| since.elapsed() < REBUILD_WAIT);
             let resolve = move || tails.resolve(&stores.payloads, unreadable, may_wait);
-            tails = run_blocking(&*vfs, resolve)
+            tails = scan_blocking(&*vfs, resolve)
                 .await
                 .map_err(internal)?
                 .map_err(internal)?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use laneway_core::ids::{LaneId, MessageId, QueueId};
 use laneway_core::messages::Position;
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::scan_blocking;
 use laneway_replica::partition::{PartitionHandle, Running};
 use laneway_storage::payload::{PayloadError, PayloadStore};
 
@@ -41,7 +41,7 @@ pub(super) async fn search(
             .await?;
         let stores = partition.stores()?;
         let vfs = Arc::clone(&stores.vfs);
-        let read = run_blocking(&*vfs, move || scan(&stores.payloads, spans, id, since, room));
+        let read = scan_blocking(&*vfs, move || scan(&stores.payloads, spans, id, since, room));
         (found, room) = read
             .await
             .map_err(|error| unreadable(&error))?

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use laneway_core::ids::{LaneId, LeaseId, MessageId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{GroupView, LaneScan, LaneView, Visit};
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::scan_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
@@ -355,7 +355,7 @@ pub(super) async fn read_headers(
 ) -> Result<Vec<(Offset, Header)>, RequestError> {
     let stores = partition.stores()?;
     let vfs = stores.vfs.clone();
-    let headers = run_blocking(&*vfs, move || stores.payloads.headers(lane, from, to, usize::MAX))
+    let headers = scan_blocking(&*vfs, move || stores.payloads.headers(lane, from, to, usize::MAX))
         .await
         .map_err(|error| unreadable(&error))?
         .map_err(|error| unreadable(&error))?;

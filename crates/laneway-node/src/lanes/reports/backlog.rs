@@ -7,7 +7,7 @@ use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{LaneScan, LaneView, PartitionMachine, QueueCounts, Visit};
 use laneway_core::settings::QUEUE_MODE_GROUP;
 use laneway_core::time::WallTime;
-use laneway_raft::{FeatureLevel, run_blocking};
+use laneway_raft::{FeatureLevel, scan_blocking};
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, Running};
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ impl AtLeader for MeasureBacklog {
                 }
                 backlog
             };
-            backlog = run_blocking(&*vfs, read_times)
+            backlog = scan_blocking(&*vfs, read_times)
                 .await
                 .map_err(|error| unreadable(&error))?;
             if scan.is_done() {

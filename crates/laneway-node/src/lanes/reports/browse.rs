@@ -8,7 +8,7 @@ use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::scan_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running};
 use laneway_replica::position::At;
@@ -238,7 +238,7 @@ impl MatchingLanes {
             let lanes = std::mem::take(&mut self.lanes);
             let range = self.range;
             let read = move || newest_keys(&stores.payloads, lanes, range, wanted);
-            let page = run_blocking(&*vfs, read)
+            let page = scan_blocking(&*vfs, read)
                 .await
                 .map_err(|error| unreadable(&error))?;
             found.extend(page.map_err(|error| unreadable(&error))?);

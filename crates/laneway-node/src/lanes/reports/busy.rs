@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{LaneScan, LaneView, Visit};
-use laneway_raft::run_blocking;
+use laneway_raft::scan_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, Running};
 use laneway_replica::position::At;
@@ -71,7 +71,7 @@ impl AtLeader for BusiestLanes {
             };
             answer.top.into_values().map(with_age).collect()
         };
-        let answer = run_blocking(&*vfs, add_ages)
+        let answer = scan_blocking(&*vfs, add_ages)
             .await
             .map_err(|error| unreadable(&error))?;
         Ok(At { position, answer })

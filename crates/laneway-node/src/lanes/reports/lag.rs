@@ -6,7 +6,7 @@ use std::sync::Arc;
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::scan_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, Running};
 use laneway_replica::position::At;
@@ -99,7 +99,7 @@ impl AtLeader for DescribeGroups {
             let At { position, answer } = partition.scan_step(&mut scan, collector).await?;
             let stores = partition.stores()?;
             let vfs = Arc::clone(&stores.vfs);
-            collector = run_blocking(&*vfs, move || answer.end_step(&stores.payloads))
+            collector = scan_blocking(&*vfs, move || answer.end_step(&stores.payloads))
                 .await
                 .map_err(|error| unreadable(&error))?;
             if scan.is_done() {

@@ -9,7 +9,7 @@ use laneway_core::partition::{LaneCounts, LaneScan, LaneView, QueueCounts, Visit
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
-use laneway_raft::run_blocking;
+use laneway_raft::scan_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running, Stores};
 use laneway_replica::position::At;
@@ -176,7 +176,7 @@ async fn with_stamps(
         }
         infos
     };
-    run_blocking(&*vfs, fill)
+    scan_blocking(&*vfs, fill)
         .await
         .map_err(|error| crate::routing::unreadable(&error))
 }
