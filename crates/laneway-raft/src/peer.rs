@@ -145,6 +145,7 @@ struct Inner {
     offer: watch::Sender<Offer>,
     introduction: Mutex<NodeIntroduction>,
     takeover: Duration,
+    memory_bytes: u64,
     book: book::Book,
     moves: moves::Moves,
     fence: fence::Fence,
@@ -188,12 +189,25 @@ impl Peers {
         service: Arc<dyn PeerService>,
         levels: RangeInclusive<FeatureLevel>,
     ) -> io::Result<Self> {
+        Self::start_sized(transport, options, service, levels, u64::MAX).await
+    }
+
+    /// As [`Peers::start_with_levels`], with windows that suit a memory account of `memory_bytes`.
+    #[doc(hidden)]
+    pub async fn start_sized(
+        transport: Arc<dyn PeerTransport>,
+        options: PeerOptions,
+        service: Arc<dyn PeerService>,
+        levels: RangeInclusive<FeatureLevel>,
+        memory_bytes: u64,
+    ) -> io::Result<Self> {
         let listener = transport.listen(&options.listen).await?;
         let inner = Arc::new(Inner {
             transport,
             offer: watch::Sender::new(Offer::new(*levels.start(), *levels.end())),
             introduction: Mutex::new(options.introduction),
             takeover: options.takeover,
+            memory_bytes,
             book: book::Book::default(),
             moves: moves::Moves::default(),
             fence: fence::Fence::default(),

@@ -219,7 +219,8 @@ impl Foundation {
             takeover: Duration::from_millis(net.takeover_ms),
         };
         let transport = Arc::clone(&self.seams.transport);
-        match Peers::start_with_levels(transport, options, service, self.levels.clone()).await {
+        let memory_bytes = self.config.settings.memory_bytes_max;
+        match Peers::start_sized(transport, options, service, self.levels.clone(), memory_bytes).await {
             Ok(peers) => {
                 // No group is open yet, so a lost node that was quicker has reached none.
                 peers.fence(&self.fenced);
