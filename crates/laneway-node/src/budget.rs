@@ -138,11 +138,12 @@ impl ResponseBudget {
         charge
     }
 
-    fn free_memory_bytes(&self) -> u64 {
-        self.0
-            .account
-            .as_ref()
-            .map_or(u64::MAX, |(memory, kind)| memory.free_bytes(*kind))
+    fn free_memory_bytes(&self, own: u64) -> u64 {
+        match &self.0.account {
+            Some((memory, kind)) if memory.is_throttled(*kind, own, GRANT_BYTES_MIN) => 0,
+            Some((memory, kind)) => memory.free_bytes(*kind),
+            None => u64::MAX,
+        }
     }
 
     /// `own` bytes do not count against the budget, so that a request which reads in steps can outgrow it
@@ -153,13 +154,13 @@ impl ResponseBudget {
             .shared
             .capacity
             .saturating_sub(others)
-            .min(self.free_memory_bytes())
+            .min(self.free_memory_bytes(own))
     }
 
     fn full(&self) -> RequestError {
         let message = match &self.0.account {
             Some((memory, _))
-                if self.free_memory_bytes() < self.0.shared.capacity.saturating_sub(self.used_bytes()) =>
+                if self.free_memory_bytes(0) < self.0.shared.capacity.saturating_sub(self.used_bytes()) =>
             {
                 format!(
                     "the node's memory for requests in flight is full (memory_bytes_max is {}); retry after a moment",

@@ -52,6 +52,7 @@ pub use crate::waiting::workers::{Consumer, Worker, as_worker};
 
 /// The runtime of a serving node.
 pub mod runtime {
+    pub use crate::process::sampler::sample_memory;
     pub use crate::runtime::{build, release_memory_after_loads};
 }
 

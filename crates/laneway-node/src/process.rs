@@ -4,14 +4,15 @@
 mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
+pub(crate) mod sampler;
 
 use laneway_storage::wal::WalStats;
 
 use crate::api::Histogram;
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{cpu_seconds, memory_bytes};
+pub(crate) use linux::{anonymous_bytes, cpu_seconds, memory_bytes};
 #[cfg(target_os = "macos")]
-pub(crate) use macos::{cpu_seconds, memory_bytes};
+pub(crate) use macos::{anonymous_bytes, cpu_seconds, memory_bytes};
 
 /// The WAL's sync times.
 pub(crate) fn wal_histogram(stats: &WalStats) -> Histogram {

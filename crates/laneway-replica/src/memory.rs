@@ -4,6 +4,7 @@
 //! limit are for edits and for work that was already accepted. Stored state above its limit takes up to half
 //! of the room for request bodies and nothing else, so receives, acks and deletions can always run.
 
+mod measured;
 pub(crate) mod shares;
 pub(crate) mod usage;
 
@@ -87,6 +88,7 @@ struct Shared {
     total: u64,
     stored_max: u64,
     usage: usage::Usage,
+    measured: measured::Measured,
     owners: Mutex<shares::Owners>,
     used: [AtomicU64; MemoryKind::ALL.len()],
 }
@@ -98,6 +100,7 @@ impl MemoryAccount {
             total: total_bytes,
             stored_max: total_bytes - in_flight,
             usage: usage::Usage::default(),
+            measured: measured::Measured::default(),
             owners: Mutex::default(),
             used: Default::default(),
         }))

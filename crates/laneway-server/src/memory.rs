@@ -1,8 +1,8 @@
 //! Chooses the default of `memory_bytes_max`, and shrinks the default sizes of caches and buffers to match.
 
 use laneway_http::HttpConfig;
-use laneway_node::internal::NodeConfig;
-use laneway_node::{NodeLimits, NodeSettings, PARTITIONS_DEFAULT, StorageOptions};
+use laneway_node::internal::{NodeConfig, runtime};
+use laneway_node::{Node, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, StorageOptions};
 use rustix::process::{Resource, getrlimit};
 
 use crate::config::Setup;
@@ -17,10 +17,40 @@ const DEDUP_ROWS_MIN: u64 = 200_000;
 /// allocator the rest.
 const ACCOUNT_FIFTHS: u64 = 3;
 
+/// A small account does not make the program smaller, so its watermark is still this high.
+const WATERMARK_BYTES_MIN: u64 = 192 << 20;
+
+/// Starts to measure the process and to return its free memory.
+pub(crate) fn watch(node: &Node) {
+    let watermark = watermark(node.memory().total_bytes(), available_bytes());
+    tokio::spawn(runtime::sample_memory(node.memory().clone(), watermark));
+    tokio::spawn(runtime::release_memory_after_loads());
+}
+
+/// Three quarters of the node's size, and never less than the account's total.
+fn watermark(total: u64, available: Option<u64>) -> u64 {
+    let wanted = total.saturating_add(total / 4).max(WATERMARK_BYTES_MIN);
+    available.map_or(wanted, |available| wanted.min(available / 4 * 3).max(total))
+}
+
 pub(crate) fn fit_defaults(setup: &mut Setup) {
-    let Some(limit) = fit_account(&mut setup.node.settings, available_bytes()) else {
+    let available = available_bytes();
+    setup.http.process_bytes_max = available;
+    let Some(limit) = fit_account(&mut setup.node.settings, available) else {
         return;
     };
+    let (total, caches) = (
+        setup.node.settings.memory_bytes_max,
+        chosen_cache_bytes(&setup.node),
+    );
+    if available.is_some_and(|available| total <= available && caches > available - total) {
+        tracing::warn!(
+            memory_bytes_max = total,
+            caches,
+            available,
+            "memory_bytes_max and the configured caches together exceed the memory that this process may use"
+        );
+    }
     fit_node(&mut setup.node, limit);
     // The largest request and the largest response must still fit.
     let http = &mut setup.http;
@@ -69,6 +99,24 @@ fn available_bytes() -> Option<u64> {
         getrlimit(Resource::As).current,
     ];
     limits.into_iter().flatten().min()
+}
+
+/// What the caches that the operator has sized may take together.
+fn chosen_cache_bytes(node: &NodeConfig) -> u64 {
+    let sizes = |storage: &StorageOptions, limits: &NodeLimits| {
+        [
+            storage.tail_cache_bytes,
+            ROW_BYTES.saturating_mul(storage.runs_in_memory_max as u64),
+            ROW_BYTES.saturating_mul(storage.dedup_rows_in_memory_max),
+            ROW_BYTES * u64::from(limits.span_cache_messages_max),
+        ]
+    };
+    let defaults = sizes(&StorageOptions::default(), &NodeLimits::default());
+    let all = sizes(&node.storage, &node.limits).into_iter().zip(defaults);
+    let chosen = all.filter_map(|(bytes, default)| (bytes != default).then_some(bytes));
+    chosen
+        .fold(0, u64::saturating_add)
+        .saturating_mul(node.partitions.into())
 }
 
 /// Gives each cache a sixteenth of `limit`, divided among the partitions.
@@ -155,9 +203,26 @@ mod tests {
     }
 
     #[test]
+    fn the_watermark_suits_small_and_generous_totals() {
+        for (total, available, expected) in [
+            (600, 1000, 750),
+            (600, 9000, 750),
+            (900, 1000, 900),
+            (4, 1000, 192),
+            (60, 100, 75),
+        ] {
+            assert_eq!(watermark(total << 20, Some(available << 20)), expected << 20);
+        }
+    }
+
+    #[test]
     fn defaults_shrink_and_chosen_values_stay() {
         let mut node = NodeConfig::new("data".into());
         node.storage.runs_in_memory_max = 5_000_000;
+        assert_eq!(
+            chosen_cache_bytes(&node),
+            320_000_000 * u64::from(node.partitions)
+        );
         fit_node(&mut node, 1 << 40);
         assert_eq!(node.storage.tail_cache_bytes, 8 << 20);
         fit_node(&mut node, 128 << 20);

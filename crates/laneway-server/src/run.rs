@@ -130,6 +130,7 @@ async fn serve(
     let data_dir = absolute(&setup.node.data_dir);
     // Before anything can refuse to start, so that a report of a refusal has the version.
     info!(version = env!("CARGO_PKG_VERSION"), data_dir = %data_dir.display(), "starting");
+    let owns_process = matches!(until, Until::Signal { .. });
     // Before anybody may send one: until then it would end the process without a word.
     let mut signals = watch_for(until)?;
     let mut hangups = watch_hangups()?;
@@ -165,7 +166,9 @@ async fn serve(
     }
     // Before any client is served or webhook is called, because a standby may have been promoted meanwhile.
     let archiver = start_archiver(chain, &setup, &node).await;
-    tokio::spawn(runtime::release_memory_after_loads());
+    if owns_process {
+        crate::memory::watch(&node);
+    }
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let deliveries = Deliveries::start(&mut setup, &node, address, webhook_requests);
     let stop_tyo = tyo.start(node.clone(), setup.http.shutdown_timeout);

@@ -67,6 +67,7 @@ pub(super) fn memory(page: &mut Page, account: &MemoryAccount, dormant_lanes: u6
     page.add_all(&[], &[
         ("memory_bytes_max", account.total_bytes(), "The node's memory limit."),
         ("memory_stored_bytes_max", account.stored_bytes_max(), "The part of the memory limit that the kinds catalog, partitions and topics share."),
+        ("memory_untracked_bytes", account.untracked_bytes(), "Anonymous memory of the process beyond laneway_memory_bytes, such as caches and free pages."),
         ("dormant_lanes", dormant_lanes, "Idle lanes that this node's replicas keep in packed form."),
     ]);
 }

@@ -1,22 +1,25 @@
 //! Receiving request bodies: bounded each, bounded together, and not for ever.
 
+mod room;
+
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use laneway_node::budget::REQUEST_COPIES;
-use laneway_node::internal::{offload_rest, requeue};
+use laneway_node::internal::{Buffer, offload_rest, requeue};
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::error::Elapsed;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
+use self::room::Room;
 use crate::config::HttpConfig;
 use crate::error::ApiError;
 use crate::json;
@@ -24,8 +27,11 @@ use crate::json;
 /// Unit of the bound on all bodies together.
 const UNIT_BYTES: usize = 1024;
 
-/// How much memory is taken on the word of a `content-length` alone.
-const RESERVE_BYTES_MAX: usize = 1024 * 1024;
+/// A body that announces more waits for its turn.
+const SMALL_BYTES_MAX: usize = 1024 * 1024;
+
+/// A large body that takes longer to arrive loses its reservation, so that a slow sender holds up no other.
+const TURN_MAX: Duration = Duration::from_secs(3);
 
 /// How much of a refused body is still received, so that its sender gets to read the answer.
 const DISCARD_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -51,7 +57,7 @@ pub(crate) struct BodyReader {
     read_timeout: Duration,
     units: Arc<Semaphore>,
     units_max: usize,
-    memory: MemoryAccount,
+    room: Room,
     reserve: Arc<Semaphore>,
     reserve_max: usize,
 }
@@ -72,6 +78,7 @@ struct Held {
     units: Option<OwnedSemaphorePermit>,
     reserve: Option<OwnedSemaphorePermit>,
     memory: MemoryCharge,
+    turn: Option<OwnedSemaphorePermit>,
     /// Up to this size, the body may use the reserve.
     essential_bytes: usize,
 }
@@ -86,7 +93,7 @@ impl BodyReader {
             read_timeout: config.body_read_timeout,
             units: Arc::new(Semaphore::new(units_max)),
             units_max,
-            memory: memory.clone(),
+            room: Room::new(config, memory),
             reserve: Arc::new(Semaphore::new(reserve_max)),
             reserve_max,
         }
@@ -132,16 +139,23 @@ impl BodyReader {
         let announced = headers
             .get(header::CONTENT_LENGTH)
             .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
-        if announced.is_some_and(|bytes| bytes > self.body_bytes_max) {
-            Box::pin(discard(headers, body)).await;
-            return Err(ApiError::payload_too_large(self.body_bytes_max));
-        }
-        let held = Held {
+        let mut held = Held {
             units: None,
             reserve: None,
-            memory: self.memory.charge(MemoryKind::Requests, 0),
+            memory: self.room.memory.charge(MemoryKind::Requests, 0),
+            turn: None,
             essential_bytes,
         };
+        let announced = announced.unwrap_or(0);
+        let mut admitted = self.check_size(announced);
+        if admitted.is_ok() && announced > SMALL_BYTES_MAX {
+            let turn = Box::pin(self.room.wait_for_turn(&mut held.memory, announced as u64)).await;
+            admitted = turn.map(|turn| held.turn = Some(turn));
+        }
+        if let Err(error) = admitted {
+            Box::pin(discard(headers, body)).await;
+            return Err(error);
+        }
         let result = self.collect(announced, &mut body, held).await;
         if result.as_ref().is_err_and(ApiError::leaves_body) {
             // Whoever waited for `100 Continue` got it with the first look at the body.
@@ -150,43 +164,50 @@ impl BodyReader {
         result
     }
 
+    fn check_size(&self, bytes: usize) -> Result<(), ApiError> {
+        if bytes > self.body_bytes_max {
+            return Err(ApiError::payload_too_large(self.body_bytes_max));
+        }
+        self.room.check_fits(bytes as u64)
+    }
+
     /// Replaces a gzip body by its content, to which the limits apply.
     async fn gunzip(&self, received: &mut Received) -> Result<(), ApiError> {
         let compressed = std::mem::take(&mut received.bytes);
         let mut decoder = MultiGzDecoder::new(&compressed[..]);
-        let mut decoded = Vec::new();
+        let mut decoded = Buffer::with_capacity(0);
         let corrupt = |error| ApiError::bad_body(format!("the gzip body is corrupt: {error}"));
-        while decoder
-            .by_ref()
-            .take(GZIP_STEP_BYTES)
-            .read_to_end(&mut decoded)
-            .map_err(corrupt)?
-            > 0
-        {
-            if decoded.len() > self.body_bytes_max {
-                return Err(ApiError::payload_too_large(self.body_bytes_max));
-            }
-            self.reserve(&mut received.held, decoded.len(), 0)?;
+        while std::io::copy(&mut decoder.by_ref().take(GZIP_STEP_BYTES), &mut decoded).map_err(corrupt)? > 0 {
+            self.check_size(decoded.as_ref().len())?;
+            self.reserve(&mut received.held, decoded.as_ref().len(), 0)?;
             tokio::task::yield_now().await;
         }
-        received.length = decoded.len();
+        received.length = decoded.as_ref().len();
         received.bytes = decoded.into();
         offload_rest(received.length).await;
         Ok(())
     }
 
-    async fn collect(
-        &self,
-        announced: Option<usize>,
-        body: &mut Body,
-        mut held: Held,
-    ) -> Result<Received, ApiError> {
-        let capacity = announced.unwrap_or(0).min(RESERVE_BYTES_MAX);
+    async fn collect(&self, announced: usize, body: &mut Body, mut held: Held) -> Result<Received, ApiError> {
+        let mut capacity = announced;
+        let mut turn_ends = held.turn.as_ref().map(|_| Instant::now() + TURN_MAX);
         let mut first = Bytes::new();
-        let mut all = BytesMut::new();
+        let mut all = Buffer::with_capacity(0);
         let mut length = 0usize;
         while !body.is_end_stream() {
-            let frame = match self.next_frame(body).await {
+            let next = match turn_ends {
+                Some(end) => Box::pin(timeout_at(end, self.next_frame(body))).await,
+                None => Ok(self.next_frame(body).await),
+            };
+            let Ok(next) = next else {
+                turn_ends = None;
+                held.turn = None;
+                capacity = SMALL_BYTES_MAX;
+                all.set_capacity(0);
+                held.memory.resize(self.room.cost(length as u64));
+                continue;
+            };
+            let frame = match next {
                 Err(_) => return Err(ApiError::body_timeout()),
                 Ok(None) => break,
                 Ok(Some(Err(error))) => {
@@ -198,21 +219,23 @@ impl BodyReader {
             };
             let Ok(data) = frame.into_data() else { continue };
             length += data.len();
-            if length > self.body_bytes_max {
-                return Err(ApiError::payload_too_large(self.body_bytes_max));
-            }
+            self.check_size(length)?;
             self.reserve(&mut held, length, capacity)?;
             if first.is_empty() {
                 first = data;
             } else {
-                if all.is_empty() {
-                    all.reserve(capacity.max(length));
-                    all.extend_from_slice(&first);
+                if all.as_ref().is_empty() {
+                    all.set_capacity(capacity.max(length));
+                    all.extend(&first);
                 }
-                all.extend_from_slice(&data);
+                all.extend(&data);
             }
         }
-        let bytes = if all.is_empty() { first } else { all.freeze() };
+        let bytes = if all.as_ref().is_empty() {
+            first
+        } else {
+            all.into()
+        };
         // Parsing a large body would delay Raft heartbeats.
         offload_rest(length).await;
         Ok(Received { bytes, length, held })
@@ -242,10 +265,12 @@ impl BodyReader {
         packed: &[u8],
         bytes: u32,
     ) -> Result<Bytes, ApiError> {
+        self.room.check_fits(u64::from(bytes))?;
         self.charge(received, u64::from(bytes))?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        match zstd::bulk::decompress(packed, bytes) {
-            Ok(unpacked) if unpacked.len() == bytes => Ok(unpacked.into()),
+        let mut unpacked = Buffer::zeroed(bytes);
+        match zstd::bulk::decompress_to_buffer(packed, unpacked.as_mut()) {
+            Ok(length) if length == bytes => Ok(unpacked.into()),
             Ok(_) | Err(_) => Err(ApiError::bad_body(format!(
                 "a part of the body is not a zstd frame of {bytes} bytes"
             ))),
@@ -274,7 +299,11 @@ impl BodyReader {
     /// Grows the reservation to a body of `bytes`, in a buffer of at least `capacity`.
     fn reserve(&self, held: &mut Held, bytes: usize, capacity: usize) -> Result<(), ApiError> {
         let size = bytes.max(capacity);
-        let reserved = self.reserve_memory(&mut held.memory, size as u64).and_then(|()| {
+        let charged = match held.turn {
+            Some(_) => self.room.try_grow(&mut held.memory, size as u64),
+            None => self.room.try_admit(&mut held.memory, size as u64),
+        };
+        let reserved = charged.and_then(|()| {
             try_grow(&self.units, &mut held.units, bytes).then_some(()).ok_or_else(|| {
                 let bound = self.units_max.saturating_mul(UNIT_BYTES);
                 ApiError::overloaded(format!(
@@ -291,20 +320,6 @@ impl BodyReader {
             return Ok(());
         }
         reserved
-    }
-
-    fn reserve_memory(&self, charge: &mut MemoryCharge, bytes: u64) -> Result<(), ApiError> {
-        // The largest body must still fit on a small node that does little else.
-        let total = self.memory.total_bytes();
-        let wanted = bytes.saturating_mul(REQUEST_COPIES).min(total / 2).max(bytes);
-        if wanted > charge.bytes() {
-            let more = self
-                .memory
-                .try_charge(MemoryKind::Requests, wanted - charge.bytes());
-            let _more = more.map_err(|error| ApiError::overloaded(error.message))?;
-            charge.resize(wanted);
-        }
-        Ok(())
     }
 }
 
@@ -363,6 +378,8 @@ async fn drain(mut body: Body) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const LARGE: usize = 2 << 20;
 
     fn reader(body_bytes_max: usize, bodies_bytes_max: usize) -> BodyReader {
         let config = HttpConfig {
@@ -445,15 +462,75 @@ mod tests {
         let (reader, headers) = (reader(1 << 20, 1 << 20), HeaderMap::new());
         let read = |is_essential| reader.read(&headers, frames(vec![&[b'1'; 16_000]]), is_essential);
         let held = read(false).await.unwrap();
-        assert_eq!(reader.memory.used_bytes(MemoryKind::Requests), 48_000);
+        assert_eq!(reader.room.memory.used_bytes(MemoryKind::Requests), 48_000);
         drop(held);
-        let _responses = reader.memory.charge(MemoryKind::Responses, 1 << 20);
+        let _responses = reader.room.memory.charge(MemoryKind::Responses, 1 << 20);
         let refusal = read(false).await.unwrap_err().failure().message;
         assert!(refusal.contains("memory_bytes_max"), "{refusal}");
         let acks = [read(true).await.unwrap(), read(true).await.unwrap()];
         assert_eq!(read(true).await.unwrap_err().parts().0, 429);
         drop(acks);
-        assert_eq!(reader.memory.used_bytes(MemoryKind::Requests), 0);
+        assert_eq!(reader.room.memory.used_bytes(MemoryKind::Requests), 0);
+    }
+
+    /// Only one body of [`LARGE`] bytes has its turn at a time.
+    fn small_node() -> (BodyReader, HeaderMap) {
+        let reader = BodyReader::new(&HttpConfig::default(), &MemoryAccount::new(16 << 20));
+        (
+            reader,
+            HeaderMap::from_iter([(header::CONTENT_LENGTH, LARGE.into())]),
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_bodies_wait_their_turn_however_much_memory_is_measured() {
+        let (reader, headers) = small_node();
+        reader.room.memory.record_sample(1 << 40, 20 << 20);
+        let read = || reader.read(&headers, vec![b'1'; LARGE].into(), false);
+        let first = read().await.unwrap();
+        assert_eq!(read().await.unwrap_err().parts().0, 429);
+        let mut second = Box::pin(read());
+        assert!(timeout(TURN_MAX, &mut second).await.is_err());
+        reader.read(&HeaderMap::new(), "ack".into(), true).await.unwrap();
+        drop(first);
+        assert_eq!(second.await.unwrap().bytes.len(), LARGE);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_body_loses_its_turn_and_still_arrives() {
+        use futures_util::StreamExt;
+
+        let (reader, headers) = small_node();
+        let parts = futures_util::stream::iter([(0, 1), (0, 1), (20, LARGE - 2)]).then(
+            |(seconds, bytes)| async move {
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                Ok::<_, std::io::Error>(vec![b'1'; bytes])
+            },
+        );
+        let (slow, fast) = tokio::join!(
+            reader.read(&headers, Body::from_stream(parts), false),
+            reader.read(&headers, vec![b'1'; LARGE].into(), false)
+        );
+        assert!(slow.unwrap().bytes == fast.unwrap().bytes);
+    }
+
+    #[tokio::test]
+    async fn body_that_cannot_fit_alone_is_told_what_it_needs() {
+        let config = HttpConfig {
+            process_bytes_max: Some(30),
+            ..HttpConfig::default()
+        };
+        let (reader, headers) = (
+            BodyReader::new(&config, &MemoryAccount::new(18)),
+            HeaderMap::new(),
+        );
+        reader.read(&headers, "1234567890".into(), false).await.unwrap();
+        let error = reader
+            .read(&headers, "12345678901".into(), false)
+            .await
+            .unwrap_err();
+        assert_eq!(error.parts().0, 413);
+        assert!(error.parts().2.contains("33 bytes"), "{error:?}");
     }
 
     #[tokio::test]

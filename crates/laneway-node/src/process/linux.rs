@@ -5,10 +5,19 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Resident memory in bytes; 0 where it cannot be read.
 pub(crate) fn memory_bytes() -> u64 {
+    status_bytes("VmRSS:")
+}
+
+/// The resident memory that no file backs, and that the system therefore cannot drop.
+pub(crate) fn anonymous_bytes() -> u64 {
+    status_bytes("RssAnon:")
+}
+
+fn status_bytes(field: &str) -> u64 {
     let Ok(text) = std::fs::read_to_string("/proc/self/status") else {
         return 0;
     };
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = text.lines().find_map(|line| line.strip_prefix(field));
     let kib = line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
     kib.unwrap_or(0) * 1024
 }

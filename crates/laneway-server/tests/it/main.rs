@@ -10,6 +10,8 @@ mod availability;
 mod backup;
 mod broker;
 mod build_notice;
+#[cfg(target_os = "linux")]
+mod capped;
 mod clients_page;
 mod compatibility;
 mod controls;
