@@ -1,0 +1,129 @@
+"""A broker process of a given size, and what the kernel says that it holds."""
+
+import contextlib
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from client import HOST, MIB, WAIT_SECONDS, Connection, Request, Response, require, wait_until
+
+
+def reserve_port() -> socket.socket:
+    """While this socket is open, only a process that names the port can listen on it."""
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind((HOST, 0))
+    return holder
+
+
+class Node:
+    def __init__(self, binary: Path, folder: Path, number: int, size_mib: int, capped: bool, settings: str):
+        self.size_mib = size_mib
+        self.holders = [reserve_port() for _ in range(4)]
+        self.port, self.tyo_port, self.peer_port, self.closed_port = (
+            int(holder.getsockname()[1]) for holder in self.holders
+        )
+        self.log = folder / f"{number}.log"
+        config = folder / f"{number}.toml"
+        # A container of this size would give the account three fifths.
+        config.write_text(
+            f"node = {number}\ndata_dir = 'data-{number}'\nmemory_bytes_max = {size_mib * MIB * 3 // 5}\n"
+            f"listen = '{HOST}:{self.port}'\ntyo.listen = '{HOST}:{self.tyo_port}'\n"
+            f"master_key_file = 'master.key'\nwebhooks.allow = '{HOST}'\n{settings}"
+        )
+        self.command = [str(binary), "serve", "--config", str(config)]
+        if capped:
+            self.command[:0] = ["/bin/sh", "-c", f'ulimit -d {size_mib * 1024} && exec "$@"', "sh"]
+
+    def start(self) -> None:
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env={})
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def check_alive(self) -> None:
+        if self.process.poll() is not None:
+            require(False, f"the node ended with {self.process.returncode}: {self.log.read_bytes()[-400:]!r}")
+
+    def wait_until_ready(self) -> None:
+        wait_until("the node is ready", lambda: self.exchange(Request("GET /readyz")).ok)
+
+    def usage(self) -> tuple[int, int]:
+        """The peak of anonymous memory in MiB since `reset_peak`, and the threads now."""
+        try:
+            lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
+            fields = {line.split(":")[0]: line.split()[1:] for line in lines}
+            peak = max(int(fields["VmHWM"][0]) - int(fields["RssFile"][0]), int(fields["RssAnon"][0]))
+            return peak // 1024, int(fields["Threads"][0])
+        except (OSError, KeyError):
+            # The process has ended, which `check_alive` reports.
+            return 0, 0
+
+    def reset_peak(self) -> None:
+        self.check_alive()
+        Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
+
+    def port_for(self, request: Request) -> int:
+        return self.tyo_port if request.line.startswith("tyo ") else self.port
+
+    def exchange(self, request: Request) -> Response:
+        self.check_alive()
+        try:
+            return Connection(self.port_for(request)).exchange(request)
+        except ConnectionError as error:
+            return Response(0, repr(error).encode())
+
+    def call(self, line: str, body: bytes = b"") -> Response:
+        """Repeats a request while the node asks for that, as a client would. It must then succeed."""
+        deadline = time.monotonic() + WAIT_SECONDS
+        while not (response := self.exchange(Request(line, body))).ok:
+            may_repeat = response.is_refusal or response.status == 503
+            require(may_repeat and time.monotonic() < deadline, f"{line[:80]}: {response}")
+            time.sleep(0.1)
+        return response
+
+    def metrics(self) -> dict[str, float]:
+        lines = self.call("GET /metrics/prometheus").body.decode().splitlines()
+        samples = (
+            line.removeprefix("laneway_").rsplit(" ", 1) for line in lines if line.startswith("laneway_")
+        )
+        return {name: float(value) for name, value in samples}
+
+    def fullness(self) -> float:
+        """Stored state as a part of its limit."""
+        metrics = self.metrics()
+        stored = sum(
+            metrics[f'memory_bytes{{kind="{kind}"}}'] for kind in ("catalog", "partitions", "topics")
+        )
+        return stored / metrics["memory_stored_bytes_max"]
+
+
+@contextlib.contextmanager
+def cluster(
+    binary: Path, size_mib: int, count: int = 1, capped: bool = False, archive: bool = False
+) -> Iterator[list[Node]]:
+    """Starts nodes with default settings. `capped` also enforces their size with `ulimit -d`."""
+    with contextlib.ExitStack() as stack:
+        folder = Path(tempfile.mkdtemp(prefix="laneway-flood-"))
+        stack.callback(shutil.rmtree, folder)
+        (folder / "master.key").write_text("07" * 32)
+        settings = f"archive.url = '{(folder / 'archive').as_uri()}'\n" if archive else ""
+        nodes = [Node(binary, folder, at + 1, size_mib, capped, settings) for at in range(count)]
+        peers = (
+            f"[[nodes]]\nnode = {at + 1}\npeer = '{HOST}:{it.peer_port}'\n" for at, it in enumerate(nodes)
+        )
+        (folder / "cluster.toml").write_text("".join(peers))
+        for node in nodes:
+            for holder in node.holders:
+                stack.enter_context(holder)
+            node.start()
+            stack.callback(node.kill)
+        for node in nodes:
+            node.wait_until_ready()
+        yield nodes
