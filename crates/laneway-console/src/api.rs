@@ -68,7 +68,7 @@ impl<F: Fn(&str) -> Option<ApiResponse>> Api<F> {
 }
 
 /// The items of a field, or none if it is absent.
-fn list(object: &Value, field: &str) -> Vec<Value> {
+pub(crate) fn list(object: &Value, field: &str) -> Vec<Value> {
     let items = object.get_attr(field).and_then(|items| items.try_iter());
     items.map(Iterator::collect).unwrap_or_default()
 }

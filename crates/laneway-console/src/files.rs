@@ -28,6 +28,8 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/actions/letters.html",
     "templates/archive.html",
     "templates/attention.html",
+    "templates/celery/result.html",
+    "templates/celery/ui.html",
     "templates/cluster.html",
     "templates/dead-letters.html",
     "templates/error.html",

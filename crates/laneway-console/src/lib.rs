@@ -5,6 +5,7 @@
 //! user. Rendering only reads; the browser sends changes straight to the API. Templates escape every value.
 
 mod api;
+mod celery;
 mod chart;
 mod files;
 mod format;

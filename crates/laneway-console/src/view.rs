@@ -6,6 +6,7 @@
 //! - `api_if_allowed(target)`: the same, but only a 403 gives `none`.
 //! - `api_if_found(target)`: the same, but only a 404 gives `none`.
 //! - `api_if_supported(target)`: the same, but only a 409 gives `none`, as below the route's feature level.
+//! - `celery_result(id)`: what a Celery task has stored, or `none`.
 //! - `missing_partitions()`: the partitions that the responses so far have left out.
 
 use std::error::Error as _;
@@ -14,7 +15,7 @@ use std::sync::{Arc, LazyLock};
 use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value, context};
 
 use crate::api::{Api, ApiResponse, Failure};
-use crate::{chart, files, format};
+use crate::{celery, chart, files, format};
 
 const VIEWS: [&str; 18] = [
     "overview",
@@ -67,7 +68,7 @@ impl View {
         } else {
             api.get("/v1/me")
         };
-        let [required, optional] = [(); 2].map(|()| Arc::clone(&api));
+        let [required, optional, results] = [(); 3].map(|()| Arc::clone(&api));
         let none_on = |status: u16| {
             let api = Arc::clone(&api);
             Value::from_function(move |target: &str| match api.get(target) {
@@ -86,6 +87,7 @@ impl View {
             api_if_allowed,
             api_if_found,
             api_if_supported,
+            celery_result => Value::from_function(move |id: &str| celery::find_result(&results, id)),
             missing_partitions => Value::from_function(move || Value::from_iter(api.missing_partitions())),
         };
         let (page, failure) = match me.map(|_| render(self.0, context.clone())) {
