@@ -22,6 +22,7 @@ mod deploy;
 mod dist;
 mod docs;
 mod flood;
+mod frameworks;
 mod fuzz;
 mod libraries;
 mod licenses;
@@ -129,6 +130,13 @@ enum Task {
     ///
     /// Needs curl, git, npm, and `python3` with `venv`. Tools are installed under `target/`.
     Libraries(libraries::LibrariesArgs),
+    /// Runs the manual's code for web frameworks and Bun, with the libraries installed from their packages.
+    ///
+    /// Needs curl, npm, and `python3` with `venv`.
+    Frameworks {
+        /// Only these pages, such as `nextjs`.
+        pages: Vec<String>,
+    },
     /// Tests the web console in Chromium against three nodes. Needs `npm`, and `chromium` on the path or in
     /// `CHROMIUM`. `SCREENSHOTS=DIR` saves each view.
     Console,
@@ -204,6 +212,7 @@ fn main() -> ExitCode {
         Task::QueenSuites(args) => queen_suites::run_all(args),
         Task::Celery(args) => celery::run_all(args),
         Task::Libraries(args) => libraries::run_all(&args),
+        Task::Frameworks { pages } => frameworks::check(&pages),
         Task::Console => console::run_all(),
         Task::Chaos(args) => chaos::run_all(&args),
         Task::Flood(args) => flood::run_all(&args),

@@ -42,6 +42,7 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")),
     Step::new("clients", Heavy, Xtask("clients")),
     Step::new("celery", Heavy, Xtask("celery")),
+    Step::new("frameworks", Heavy, Xtask("frameworks")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("rotations", Heavy, Xtask("libraries --only rotations")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
