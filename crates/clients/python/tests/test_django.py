@@ -68,13 +68,18 @@ def test_jobs_go_on_after_the_database_restarts(tmp_path, url, client, name):
 
 
 SESSIONS = """
+import asyncio
+from asgiref.sync import sync_to_async
 from django.conf import settings
+from laneway import Message
 from laneway._django import fresh_connections
+from laneway._worker import start_as_task
 
 database = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": %d}
 database |= {"NAME": "postgres", "USER": "postgres", "TIME_ZONE": "Asia/Tokyo"}
 databases = {"default": database, "manual": {**database, "AUTOCOMMIT": False}}
 databases["file"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "file.db"}
+databases["pool"] = {**database, "OPTIONS": {"pool": {"min_size": 1}}}
 settings.configure(DATABASES=databases, USE_TZ=True)
 
 from django.db import connections
@@ -85,8 +90,8 @@ def set_up(connection, **_):
         connection.cursor().execute("SET lock_timeout = '77s'")
 connection_created.connect(set_up)
 
-def job(alias, last="SELECT 1"):
-    with fresh_connections(), connections[alias].cursor() as cursor:
+def work(alias, last="SELECT 1"):
+    with connections[alias].cursor() as cursor:
         names = ["search_path", "TimeZone", "lock_timeout", "role"]
         found = [cursor.execute(f"SHOW {name}").fetchone()[0] for name in names]
         assert found == ['"$user", public', "Asia/Tokyo", "77s", "none"], found
@@ -95,6 +100,7 @@ def job(alias, last="SELECT 1"):
         cursor.execute(f"SET ROLE pg_monitor; {last}")
         return cursor.execute("SELECT pg_backend_pid()").fetchone()
 
+job = fresh_connections()(work)
 connections["default"].cursor().execute("SET search_path = at_import")
 assert job("default") == job("default", "SELECT pg_advisory_lock(1)")
 assert connections["manual"].cursor().execute("SELECT pg_try_advisory_lock(1)").fetchone()[0]
@@ -103,6 +109,37 @@ assert job("manual") != job("manual")
 for _ in range(2):
     with fresh_connections():
         connections["file"].cursor().execute("CREATE TEMPORARY TABLE scratch (n int)")
+assert job("pool") == job("pool", "BEGIN") != job("pool")
+
+@sync_to_async
+def search_path():
+    return connections["default"].cursor().execute("SHOW search_path").fetchone()[0]
+
+def async_job(handler):
+    return start_as_task(handler)(Message(1))
+
+async def overlap(other):
+    has_worked, has_other_ended = asyncio.Event(), asyncio.Event()
+    async def first(_):
+        await sync_to_async(work)("default")
+        has_worked.set()
+        await has_other_ended.wait()
+        assert await search_path() == "tenant"
+    running = async_job(first)
+    await has_worked.wait()
+    await async_job(other)
+    has_other_ended.set()
+    await running
+
+async def main():
+    for is_isolated in (True, False):
+        settings.LANEWAY = {"ISOLATE_ASYNC_JOBS": is_isolated}
+        await overlap(lambda _: sync_to_async(work)("default") if is_isolated else search_path())
+        for alias in ["default", "pool"] * 2:
+            await async_job(lambda _: sync_to_async(work)(alias))
+
+asyncio.run(main())
+connections["pool"].close_pool()
 """
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+import threading
 import weakref
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -28,6 +29,15 @@ _RESETTABLE_ENGINES = ("django.db.backends.postgresql", "django.contrib.gis.db.b
 _clean: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
+class _Sharing(threading.local):
+    def __init__(self) -> None:
+        # For each recent async handler whose queries go to this thread, whether it has ended.
+        self.handlers: list[threading.Event] = []
+
+
+_sharing = _Sharing()
+
+
 @contextmanager
 def fresh_connections() -> Iterator[None]:
     """For a blocking handler, which has its thread's connections to itself."""
@@ -42,13 +52,50 @@ def close_idle_connections() -> None:
     _for_each_connection(lambda connection: connection.close_if_unusable_or_obsolete())
 
 
-async def close_broken_connections() -> None:
-    """For an async handler. They all query in one thread, and another may be using a sound connection."""
-    if _is_loaded():
-        # Django depends on it.
-        from asgiref.sync import sync_to_async
+def async_connections() -> AbstractAsyncContextManager[None]:
+    """For an async handler, whose queries run in another thread."""
+    if not _is_loaded():
+        return nullcontext()
+    settings = getattr(sys.modules["django.conf"].settings, "LANEWAY", None)
+    is_isolated = isinstance(settings, Mapping) and settings.get("ISOLATE_ASYNC_JOBS")
+    return _own_connections() if is_isolated else _shared_connections()
 
-        await sync_to_async(_for_each_connection)(_close_if_broken)
+
+@asynccontextmanager
+async def _own_connections() -> AsyncIterator[None]:
+    """Gives the handler a thread of its own, as Django does for an ASGI request."""
+    # Django depends on it.
+    from asgiref.sync import ThreadSensitiveContext, sync_to_async
+
+    async with ThreadSensitiveContext():
+        try:
+            yield
+        finally:
+            await sync_to_async(_for_each_connection)(_close)
+
+
+@asynccontextmanager
+async def _shared_connections() -> AsyncIterator[None]:
+    """Handlers share one thread's connections, which are reset for one that starts while no other runs.
+
+    A reset at a handler's end would make its ack wait for the queries of the others.
+    """
+    from asgiref.sync import sync_to_async
+
+    ended = threading.Event()
+
+    def enter() -> None:
+        running = [each for each in _sharing.handlers if not each.is_set()]
+        if _sharing.handlers and not running:
+            _for_each_connection(_reset_unless_persistent)
+        _sharing.handlers = [*running, ended]
+        _for_each_connection(_close_if_broken)
+
+    try:
+        await sync_to_async(enter)()
+        yield
+    finally:
+        ended.set()
 
 
 def with_test_connections(
@@ -130,8 +177,17 @@ def _close_if_obsolete(connection: Any) -> None:
         connection.close_if_unusable_or_obsolete()
 
 
+def _reset_unless_persistent(connection: Any) -> None:
+    if connection.settings_dict["CONN_MAX_AGE"] == 0:
+        _reset_or_close(connection)
+
+
 def _reset_or_close(connection: Any) -> None:
     """Django's default age asks for a new session for each message, and a reset is the cheaper way to one."""
+    if _is_pooled(connection):
+        # Other threads may need it.
+        _close(connection)
+        return
     if _can_reset(connection):
         # It fails if the connection is broken, or if the handler has left a transaction open.
         with suppress(Exception):
@@ -140,14 +196,35 @@ def _reset_or_close(connection: Any) -> None:
     connection.close_if_unusable_or_obsolete()
 
 
+def _is_pooled(connection: Any) -> bool:
+    return connection.vendor == "postgresql" and bool(getattr(connection.connection, "_pool", None))
+
+
+def _close(connection: Any) -> None:
+    """Django would return a connection to its pool with the session's state."""
+    if _is_pooled(connection) and not _reset_for_pool(connection):
+        # The pool replaces it.
+        connection.connection.pgconn.finish()
+    connection.close()
+
+
+def _reset_for_pool(connection: Any) -> bool:
+    session = connection.connection
+    # A subclass may have set the session up when it connected.
+    if _can_reset(connection) and type(session) is connection.Database.Connection:
+        with suppress(Exception):
+            session.execute("DISCARD ALL")
+            session._pool._configure(session)
+            return True
+    return False
+
+
 def _can_reset(connection: Any) -> bool:
     settings = connection.settings_dict
     return (
         settings["CONN_MAX_AGE"] == 0
         and settings["ENGINE"] in _RESETTABLE_ENGINES
         and connection.get_autocommit() == settings["AUTOCOMMIT"]
-        # Other threads may need a pooled connection.
-        and not settings["OPTIONS"].get("pool")
         # The driver could go on using the statements that it has prepared.
         and settings["OPTIONS"].get("prepare_threshold") is None
     )

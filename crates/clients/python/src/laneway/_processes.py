@@ -310,6 +310,11 @@ def serve(descriptor: int) -> None:
             loop.run_until_complete(client.close())
 
 
+async def _handle_async(job: AsyncJobFunction[..., Any], message: Message, report: Report) -> None:
+    async with _django.async_connections():
+        await job._handle(message, report)
+
+
 def _attempt(
     job: Declared[...], message: Message, report: Report, loop: asyncio.AbstractEventLoop
 ) -> dict[str, object]:
@@ -318,8 +323,7 @@ def _attempt(
     try:
         with _tracing.processing(message):
             if isinstance(job, AsyncJobFunction):
-                loop.run_until_complete(_django.close_broken_connections())
-                loop.run_until_complete(job._handle(message, report))
+                loop.run_until_complete(_handle_async(job, message, report))
             else:
                 with _django.fresh_connections():
                     job._handle(message, report)

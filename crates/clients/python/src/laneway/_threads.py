@@ -153,8 +153,8 @@ def run_async_job(message: Message, job: Callable[[], Awaitable[T]]) -> T:
     async def run() -> tuple[Any, BaseException | None]:
         watcher = asyncio.create_task(cancel_if_lost(asyncio.current_task()))
         try:
-            await _django.close_broken_connections()
-            return await job(), None
+            async with _django.async_connections():
+                return await job(), None
         except BaseException as error:
             # `SystemExit` would end the loop.
             return None, error

@@ -64,10 +64,10 @@ def start_as_task(handler: AsyncHandler) -> StartHandler:
     async def handle(message: Message) -> None:
         pid = os.getpid()
         try:
-            await _django.close_broken_connections()
-            with _tracing.processing(message):
-                result = handler(message)
-                check_result(await result if inspect.isawaitable(result) else result)
+            async with _django.async_connections():
+                with _tracing.processing(message):
+                    result = handler(message)
+                    check_result(await result if inspect.isawaitable(result) else result)
         except SystemExit as error:
             if os.getpid() != pid or is_from_signal_handler(error):
                 raise
