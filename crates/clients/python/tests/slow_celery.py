@@ -1,5 +1,6 @@
 """The Celery tests that take too long for CI. `cargo xtask celery` runs them."""
 
+import itertools
 import json
 import os
 import re
@@ -268,6 +269,22 @@ def test_tls_and_keys(tmp_path):
                 assert site.start("wrong", "worker", "--pool", "solo", **wrong).wait(WAIT) == 1
                 assert "LANEWAY_TOKEN" in site.log("wrong")
 
+        made = subprocess.check_output([*create, "--queue", "shop.*"], env=os.environ | admin, text=True)
+        token = re.search(r"lw_[\w-]+", made)[0]
+        own = f"laneways://:{token}@{address}/shop?namespace=shop.celery"
+        settings |= {"broker_url": own, "result_backend": own}
+        with Site(f"https://{address}", tmp_path, "shop", **settings) as site:
+            site.worker("b", "solo")
+            result = site.task("echo").delay(1)
+            assert result.get(WAIT) == 1
+            assert site.app.control.ping(limit=1, timeout=WAIT)
+            site.app.control.revoke([result.id, "other"])
+            curl = ["curl", "--silent", "--cacert", ca_file, "--oauth2-bearer", token]
+            other = f"https://{address}/api/v1/kv/bill.celery/key"
+            assert subprocess.check_output([*curl, "-w", "%{http_code}", other]).endswith(b"403")
+            page = f"https://{address}/console/views/find?id={result.id}"
+            wait_until(lambda: b"SUCCESS" in subprocess.check_output([*curl, page]))
+
 
 def test_every_task_runs_and_every_callback_is_sent_once_through_faults(tmp_path):
     tasks, chords, members = 10_000, 100, 10
@@ -336,3 +353,27 @@ def test_a_worker_runs_tasks_and_responds_to_pings_while_any_node_stays_frozen(t
             finally:
                 os.kill(pid, signal.SIGCONT)
             cluster.await_ready()
+
+
+def test_revoking_works_on_a_node_that_results_have_filled(tmp_path):
+    url = f"http://127.0.0.1:{free_port()}"
+    options = ["--listen", url.removeprefix("http://"), "--data-dir", tmp_path / "data"]
+    with running(tmp_path, "serve", *options, LANEWAY_MEMORY_BYTES_MAX=str(8 << 20)):
+        wait_until(lambda: get(url, "/readyz") is not None)
+        with Site(url, tmp_path) as site:
+            site.worker("a", "solo", "--without-mingle")
+            result, numbers = site.task("echo").apply_async([1], countdown=3600), itertools.count()
+
+            def fits(count):
+                put = {"op": "put", "ns": "celery", "value": 1, "forever": True}
+                body = json.dumps([{**put, "key": f"{next(numbers):040}"} for _ in range(count)])
+                status, response = forward(url, "POST", "/api/v1/kv", body)
+                assert status == 200 or b"limit_reached" in response, response
+                return status == 200
+
+            for count in (200, 10, 1):
+                while fits(count):
+                    pass
+            for _ in range(2):
+                assert site.app.control.revoke([result.id, *"abcdefghi"], reply=True, limit=1, timeout=WAIT)
+            assert len(site.keys("revoked/")) == 10

@@ -1,6 +1,9 @@
 """Celery's URLs and TLS settings keep the token secret."""
 
+import re
+
 import pytest
+from celery import chord
 from celery.exceptions import ImproperlyConfigured
 from celery_app import make_app
 from celery_rig import Site
@@ -41,6 +44,35 @@ def test_a_worker_uses_the_other_nodes_and_shows_no_token(url, tmp_path):
             assert "127.0.0.1" in str(shown)
             assert "secret" not in str(shown)
         assert "list of URLs" not in site.log("a")
+
+
+def test_no_setting_or_list_shows_a_token(url, tmp_path, name):
+    one = f"{url.replace('http://', 'laneway://:secret@')}/{name}"
+    with Site(url, tmp_path, name, broker_read_url=f"{one};{one}", broker_write_url=[one, one]) as site:
+        site.worker("a", "solo", "--without-mingle")
+        inspect = site.app.control.inspect(timeout=WAIT, limit=1)
+        for shown in (inspect.conf(), inspect.report(), inspect.stats(), site.log("a")):
+            assert "127.0.0.1" in str(shown)
+            assert "secret" not in str(shown)
+
+
+def test_a_namespace_holds_all_of_an_applications_keys(proxy, tmp_path, name):
+    node = proxy.url.removeprefix("http://")
+    own = f"laneway://{node}/{name}?namespace={name}.celery&nodes={node}"
+    with Site(proxy.url, tmp_path, name, broker_url=own, result_backend=own) as site:
+        site.worker("a", "solo", "--without-mingle")
+        site.app.control.revoke("task")
+        assert chord([site.task("echo").s(1)] * 2, site.task("total").s())().get(WAIT) == 2
+    used = {ns for request in proxy.requests for ns in re.findall(rb'"ns": ?"(.*?)"', request.body)}
+    assert used == {f"{name}.celery".encode()}
+
+
+@pytest.mark.parametrize("rest", ["", "Shop", "a&namespace=b", f"a;laneway://{B}?namespace=b"])
+def test_a_wrong_namespace_is_refused(rest):
+    app = make_app(f"laneway://{A}?namespace={rest}")
+    for use in (lambda: app.connection().transport, lambda: app.backend):
+        with pytest.raises(ImproperlyConfigured, match="namespace"):
+            use()
 
 
 @pytest.mark.parametrize("second", [f";laneway://{B}", f"/shop;laneway://:secret@{B}/shop"])

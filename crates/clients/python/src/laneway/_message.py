@@ -55,6 +55,8 @@ class Message:
     _timeout_from = 0.0
     # No other worker can get it, so it runs on until the broker says that its lease has ended.
     _outlasts_outage = False
+    # By the broker's clock, and only in a message queue.
+    _first_received_at: str | None = None
     _sentry_scopes: tuple[Any, Any] | None = None
 
     def __init__(

@@ -302,6 +302,7 @@ class MessageSource:
             attributes=item["attributes"],
         )
         message._receipt, message._job = item["receipt"], item.get("job")
+        message._first_received_at = item.get("firstReceivedAt")
         return message
 
 

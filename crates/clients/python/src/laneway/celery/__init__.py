@@ -10,7 +10,7 @@ from celery import signals
 from celery.app.backends import BACKEND_ALIASES
 from kombu.transport import TRANSPORT_ALIASES
 
-from . import _send_policy, _starts, _timeouts, _urls
+from . import _finished, _masking, _send_policy, _starts, _timeouts, _urls
 from ._backend import Backend
 from ._channel import Transport
 
@@ -20,6 +20,8 @@ for _scheme in _urls.SCHEMES:
     TRANSPORT_ALIASES[_scheme] = f"{__name__}:Transport"
     BACKEND_ALIASES[_scheme] = f"{__name__}:Backend"
 
+_finished.install()
+_masking.install()
 _send_policy.install()
 _starts.install()
 _timeouts.install()

@@ -100,6 +100,13 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         payloads = {name: results.payload(record) or results.get(name) for name, record in records.items()}
         return [payloads.get(name) for name in names]
 
+    def _finished(self, task_ids: Iterable[str]) -> list[str]:
+        """The tasks that have stored a success or a failure."""
+        ids = {self._key(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
+        records = self.session.part(Waits).read(list(ids))
+        ends = (states.SUCCESS, states.FAILURE)
+        return [ids[key] for key, record in records.items() if record.get("state") in ends]
+
     def set(self, key: bytes, value: str | bytes) -> None:
         self.session.part(Results).put(self._key(key), ensure_bytes(value), self.expires)
 
@@ -115,7 +122,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         key, session = self._key(self.get_key_for_task(task_id)), self.session
         seconds = self._failure_expires if state == states.FAILURE else self.expires
         watcher = (getattr(request, "properties", None) or {}).get(_WATCHER)
-        session.part(Results).put(key, self._payload(meta), seconds, state, watcher)
+        # Celery also passes a request when it stores the state of another task.
+        name = getattr(request, "task", None) if getattr(request, "id", None) == task_id else None
+        session.part(Results).put(key, self._payload(meta), seconds, state, watcher, name)
         return result
 
     def mark_as_done(self, task_id: str, result: Any, request: Any = None, *args: Any, **options: Any) -> Any:

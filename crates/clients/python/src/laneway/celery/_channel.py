@@ -261,6 +261,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             _log.error("%r has a message that Celery did not send: %s", message.queue, message.id)
             consumer.session.soon(consumer.settle, message, "dead-letter", "it was not sent by Celery")
             return None
+        _envelope.correct_eta(fields["headers"], message._first_received_at)
         fields["delivery_info"]["redelivered"] = message.attempt > 1
         if message.attempt > 1:
             fields["properties"][REDELIVERED] = message.id

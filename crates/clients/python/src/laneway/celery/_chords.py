@@ -12,7 +12,7 @@ from .._errors import UnavailableError
 from .._levels import has_level
 from .._transport import escape
 from ._results import Results
-from ._session import DAY, Operation, Session, commit_request, lasting, operation
+from ._session import DAY, Operation, Session, lasting, operation
 
 # Parts cannot be renewed together, so they must outlast the slowest member. A finished chord deletes them.
 _SECONDS_MIN = 30 * DAY
@@ -47,7 +47,7 @@ class Chord:
         write = operation("put", self._prefix + name, value=value, expect=version, **conditions)
         if name.startswith("member/"):
             return self._results.commit([count, write])
-        return self._session.post(*commit_request([count, write, *more]))
+        return self._session.post(*self._session.commit_request([count, write, *more]))
 
     def set_size(self, size: int) -> None:
         response = self._commit("size", size, _COMPLETE - size)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import amqp
@@ -15,6 +15,8 @@ from kombu.utils import json
 from ._exchanges import Item
 
 _PRIORITY_MAX = 9
+# The broker rounds times, and its nodes' clocks differ.
+_EARLY_MIN = timedelta(seconds=1)
 _AMQP_PROPERTIES = {name for name, _ in amqp.Message.PROPERTIES}
 
 
@@ -56,6 +58,14 @@ def decode(text: str) -> dict[str, Any]:
         }
     except (AttributeError, KeyError, RecursionError, TypeError) as error:
         raise ValueError(repr(error)) from None
+
+
+def correct_eta(headers: dict[str, Any], received_at: str | None) -> None:
+    """The broker delivers a task early only if it was rescheduled. Celery would still wait for its ETA."""
+    due = _due(headers.get("eta")) if headers.get("task") else None
+    if due and received_at and maybe_iso8601(due) - maybe_iso8601(received_at) > _EARLY_MIN:
+        # It keeps an ETA, so that its revocation is still read.
+        headers["eta"] = datetime.now(timezone.utc).isoformat()
 
 
 def _due(eta: object) -> str | None:

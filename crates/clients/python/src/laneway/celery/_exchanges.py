@@ -29,7 +29,6 @@ from ._session import (
     DAY,
     Operation,
     Session,
-    commit_request,
     lasting,
     operation,
     queue_reference,
@@ -76,6 +75,7 @@ class Exchanges:
         # The queues whose declaration a full node has refused.
         self._deferred: set[Queue] = set()
         self._unsent: deque[tuple[str, str, Item]] = deque(maxlen=_UNSENT_MAX)
+        self._is_dev: bool | None = None
         self._publisher: asyncio.Task[None] | None = None
         self._sticky = functools.lru_cache(_STICKY_QUEUES_MAX)(lambda _name: Sticky(session.transport.nodes))
         session.closers.append(self._flush)
@@ -145,9 +145,23 @@ class Exchanges:
 
     async def write_bindings(self, queue: Queue) -> None:
         expiry = lasting(queue.expires_after and max(queue.expires_after, BINDING_SECONDS))
+        is_broadcast = any(binding["type"] != "direct" for binding in queue.bindings.values())
+        if queue.expires_after and is_broadcast and await self._can_skip_time():
+            # `ctl dev advance` would expire them long before their renewal.
+            expiry = lasting(None)
         await self._session.apply(
             [operation("put", key, value=binding, **expiry) for key, binding in queue.bindings.items()]
         )
+
+    async def _can_skip_time(self) -> bool:
+        """Whether the broker is `laneway dev`. No other has this route."""
+        if self._is_dev is None:
+            try:
+                await self._session.transport.request("GET", "/admin/v1/dev/faults")
+                self._is_dev = True
+            except LanewayError as error:
+                self._is_dev = None if error.retryable else False
+        return bool(self._is_dev)
 
     async def unbind(self, queue: Queue, keys: Sequence[str]) -> None:
         for key in keys:
@@ -245,7 +259,9 @@ class Exchanges:
             key = self._session.key(f"sent/{once}/{name}")
             guard = operation("putIfAbsent", key, value=True, required=True, **lasting(DAY))
             sends: list[Operation] = [{"queue": queue_reference(name), "message": item} for item in items]
-            response = await self._session.transport.call("POST", *commit_request([guard], sends))
+            response = await self._session.transport.call(
+                "POST", *self._session.commit_request([guard], sends)
+            )
             if (reason := response.get("reason")) not in (None, "kv_precondition"):
                 kind = NotFoundError if reason == "queue_not_found" else TransactionError
                 raise kind(response["error"], reason)

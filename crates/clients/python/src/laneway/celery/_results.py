@@ -19,7 +19,7 @@ from celery import current_task, states
 from .._errors import LanewayError
 from .._transport import backoff, escape, new_id
 from ._exchanges import is_full
-from ._session import Operation, Session, commit_request, lasting, operation
+from ._session import Operation, Session, lasting, operation
 
 _log = logging.getLogger("laneway")
 
@@ -36,6 +36,7 @@ _SMALL_CHARS_MAX = 4096
 _EARLIER_SECONDS = 2.0
 _EARLIER_BYTES_MAX = 16_000
 _RUNNING_MAX = 128
+_NAME_CHARS_MAX = 200
 _WARNING_SECONDS = 60
 
 
@@ -80,7 +81,7 @@ class Results:
         return [self._session.key(f"chunk/{record['chunks']}/{at}") for at in range(record.get("count", 0))]
 
     def get_record(self, key: str, seconds: float = math.inf) -> Record:
-        response = self._session.post(*commit_request([operation("get", key)]), seconds=seconds)
+        response = self._session.post(*self._session.commit_request([operation("get", key)]), seconds=seconds)
         return response["results"][0].get("value") or {}
 
     def get(self, key: str, seconds: float = math.inf) -> bytes | None:
@@ -93,13 +94,22 @@ class Results:
         return None
 
     def put(
-        self, key: str, payload: bytes, seconds: float | None, state: str = "", sender: str | None = None
+        self,
+        key: str,
+        payload: bytes,
+        seconds: float | None,
+        state: str = "",
+        sender: str | None = None,
+        task: object = None,
     ) -> None:
         """A success is never replaced, so a repeated task cannot change what may have been read.
 
         Clients of release 0.5 wait on a queue, which they name as the `sender` or among a record's watchers.
         """
         new, is_final = self.pack(payload, seconds), state in states.READY_STATES
+        if isinstance(task, str):
+            # For the console.
+            new["task"] = task[:_NAME_CHARS_MAX]
         old, version = self._running.pop(key, ({}, 0))
         queues = {sender} if sender and is_final else set()
         while True:
@@ -107,7 +117,11 @@ class Results:
             queues.update(old.get("watchers", ()))
             write = operation("put", key, value=record, expect=version, required=True, **lasting(seconds))
             try:
-                response = self.commit([write]) if is_final else self._session.post(*commit_request([write]))
+                response = (
+                    self.commit([write])
+                    if is_final
+                    else self._session.post(*self._session.commit_request([write]))
+                )
             except LanewayError as error:
                 if is_final or not state or not is_full(error) or not is_in_task():
                     raise
@@ -136,7 +150,7 @@ class Results:
 
     def commit(self, operations: Sequence[Operation]) -> Any:
         """Stores the outcome of a task, for which a full node has a reserve."""
-        path, body = commit_request(operations)
+        path, body = self._session.commit_request(operations)
         return self._with_room(partial(self._session.post, f"{path}?draining=true", body))
 
     def _with_room(self, write: Callable[[], T]) -> T:

@@ -9,13 +9,15 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterable, Mapping
+from contextvars import ContextVar
 from datetime import datetime
 from typing import Any
 
 from xxhash import xxh3_128_hexdigest
 
-from ._exchanges import RETENTION_MAX
-from ._session import DAY, Session, commit_request, lasting, operation
+from .._errors import LanewayError
+from ._exchanges import RETENTION_MAX, is_full
+from ._session import DAY, Operation, Session, lasting, operation
 
 # The property with the Unix time at which a task with an ETA was sent.
 SENT_AT = "laneway_sent_at"
@@ -26,6 +28,9 @@ STORED = "laneway_stored"
 _WORKER_MEMORY_SECONDS = 3 * 3600
 _WEEK = 7 * DAY
 _DELAY_MAX = 366 * DAY
+
+# The tasks of the current command that need no entry.
+finished_tasks: ContextVar[tuple[str, ...]] = ContextVar("finished_tasks", default=())
 
 
 class Revocations:
@@ -44,15 +49,32 @@ class Revocations:
             self._horizon = horizon
 
     async def store(self, names: Iterable[str]) -> None:
+        if not (names := set(names).difference(_names(finished_tasks.get(), {}))):
+            return
         session, now = self._session, time.time()
         horizons = await session.kv.list(session.key("horizon/"))
         expiry = lasting(max([DAY, *(entry.value - now for entry in horizons)]) + RETENTION_MAX)
-        await session.apply([operation("put", session.key(name), value=now, **expiry) for name in names])
+        writes = [operation("put", session.key(name), value=now, **expiry) for name in names]
+        try:
+            await session.apply(writes)
+        except LanewayError as error:
+            if not is_full(error):
+                raise
+            for write in writes:
+                await self._store_in_reserve(write)
+
+    async def _store_in_reserve(self, write: Operation) -> None:
+        """A full node's reserve takes only a new key. An overwrite needs no reserve."""
+        path, body = self._session.commit_request([{**write, "expect": 0, "required": True}])
+        if "reason" in await self._session.transport.call("POST", f"{path}?draining=true", body):
+            await self._session.apply([write])
 
     def is_revoked(self, task_id: str, stamps: Mapping[str, Any], sent_at: float) -> bool:
         """Blocks. It reads one key at a time, because a read of several partitions needs a commit."""
         for name in _names(task_id, stamps):
-            response = self._session.post(*commit_request([operation("get", self._session.key(name))]))
+            response = self._session.post(
+                *self._session.commit_request([operation("get", self._session.key(name))])
+            )
             revoked_at = response["results"][0].get("value")
             if revoked_at and sent_at < revoked_at + _WORKER_MEMORY_SECONDS:
                 return True

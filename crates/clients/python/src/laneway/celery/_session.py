@@ -34,7 +34,6 @@ T = TypeVar("T")
 Operation = dict[str, Any]
 
 DAY = 86_400
-NAMESPACE = "celery"
 # The seconds of a long poll.
 WAIT = 10
 # The shortest life of an unused temporary queue. Celery asks for 10 s, which a failover could use up.
@@ -73,6 +72,7 @@ class Address:
     urls: tuple[str, ...]
     token: str | None = field(repr=False)
     prefix: str
+    namespace: str
     needs_tls: bool
     ca_file: str | None
     timeout: float
@@ -96,6 +96,7 @@ class Address:
             ),
             next((unquote(part.password) for part in parts if part.password), token),
             next((unquote(part.path).strip("/") for part in parts if part.path.strip("/")), ""),
+            _urls.namespace(texts),
             needs_tls,
             options.get("ca_file") or (tls.get("ca_certs") if isinstance(tls, dict) else None),
             options.get("timeout", 10),
@@ -143,7 +144,8 @@ class Session:
         self._thread = LoopThread()
         self.transport = ShortcutTransport(settings, self._thread.loop)
         self.pid, self.id = os.getpid(), new_id()[:12]
-        self.kv = AsyncKv(self.transport, NAMESPACE)
+        self.namespace = address.namespace
+        self.kv = AsyncKv(self.transport, self.namespace)
         # Awaited when the process exits.
         self.closers: list[Callable[[], Awaitable[None]]] = []
         self._address, self._parts = address, dict[object, Any]()
@@ -263,11 +265,21 @@ class Session:
             if error.code != "queue_exists":
                 raise
 
+    def commit_request(
+        self, operations: Sequence[Operation], sends: Sequence[Operation] = ()
+    ) -> tuple[str, object]:
+        """A path and a body that apply all or nothing. If nothing, the response has a `reason`."""
+        operations = [{**each, "ns": self.namespace} for each in operations]
+        if not sends:
+            return "/api/v1/kv", {"operations": operations}
+        messages = [{"type": "sendMessage", **send} for send in sends]
+        return "/api/v1/transaction", {"operations": messages, "kv": operations}
+
     async def apply(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
         """Applies KV operations that are safe to repeat, in as many calls as they need."""
 
         async def post(part: Sequence[Operation]) -> Any:
-            return (await self.transport.call("POST", *commit_request(part)))["results"]
+            return (await self.transport.call("POST", *self.commit_request(part)))["results"]
 
         results: list[dict[str, Any]] = []
         for start in range(0, len(operations), _OPERATIONS_MAX):
@@ -334,15 +346,7 @@ def queue_reference(name: str) -> str:
 
 
 def operation(op: str, key: str, **fields: object) -> Operation:
-    return {"op": op, "ns": NAMESPACE, "key": key, **fields}
-
-
-def commit_request(operations: Sequence[Operation], sends: Sequence[Operation] = ()) -> tuple[str, object]:
-    """A path and a body that apply all or nothing. If nothing, the response has a `reason`."""
-    if not sends:
-        return "/api/v1/kv", {"operations": operations}
-    messages = [{"type": "sendMessage", **send} for send in sends]
-    return "/api/v1/transaction", {"operations": messages, "kv": operations}
+    return {"op": op, "key": key, **fields}
 
 
 def lasting(seconds: float | None) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Laneway's URLs, and how kombu parses and masks them."""
+"""Laneway's URLs, and how kombu parses them."""
 
 from __future__ import annotations
 
@@ -10,24 +10,21 @@ from typing import Any
 from urllib.parse import SplitResult, quote, urlsplit
 
 import kombu.connection
-import kombu.utils.url
 from celery.exceptions import ImproperlyConfigured
 
 _log = logging.getLogger("laneway")
 
 SCHEMES = ("laneway", "laneways")
 
-_NODES = "?nodes="
+_NAMESPACE = re.compile("[a-z0-9][a-z0-9._-]{0,63}")
 _NODE = re.compile(r"([\w.-]+|\[[\w:.%]+])(:\d+)?")
-_FORM = "laneway://[:TOKEN@]HOST[:PORT][/PREFIX][?nodes=HOST:PORT,HOST:PORT]"
+_FORM = "laneway://[:TOKEN@]HOST[:PORT][/PREFIX][?nodes=HOST:PORT,HOST:PORT&namespace=NAME]"
 
 _parse_url = kombu.connection.parse_url
-_sanitize_url = kombu.utils.url.sanitize_url
 
 
 def install() -> None:
     kombu.connection.parse_url = _parse_for_kombu
-    kombu.utils.url.sanitize_url = _sanitize_each
 
 
 def is_laneway(url: str) -> bool:
@@ -48,10 +45,30 @@ def split(texts: Sequence[str]) -> list[SplitResult]:
     return parts
 
 
+def namespace(texts: Sequence[str]) -> str:
+    """The KV namespace that these valid URLs name."""
+    names = {name for text in texts if (name := _options(text.strip()).get("namespace")) is not None}
+    if len(names) > 1 or not all(map(_NAMESPACE.fullmatch, names)):
+        raise ImproperlyConfigured(
+            "give Laneway's URL one namespace, of up to 64 lower-case letters, digits, dots, underscores "
+            "and hyphens"
+        )
+    return names.pop() if names else "celery"
+
+
+def _options(text: str) -> dict[str, str]:
+    query = text.partition("?")[2]
+    pairs = [pair.partition("=")[::2] for pair in query.split("&")] if query else []
+    options = dict(pairs)
+    if len(options) < len(pairs) or options.keys() - {"nodes", "namespace"}:
+        raise ValueError("an option is unknown or repeated")
+    return options
+
+
 def _nodes_of(text: str) -> list[SplitResult]:
-    url, has_nodes, nodes = text.partition(_NODES)
-    first = urlsplit(url)
-    others = nodes.split(",") if has_nodes else []
+    first = urlsplit(text.partition("?")[0])
+    nodes = _options(text).get("nodes")
+    others = [] if nodes is None else nodes.split(",")
     if first.scheme not in SCHEMES or re.search("[,?#]", first.geturl()):
         raise ValueError("not a URL of Laneway")
     parts = [first, *(first._replace(netloc=node) for node in others)]
@@ -71,13 +88,13 @@ def of_connection(connection: Any) -> list[str]:
     host = f"[{host}]" if ":" in host else host
     port = f":{connection.port}" if connection.port else ""
     scheme = "laneways" if connection.transport_cls == "laneways" else "laneway"
-    nodes = connection.login_method if str(connection.login_method).startswith(_NODES) else ""
-    return [f"{scheme}://{host}{port}/{quote(connection.virtual_host or '')}{nodes}"]
+    query = connection.login_method if str(connection.login_method).startswith("?") else ""
+    return [f"{scheme}://{host}{port}/{quote(connection.virtual_host or '')}{query}"]
 
 
 @functools.cache
 def warn_of_list() -> None:
-    _log.warning("Celery before 5.7 can print a token that is in a list of URLs: write one, as %s", _FORM)
+    _log.warning("other tools can print a token that is in a list of URLs: write one, as %s", _FORM)
 
 
 def _parse_for_kombu(url: str) -> Any:
@@ -85,12 +102,6 @@ def _parse_for_kombu(url: str) -> Any:
         return _parse_url(url)
     # kombu parses a URL before the transport sees it, and its error for `laneway://:TOKEN` quotes the token.
     split([url])
-    url, has_nodes, nodes = url.partition(_NODES)
+    url, _, query = url.partition("?")
     # kombu rejects unknown fields. It copies this one to a connection's clones, and only AMQP uses it.
-    return _parse_url(url) | ({"login_method": _NODES + nodes} if has_nodes else {})
-
-
-def _sanitize_each(url: str, mask: str = "**") -> str:
-    """kombu would take the later URLs of a list, with their tokens, for the first one's port or path."""
-    urls = url.split(";") if is_laneway(url) else [url]
-    return ";".join(_sanitize_url(each.strip(), mask) for each in urls if each.strip())
+    return _parse_url(url) | ({"login_method": f"?{query}"} if query else {})

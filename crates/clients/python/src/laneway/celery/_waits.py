@@ -19,7 +19,7 @@ from celery import exceptions, states
 from .._errors import LanewayError, UnavailableError
 from .._kv import WAIT_PATH, read_changes, wait_request
 from ._results import Record, is_ready, is_small, remember
-from ._session import NAMESPACE, Session
+from ._session import Session
 
 if TYPE_CHECKING:
     from .. import _wire as wire
@@ -143,7 +143,7 @@ class Waits:
         transport, now = self._session.transport, monotonic()
         wait = max(0.0, until - now)
         if self._polls_until <= now < give_up_at:
-            body = msgspec.json.encode(wait_request(NAMESPACE, versions, wait))
+            body = msgspec.json.encode(wait_request(self._session.namespace, versions, wait))
             with contextlib.suppress(UnavailableError):
                 changes: wire.KvChanges | None = transport.post_here(
                     WAIT_PATH, body, {}, wait, give_up_at - now
@@ -157,7 +157,7 @@ class Waits:
     async def _call(self, versions: Mapping[str, int], wait: float) -> wire.KvChanges:
         if monotonic() >= self._polls_until:
             try:
-                return await read_changes(self._session.transport, NAMESPACE, versions, wait)
+                return await read_changes(self._session.transport, self._session.namespace, versions, wait)
             except LanewayError as error:
                 # An older node lacks the route, and a newer one refuses it below its feature level.
                 if error.status not in (404, 405, 409):
