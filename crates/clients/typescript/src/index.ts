@@ -21,7 +21,7 @@ export {
   UnavailableError,
 } from './errors.js';
 export type { LaneQueueInfo, MessageQueueInfo, ScheduleInfo, SubscriptionInfo, TopicInfo } from './info.js';
-export type { AsJson } from './job/as-json.js';
+export type { AsJson, TypeOptions } from './job/as-json.js';
 export type { JobCall, JobCallOptions, JobSendOptions } from './job/call.js';
 export type { Job, KeyedCalls } from './job/context.js';
 export type { JobDefinition, JobOptions } from './job/definition.js';

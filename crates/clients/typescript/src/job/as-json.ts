@@ -43,5 +43,14 @@ type Unchecked<T> = unknown extends T
 /** No mapped type fits a class that has private members. */
 type Changed<T> = [Unchecked<T>] extends [T] ? Unchecked<T> : any;
 
+/**
+ * An application adds `jsonResults: true` to this interface to give each job's result the type `AsJson`. By default,
+ * a part that JSON changes, such as a `Date`, is `any`.
+ */
+// eslint-disable-next-line @typescript-eslint/no-empty-object-type
+export interface TypeOptions {}
+
+type Arrived<T> = TypeOptions extends { jsonResults: true } ? AsJson<T> : Changed<T>;
+
 /** What the sender gets if the handler returns an `R`. Programs use it both as an `R` and as an `AsJson<R>`. */
-export type JobResult<R> = IfKept<Awaited<R>, Awaited<R>, Changed<Awaited<R>>>;
+export type JobResult<R> = IfKept<Awaited<R>, Awaited<R>, Arrived<Awaited<R>>>;
