@@ -28,6 +28,7 @@ mod payloads;
 pub(crate) mod peek;
 pub(crate) mod peek_scan;
 mod placement;
+mod purge_waiting;
 pub(crate) mod queue_expiry;
 mod queues;
 mod realm_format;

@@ -152,6 +152,19 @@ pub struct Job {
     /// Its last five attempts, oldest first.
     #[serde(default)]
     pub timeline: Vec<JobAttempt>,
+    /// Whether it sleeps until `dueAt` or a wake. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sleeping: bool,
+}
+
+/// Body of a wake.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WakeRequest {
+    /// Any JSON value of up to 4 KiB, which the job's next run gets. Default null.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signal: Option<Box<RawValue>>,
 }
 
 /// One attempt of a job. It begins when the job is received.

@@ -77,6 +77,11 @@ impl MessageCommand {
                     .collect()
             }
             Operation::Control(ControlOp::Report(_, values)) => values.iter_mut().flatten().collect(),
+            Operation::Control(ControlOp::Sleep(sleeps)) => {
+                let copies = sleeps.iter_mut().filter_map(|sleep| sleep.copy.as_mut());
+                copies.map(|copy| &mut copy.block).collect()
+            }
+            Operation::Control(ControlOp::Wake(_, signal)) => vec![signal],
             Operation::DeadLetter { messages, .. } => {
                 messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
@@ -123,6 +128,7 @@ impl MessageCommand {
                 | ControlOp::Cancel(_)
                 | ControlOp::Expire
                 | ControlOp::Supersede
+                | ControlOp::PurgeWaiting(_)
                 | ControlOp::SettleExpired(_)
                 | ControlOp::Retention(_)
                 | ControlOp::ForgetSource(_),

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::jobs::{Keep, Recipient};
+use super::jobs::{JobId, Keep, Recipient, Sleep};
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,
     SendBatch, SendLane, Settle, Transfer,
@@ -145,6 +145,20 @@ pub enum ControlOp {
     /// Like `ReceiveOldest` or `ReceiveRetries`, but messages that keep coming back yield to the others.
     /// Needs feature level 7.
     ReceiveFair(Receive, Option<Grant>, Recipient, LaneChoice),
+    /// Needs feature level 7, like the following ones.
+    Sleep(Vec<Sleep>),
+    /// Stores a signal for a job that has not ended, and ends its sleep. The reply is that of `Cancel`.
+    Wake(JobId, Block),
+    PurgeWaiting(PurgeWaiting),
+}
+
+/// One step of a purge that spares the messages in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgeWaiting {
+    pub from: Position,
+    /// How many messages it looks at.
+    pub messages_max: u16,
+    pub includes_delayed: bool,
 }
 
 /// The lanes that the leader chose for a receive.

@@ -4,6 +4,7 @@ mod details;
 mod dormant;
 mod listing;
 mod packs;
+mod sleep;
 mod start;
 mod stored_attempts;
 
@@ -18,6 +19,7 @@ pub use self::details::*;
 pub use self::dormant::*;
 pub use self::listing::*;
 pub use self::packs::*;
+pub use self::sleep::*;
 pub use self::start::*;
 pub use self::stored_attempts::*;
 use super::controls::REASON_EXPIRED;
@@ -211,6 +213,9 @@ pub struct JobRecord {
     /// From feature level 7. Only rows carry it, so a reader joins the attempts before it replies.
     #[serde(skip)]
     pub stored_attempts: Option<Box<StoredAttempts>>,
+    /// From feature level 7. Only rows carry it, beside the record.
+    #[serde(skip)]
+    pub sleep: Option<Box<SleepState>>,
 }
 
 /// Without the fields of later feature levels, so that a row has the same digest in every release.
@@ -252,15 +257,22 @@ impl JobRecord {
         [self.progress, self.result, arguments]
     }
 
-    /// Its values, and the frame of its attempts.
+    /// Its values and signals, and the frame of its attempts.
     pub(crate) fn frames(&self) -> impl Iterator<Item = Offset> + use<> {
         let attempts = self.stored_attempts.as_ref().map(|stored| stored.frame);
-        self.values().into_iter().flatten().chain(attempts)
+        let signals = self.signals().map(|signal| signal.frame);
+        self.values().into_iter().flatten().chain(attempts).chain(signals)
     }
 
     pub(crate) fn values_size(&self) -> u64 {
         let arguments = self.details.as_ref().map(|details| details.argument_bytes);
-        self.value_bytes.into_iter().chain(arguments).map(u64::from).sum()
+        let signals = self.signals().map(|signal| signal.bytes);
+        self.value_bytes
+            .into_iter()
+            .chain(arguments)
+            .chain(signals)
+            .map(u64::from)
+            .sum()
     }
 
     /// What it counts towards its project's stored bytes.
@@ -356,4 +368,6 @@ pub enum JobWait {
     Retry(WallTime),
     Step,
     UniqueKey,
+    /// Needs feature level 7.
+    Sleep(WallTime),
 }

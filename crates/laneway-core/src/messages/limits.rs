@@ -111,6 +111,12 @@ impl Queue {
         self.has(Flag::Encrypted)
     }
 
+    /// Whether a standard queue accepts a `groupId`.
+    #[doc(hidden)]
+    pub fn takes_groups(&self) -> bool {
+        self.has(Flag::Keys) || self.has(Flag::FairGroups)
+    }
+
     /// The limit that all partitions share.
     #[doc(hidden)]
     pub fn limit(&self) -> Limit {

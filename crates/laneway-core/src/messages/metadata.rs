@@ -57,6 +57,8 @@ settings! {
         DeadLetterOnExpiry = "laneway.deadLetterOnExpiry", (3, "deadLetterOnExpiry");
         /// Like `DeadLetterOnExpiry`, but a message whose own time to live ends is still dropped.
         DeadLetterOnRetention = "laneway.deadLetterOnRetention", (7, "deadLetterOnRetention");
+        /// A standard queue takes groups without a limit for each.
+        FairGroups = "laneway.fairGroups", (7, "fairGroups");
         Encrypted = "laneway.encrypted", (3, "encryptionEnabled");
         /// The queue has had a message with a priority. It stays on.
         Priorities = "laneway.priorities", (3, "priority");

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::controls::{CONTROLLED_MAX, Unchanged};
-use super::jobs::RECORDS_MAX;
+use super::jobs::{RECORDS_MAX, SleepError};
 use super::workflows::WorkflowReply;
 use super::{BATCH_MESSAGES_MAX, Imported, Position, TRACKED_MESSAGES_MAX};
 use crate::ids::{LaneId, Offset, ParseIdError, hex_digits, write_hex};
@@ -34,6 +34,11 @@ pub enum MessageReply {
     Changed(Vec<Result<WallTime, Unchanged>>),
     #[doc(hidden)]
     Workflow(WorkflowReply),
+    #[doc(hidden)]
+    Slept(Vec<Result<(), SleepError>>),
+    /// The messages that were deleted, and where the purge continues.
+    #[doc(hidden)]
+    PurgedWaiting(u64, Option<Position>),
 }
 
 /// Why a command changed nothing.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controls::{ControlState, Controls, KeyRate, SlotKey};
-use super::jobs::{DormantPack, JobDetails, JobId, JobPack, JobRecord, JobStart, StoredAttempts};
+use super::jobs::{DormantPack, JobDetails, JobId, JobPack, JobRecord, JobStart, SleepState, StoredAttempts};
 use super::workflows::{Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
@@ -73,7 +73,7 @@ pub enum MessageKey {
     Queue(QueueId),
     Lane(LaneId),
     Page(Position),
-    /// Acks of one receive, by queue and nonce.
+    /// Acks of one receive, by queue and nonce. With the lowest bit set, its sleeps.
     Acks(u128),
     /// The reply to an idempotency key.
     Reply(u128),
@@ -139,6 +139,15 @@ pub enum MessageRow {
         Option<Box<JobDetails>>,
         JobStart,
         Box<StoredAttempts>,
+    ),
+    /// Under the key `JobRecord`, for a job that has slept or has been woken.
+    #[doc(hidden)]
+    SleepingJob(
+        Box<JobRecord>,
+        Option<Box<JobDetails>>,
+        JobStart,
+        Option<Box<StoredAttempts>>,
+        Box<SleepState>,
     ),
 }
 

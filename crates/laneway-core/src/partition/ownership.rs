@@ -108,6 +108,10 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         Operation::Control(ControlOp::Start(receipts)) => {
             receipts.iter().all(|receipt| owns(receipt.position.lane.slot()))
         }
+        Operation::Control(ControlOp::Sleep(sleeps)) => sleeps
+            .iter()
+            .all(|sleep| owns(sleep.receipt.position.lane.slot())),
+        Operation::Control(ControlOp::Wake(id, _)) => owns(id.slot()),
         Operation::Control(ControlOp::Cancel(position)) => owns(position.lane.slot()),
         Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => transfers
             .iter()
@@ -131,6 +135,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
             | ControlOp::Fence(_)
             | ControlOp::Expire
             | ControlOp::Supersede
+            | ControlOp::PurgeWaiting(_)
             | ControlOp::Retention(_)
             | ControlOp::ForgetSource(_),
         ) => true,

@@ -47,6 +47,7 @@ pub(super) async fn write(
     for (flag, given) in [
         (Flag::DeadLetterOnExpiry, spec.dead_letter_on_expiry),
         (Flag::DeadLetterOnRetention, spec.dead_letter_on_retention),
+        (Flag::FairGroups, spec.fair_groups),
         (Flag::Encrypted, spec.encryption_enabled),
     ] {
         if let Some(is_on) = given {
@@ -150,6 +151,9 @@ pub(super) async fn check(
         _ if patch.flag(Flag::DeadLetterOnRetention) == Some(true) && !has_redrive => {
             "deadLetterOnRetention needs redrive, which names the dead-letter queue"
         }
+        _ if patch.flag(Flag::FairGroups) == Some(true) && queue_type == QueueType::Fifo => {
+            "fairGroups is for standard queues; the groups of a fifo queue always take turns"
+        }
         _ if (will_park, will_expire) == (Some(true), Some(true)) => {
             "deadLetterOnExpiry cannot be combined with onExhausted park"
         }
@@ -173,6 +177,7 @@ pub(super) fn describe(
     info.limits = Some(limits(call, queue)).filter(|limits| *limits != wire::QueueLimits::default());
     info.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
     info.dead_letter_on_retention = queue.has(Flag::DeadLetterOnRetention);
+    info.fair_groups = queue.has(Flag::FairGroups);
     info.encryption_enabled = queue.is_encrypted();
     info.expires_after = queue.get(Setting::EXPIRES_AFTER);
     info.jobs = counts.map(control_counts);

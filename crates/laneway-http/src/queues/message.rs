@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{JobContext, NOT_DUE, confirming_starts};
-use laneway_node::internal::{Accepted, ControlView, Due, ReceiveMode, Unchanged};
+use laneway_node::internal::{Accepted, ControlView, Due, Flag, ReceiveMode, Unchanged};
 use laneway_node::messages::{
     Message, MessageId, MessageState, Messages, PeekedMessage, Queue, QueueRef, ReceiveRequest,
     ReceivedMessage, WallTime,
@@ -145,7 +145,9 @@ async fn check_one_per_group(call: &Call, queue: &QueueRef, key: Option<&str>) -
 fn hints(queue: &Queue, level: FeatureLevel) -> wire::WorkerHints {
     let limits_receives = queue.settings.dead_letter.is_some();
     let mut hints = wire::WorkerHints::default();
-    hints.may_prefetch = !(limits_receives || queue.needs_grants() || queue.key_limit().is_set());
+    hints.unordered_groups = queue.has(Flag::FairGroups);
+    hints.may_prefetch =
+        !(limits_receives || hints.unordered_groups || queue.needs_grants() || queue.key_limit().is_set());
     hints.one_per_group = queue.is_fifo() && level >= FeatureLevel::RELEASE_0_5;
     hints.needs_backoff = queue.settings.retry.is_none();
     hints
@@ -264,6 +266,9 @@ fn received_job(context: JobContext) -> wire::ReceivedJob {
     (job.max_attempts, job.has_backoff) = (context.retry.attempts_max, context.retry.backoff.is_some());
     job.confirm_start = context.confirm_start;
     job.unstarted = (context.unstarted > 0).then_some(context.unstarted);
+    job.sleeps = (context.sleeps > 0).then_some(context.sleeps);
+    job.woken = context.signal.is_some();
+    job.signal = context.signal.as_deref().and_then(json::raw);
     job.workflow = context.workflow.map(|id| id.to_string());
     job.progress = context.progress.as_deref().and_then(json::raw);
     job

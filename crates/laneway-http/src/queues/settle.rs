@@ -1,4 +1,4 @@
-//! Start, ack, nack, release and visibility changes.
+//! Start, ack, nack, release, sleep and visibility changes.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -43,6 +43,20 @@ pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Respon
         .into_iter()
         .map(|receipt| (receipt, SettleAction::Release));
     settle(&call, actions.collect(), Vec::new()).await
+}
+
+pub(crate) async fn sleep(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let wire::SleepRequest { receipts, .. } = call.body()?;
+    let queue = call.queue().await?;
+    let echoes = echoes(receipts.iter().map(|item| &item.receipt));
+    let sleeps: Vec<_> = receipts
+        .into_iter()
+        .map(|item| (item.receipt, item.delay))
+        .collect();
+    let outcomes = call.messages().sleep_jobs(&queue, &sleeps).await?;
+    let results = results(&call, echoes, outcomes);
+    Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
 }
 
 pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

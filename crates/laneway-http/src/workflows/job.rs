@@ -1,4 +1,4 @@
-//! Reading, cancelling and deleting one job.
+//! Reading, waking, cancelling and deleting one job.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -25,6 +25,29 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
     }
     let status = read(&call, id, wait_seconds).await?;
     Ok(json::response(StatusCode::OK, &disclose(&call, status)))
+}
+
+pub(crate) async fn find_unique(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &["uniqueKey", "groupId"]).await?;
+    let queue = call.queue().await?;
+    let key = call.query.text("uniqueKey").unwrap_or_default();
+    let id = call
+        .messages()
+        .unique_job(&queue, key, call.query.text("groupId"))
+        .await?;
+    let status = read(&call, id.into(), 0).await?;
+    Ok(json::response(StatusCode::OK, &disclose(&call, status)))
+}
+
+pub(crate) async fn wake(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let wire::WakeRequest { signal, .. } = call.body()?;
+    let signal = signal.as_ref().map_or("null", |value| value.get());
+    let job = read(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
+    call.messages()
+        .wake_job(&job, signal.as_bytes(), call.idempotency_key()?)
+        .await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

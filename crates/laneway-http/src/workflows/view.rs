@@ -43,9 +43,13 @@ pub(super) fn job(status: JobStatus) -> wire::Job {
         (record.end, record.position),
         (Some((_, JobEnd::DeadLettered)), Some(_))
     );
+    // Released clients reject a new word in `waitingFor`.
+    job.sleeping = matches!(view.wait, Some(JobWait::Sleep(_)));
     (job.waiting_for, job.due_at) = match view.wait {
         None => (None, None),
-        Some(JobWait::Time(due)) => (Some(wire::JobWait::Time), Some(stamp::millis(due))),
+        Some(JobWait::Time(due) | JobWait::Sleep(due)) => {
+            (Some(wire::JobWait::Time), Some(stamp::millis(due)))
+        }
         Some(JobWait::Retry(due)) => (Some(wire::JobWait::Retry), Some(stamp::millis(due))),
         Some(JobWait::Step) => (Some(wire::JobWait::Step), None),
         Some(JobWait::UniqueKey) => (Some(wire::JobWait::UniqueKey), None),

@@ -11,4 +11,6 @@ pub(crate) mod names;
 pub(crate) mod packs;
 pub(crate) mod records;
 pub(crate) mod request;
+pub(crate) mod sleep;
 mod wait;
+mod wake;

@@ -4,15 +4,14 @@
 //! make the same choice for the same keys.
 
 use laneway_core::ids::Slot;
-use laneway_core::internal::controls::Flag;
 use laneway_core::internal::jobs::JobId;
 
 use super::Queue;
 use super::controls::request::tenant_hash;
-use super::idempotency::hash64;
+use super::idempotency::{hash64, hash128};
 
 /// All that can decide where a message goes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Keys<'a> {
     pub(super) group: Option<&'a str>,
     pub(super) tenant: Option<&'a str>,
@@ -37,9 +36,14 @@ pub(super) struct Placement {
     pub(super) is_keyed: bool,
 }
 
+/// It does not depend on the queue, so that a redrive to another one keeps it.
+pub(super) fn unique_hash(group: Option<&str>, key: &str) -> u128 {
+    hash128(&("unique", group, key))
+}
+
 pub(super) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
     let group = keys.group.or(keys.tenant);
-    let is_keyed = !queue.is_fifo() && group.is_some() && (queue.has(Flag::Keys) || keys.unique.is_some());
+    let is_keyed = !queue.is_fifo() && group.is_some() && (queue.takes_groups() || keys.unique.is_some());
     let by_key = keys.unique.or(keys.dedup).or(keys.source);
     let slot = match (group, keys.chosen, by_key) {
         _ if queue.is_fifo() => queue.group_slot(keys.group.unwrap_or_default()),
@@ -58,6 +62,8 @@ pub(super) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
 
 #[cfg(test)]
 mod tests {
+    use laneway_core::internal::controls::Flag;
+
     use super::*;
     use crate::internal::test_util::TestCluster;
     use crate::messages::{NewQueue, QueuePatch, QueueRef, QueueType};

@@ -174,8 +174,7 @@ fn placement_keys<'a>(
         group,
         tenant,
         chosen: chosen_id(outgoing).map(|chosen| JobId::of_chosen(&queue.project, chosen)),
-        // It does not depend on the queue, so that a redrive to another one keeps it.
-        unique: unique.map(|unique| hash128(&("unique", group.or(tenant), &unique.key))),
+        unique: unique.map(|unique| super::placement::unique_hash(group.or(tenant), &unique.key)),
         dedup: dedup_id.map(|id| hash128(&("dedup", queue.id, scope, id))),
         source: outgoing.controls.once.map(|once| once.source),
         retry,

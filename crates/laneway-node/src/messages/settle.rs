@@ -13,7 +13,7 @@ use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 
 use super::idempotency::idempotency;
-use super::jobs::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
+use super::jobs::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, SMALL_RESULT_BYTES_MAX};
 use super::leader::Apply;
 use super::payloads::write_block;
 use super::{
@@ -114,7 +114,7 @@ impl Messages {
             [] => idempotency(key, ("settle", queue.id), request)?,
             _ => idempotency(key, ("settle", queue.id), &(request, values))?,
         };
-        let (valid, all) = parse(request, values);
+        let (valid, all) = parse(request, values, self.result_bytes_max(values).await?);
         let values = self.seal_values(&queue, values)?;
         let replay_key = self.bind_key(&queue, idempotency).await?;
         let settle = |part: &[Indexed]| {
@@ -171,6 +171,27 @@ impl Messages {
         Error::worst(failures).filter(|_| all_failed).map_or(Ok(all), Err)
     }
 
+    /// The limit of one result. Fails if those within it are too large for one command.
+    async fn result_bytes_max(&self, values: &[Option<Bytes>]) -> Result<usize, Error> {
+        let is_small = values
+            .iter()
+            .flatten()
+            .all(|value| value.len() <= SMALL_RESULT_BYTES_MAX);
+        if is_small || !Box::pin(self.router.has_level(FeatureLevel::RELEASE_0_7)).await? {
+            return Ok(SMALL_RESULT_BYTES_MAX);
+        }
+        let sizes = values.iter().flatten().map(Bytes::len);
+        let bytes: usize = sizes.filter(|bytes| *bytes <= RESULT_BYTES_MAX).sum();
+        if bytes > validate::BATCH_BYTES_MAX {
+            let text = format!(
+                "the results have {bytes} bytes together, and the limit is {}",
+                validate::BATCH_BYTES_MAX
+            );
+            return Err(Error::new(ErrorCode::MessageTooLarge, text));
+        }
+        Ok(RESULT_BYTES_MAX)
+    }
+
     fn seal_values(&self, queue: &Queue, values: &[Option<Bytes>]) -> Result<Vec<Option<Bytes>>, Error> {
         let mut values = values.to_vec();
         for value in values.iter_mut().flatten() {
@@ -183,7 +204,11 @@ impl Messages {
 }
 
 /// The receipts to settle, and an error for each item of the request, which their results replace.
-fn parse(request: &SettleRequest, values: &[Option<Bytes>]) -> (Vec<Indexed>, Vec<SettleResult>) {
+fn parse(
+    request: &SettleRequest,
+    values: &[Option<Bytes>],
+    result_bytes_max: usize,
+) -> (Vec<Indexed>, Vec<SettleResult>) {
     let (mut valid, mut all) = (
         Vec::new(),
         vec![Err(SettleError::Malformed); request.receipts.len()],
@@ -192,7 +217,7 @@ fn parse(request: &SettleRequest, values: &[Option<Bytes>]) -> (Vec<Indexed>, Ve
         let Ok(receipt) = text.parse() else { continue };
         let bytes = values.get(index).and_then(Option::as_ref).map_or(0, Bytes::len);
         let (field, bytes_max) = match action {
-            SettleAction::Ack => ("result", RESULT_BYTES_MAX),
+            SettleAction::Ack => ("result", result_bytes_max),
             _ => ("progress", PROGRESS_BYTES_MAX),
         };
         if bytes > bytes_max {

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use laneway_core::internal::controls::{Flag, GROUP_MARK, Setting};
+use laneway_core::internal::controls::{GROUP_MARK, Setting};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
 
 use super::header::HEADER_NAME;
@@ -153,9 +153,9 @@ pub(super) fn message(queue: &Queue, message: &NewMessage, reserved_prefix: &str
     }
     match (queue.is_fifo(), &message.group_id) {
         (true, None) => return Err(Error::invalid("groupId is required in a fifo queue")),
-        (false, Some(_)) if !queue.has(Flag::Keys) => {
+        (false, Some(_)) if !queue.takes_groups() => {
             return Err(Error::invalid(
-                "groupId applies only to fifo queues, and to standard queues with limits.perKey",
+                "groupId applies only to fifo queues, and to standard queues with limits.perKey or fairGroups",
             ));
         }
         (true, _) if message.delay_seconds.is_some_and(|seconds| seconds > 0) => {

@@ -176,6 +176,8 @@ verbs! {
         174: backup::archive::ReadReport => archive,
         180: lanes::spans::TraceDeadLetters => replicas,
         190: messages::subscriptions::status::ReadStatuses => messages,
+        198: messages::jobs::sleep::SleepJobs => replicas,
+        199: messages::jobs::find::FindUnique => replicas,
         200: crate::quotas::measure::Measure => replicas,
         201: crate::quotas::measure::CountNewLanes => replicas,
         202: cluster::placement::CancelChange => cluster,

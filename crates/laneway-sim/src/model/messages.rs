@@ -13,6 +13,7 @@ mod moves;
 mod order;
 mod parking;
 mod records;
+mod sleep;
 mod starts;
 mod transactions;
 mod workflows;
@@ -52,6 +53,8 @@ struct MessageModel {
     stops: BTreeMap<LaneId, Stop>,
     /// Successful acks, until they are forgotten.
     acks: Vec<(QueueId, Receipt, LeaseTime)>,
+    /// The same for sleeps.
+    sleeps: Vec<(QueueId, Receipt, LeaseTime)>,
     replies: BTreeMap<u128, (LeaseTime, MessageReply)>,
     job_queues: BTreeMap<QueueId, ControlState>,
     /// When the token bucket of each key is full again.

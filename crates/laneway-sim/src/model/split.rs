@@ -140,6 +140,10 @@ fn named_slots(command: &Command) -> Vec<Slot> {
                 .iter()
                 .map(|receipt| receipt.position.lane.slot())
                 .collect(),
+            Operation::Control(ControlOp::Sleep(sleeps)) => {
+                sleeps.iter().map(|it| it.receipt.position.lane.slot()).collect()
+            }
+            Operation::Control(ControlOp::Wake(id, _)) => vec![id.slot()],
             Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
             _ => Vec::new(),

@@ -2,6 +2,7 @@
 
 mod generator;
 mod jobs;
+mod sleep;
 mod transactions;
 mod workflows;
 
@@ -27,6 +28,7 @@ enum Scope {
     Jobs,
     Transactions,
     Workflows,
+    Sleeps,
 }
 
 /// `MESSAGE_MODEL_SEEDS` asks for a longer search. `wanted` are the [`kinds`] of reply that must occur.
@@ -48,13 +50,13 @@ fn run(scope: Scope, wanted: &[&str]) {
 fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), String> {
     let has_jobs = scope >= Scope::Jobs;
     // Only a standard queue can have the jobs of a workflow.
-    let queue_type = if seed.is_multiple_of(2) || scope == Scope::Workflows && seed % 6 != 1 {
+    let queue_type = if seed.is_multiple_of(2) || scope >= Scope::Workflows && seed % 6 != 1 {
         QueueType::Standard
     } else {
         QueueType::Fifo
     };
     let mut generator = Generator::new(seed, queue_type, has_jobs);
-    generator.has_workflows = scope == Scope::Workflows;
+    generator.has_workflows = scope >= Scope::Workflows;
     let mut rows = Vec::new();
     // Every reply is compared. The whole state costs far more, so a plain run samples it.
     let stride = cases(8, 1);
@@ -77,7 +79,8 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
                 .pack_dormant()
                 .map_err(|why| format!("seed {seed}, packing at step {step}: {why}"))?;
         }
-        let command = generator.next_command();
+        let extra = (scope == Scope::Sleeps).then(|| generator.draw_sleep());
+        let command = extra.flatten().unwrap_or_else(|| generator.next_command());
         let pair = &mut generator.pair;
         let reply = pair.apply(&command).and_then(|reply| {
             if (step + 1) % stride == 0 {
@@ -187,6 +190,22 @@ fn workflows_match_the_model() {
 }
 
 #[test]
+fn sleeping_jobs_match_the_model() {
+    let wanted = [
+        "sleep Ok(())",
+        "sleep Err(Unsupported)",
+        "sleep Err(Retry)",
+        "sleep Err(Receipt(Gone))",
+        "job asleep and dormant",
+        "job asleep after a failure",
+        "job asleep and woken",
+        "job with two signals",
+        "purged a part",
+    ];
+    run(Scope::Sleeps, &wanted);
+}
+
+#[test]
 fn message_queues_match_the_model() {
     let wanted = [
         "Ok(())",
@@ -258,6 +277,8 @@ fn kinds(reply: &MessageReply) -> Vec<String> {
             .iter()
             .map(|(_, duplicate)| format!("workflow added {duplicate}"))
             .collect(),
+        MessageReply::Slept(results) => results.iter().map(|it| format!("sleep {it:?}")).collect(),
+        MessageReply::PurgedWaiting(1.., Some(_)) => vec!["purged a part".into()],
         MessageReply::Purged(1..) => vec!["purged".into()],
         MessageReply::Imported(result) if !result.rejected.is_empty() => vec!["redrive rejected".into()],
         MessageReply::Imported(result) if result.expired > 0 => vec!["redrive expired".into()],

@@ -1,10 +1,10 @@
-//! The stored forms of dormant jobs.
+//! The stored forms of dormant and sleeping jobs.
 
 use std::sync::Arc;
 
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, PartitionId, QueueId, Slot};
-use laneway_core::internal::controls::{ControlItem, ControlOp};
+use laneway_core::internal::controls::{ControlItem, ControlOp, PurgeWaiting};
 use laneway_core::internal::jobs::*;
 use laneway_core::messages::*;
 use laneway_core::partition::{Limits, PartitionMachine};
@@ -197,4 +197,103 @@ fn stored_packs_hold_the_jobs_that_became_dormant() {
     let [before, after] = [&machine, &loaded].map(|it| it.messages().list_jobs(&filter, 9, now).0);
     assert_eq!((loaded.messages().dormant_jobs(), after.len()), (3, 4));
     assert_eq!(after, before);
+}
+
+fn sleep(receipt: Receipt) -> ControlOp {
+    let copy = SleepCopy {
+        tag: receipt.nonce,
+        sent: WallTime(2),
+        block: block(3),
+    };
+    ControlOp::Sleep(vec![Sleep {
+        receipt,
+        seconds: 600,
+        copy: Some(copy),
+    }])
+}
+
+#[test]
+fn sleep_wake_and_purge_are_golden() {
+    let position = Position::start_of(LaneId(4));
+    let purge = PurgeWaiting {
+        from: position,
+        messages_max: 7,
+        includes_delayed: true,
+    };
+    let operations = [
+        sleep(Receipt { position, nonce: 5 }),
+        ControlOp::Wake(JobId(6), block(4)),
+        ControlOp::PurgeWaiting(purge),
+    ];
+    let entry = Entry {
+        stamps: Stamps::default(),
+        commands: operations
+            .map(|it| Command::Messages(MessageCommand::on(QUEUE, Operation::Control(it))))
+            .into(),
+        blob: "frame".into(),
+    };
+    let stored = golden("sleeping-jobs-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+/// Two jobs sleep in a pack, and then one is woken.
+#[test]
+fn stored_rows_hold_sleeps_and_signals() {
+    let [mut machine, mut loaded] =
+        [0, 0].map(|id| PartitionMachine::new(PartitionId(id), Limits::default()));
+    for command in [QUEUE, DEAD].map(put_queue).into_iter().chain((0..2).map(send)) {
+        apply(&mut machine, command);
+    }
+    let control = |operation| MessageCommand::on(QUEUE, Operation::Control(operation));
+    let receive = Receive {
+        nonce: 128,
+        messages_max: 2,
+        visibility_seconds: Some(60),
+        in_flight_max: 9,
+    };
+    apply(
+        &mut machine,
+        MessageCommand::on(QUEUE, Operation::Receive(receive)),
+    );
+    let receipts: Vec<_> = machine.messages().receipts_in_flight(QUEUE).collect();
+    let ids = [0, 1].map(|at| machine.messages().job_id(receipts[at].position).unwrap());
+    for receipt in receipts {
+        apply(&mut machine, control(sleep(receipt)));
+    }
+    let from = first_of(&machine, QUEUE).position;
+    let purge = PurgeWaiting {
+        from,
+        messages_max: 1,
+        includes_delayed: false,
+    };
+    for command in [
+        MessageCommand::PackDormant(PackDormant {
+            attempts: Vec::new(),
+            spans: vec![from],
+        }),
+        MessageCommand::Queue {
+            queue: QUEUE,
+            replay_key: Some(1),
+            operation: Operation::Control(ControlOp::PurgeWaiting(purge)),
+        },
+        control(ControlOp::Wake(ids[0], block(40))),
+    ] {
+        apply(&mut machine, command);
+    }
+
+    machine.begin_checkpoint(true);
+    let stored = golden(
+        "sleeping-jobs-rows-1.bin",
+        &encode(&machine.checkpoint_step(100).rows),
+    );
+    for (key, row) in decode::<Vec<(RowKey, Option<Row>)>>(&stored).unwrap() {
+        loaded.load_row(key, row);
+    }
+    loaded.finish_load().unwrap();
+    let states = ids.map(|id| loaded.messages().stored_job(id).unwrap().sleep_state());
+    assert_eq!(
+        states.map(|it| (it.sleeps, it.saved_receives, it.unseen.map(|signal| signal.bytes))),
+        [(1, Some(0), Some(40)), (1, Some(0), None)]
+    );
+    assert_eq!(loaded.messages().dormant_jobs(), 1);
 }

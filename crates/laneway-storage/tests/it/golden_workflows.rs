@@ -174,6 +174,7 @@ fn records() -> Vec<JobRecord> {
         details: None,
         start: JobStart::default(),
         stored_attempts: None,
+        sleep: None,
     };
     cases.map(record).into()
 }

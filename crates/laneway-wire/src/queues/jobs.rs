@@ -53,7 +53,7 @@ pub struct JobMessage {
     /// When it is due, RFC 3339, instead of `delay`. A past time means now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deliver_at: Option<String>,
-    /// Required on FIFO queues. A standard queue takes it once it has had `limits.perKey`.
+    /// Required on FIFO queues. A standard queue needs `fairGroups`, or must have had `limits.perKey`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub group_id: Option<String>,

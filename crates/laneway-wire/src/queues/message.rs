@@ -158,6 +158,9 @@ pub struct WorkerHints {
     /// Every node accepts a receive with `onePerGroup` for this queue. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub one_per_group: bool,
+    /// The queue has `fairGroups`, so messages of one group may run at the same time. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unordered_groups: bool,
 }
 
 /// One delivery of a message.

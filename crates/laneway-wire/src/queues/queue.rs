@@ -94,6 +94,10 @@ pub struct QueueSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub dead_letter_on_retention: Option<bool>,
+    /// Standard queues only: messages may have a `groupId`, and the groups take turns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
+    pub fair_groups: Option<bool>,
     /// Encrypts the bodies that are sent from now on. The nodes need an encryption key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
@@ -195,6 +199,9 @@ pub struct QueueInfo {
     /// Whether messages that pass `retention` move to the dead-letter queue. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dead_letter_on_retention: bool,
+    /// Whether it takes a `groupId` without a limit for each. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fair_groups: bool,
     /// Whether new bodies are encrypted.
     #[serde(default)]
     pub encryption_enabled: bool,

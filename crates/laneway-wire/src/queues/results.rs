@@ -98,6 +98,15 @@ pub struct ReceivedJob {
     /// shows. A worker adds them to a limit that only it knows. Absent if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unstarted: Option<u32>,
+    /// How often the job has slept. Absent if it never has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sleeps: Option<u32>,
+    /// Whether a wake has reached it since it last went to sleep. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub woken: bool,
+    /// The value of that wake.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signal: Option<Box<RawValue>>,
 }
 
 /// Body of an ack.
@@ -128,7 +137,8 @@ enum AckEntry {
 pub struct JobAck {
     /// The receipt of the delivery.
     pub receipt: String,
-    /// Any JSON value of up to 64 KiB. It is ignored unless the message is a job.
+    /// Any JSON value of up to 1 MiB, or 64 KiB below feature level 7. It is ignored unless the message is a
+    /// job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<RawValue>>,
 }
@@ -158,4 +168,26 @@ pub struct ProgressChange {
     /// Any JSON value of up to 4 KiB. It is ignored unless the message is a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Box<RawValue>>,
+}
+
+/// Body of a request that puts running jobs to sleep.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SleepRequest {
+    /// 1 to 100 deliveries.
+    #[serde(deserialize_with = "super::settle::entries")]
+    pub receipts: Vec<JobSleep>,
+}
+
+/// A job of a standard queue that is to run again later, without using an attempt.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct JobSleep {
+    /// The receipt of the delivery.
+    pub receipt: String,
+    /// Seconds until it is ready if nothing wakes it, up to 366 days.
+    #[serde(deserialize_with = "super::required_seconds")]
+    pub delay: u32,
 }

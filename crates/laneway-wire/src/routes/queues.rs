@@ -1,19 +1,31 @@
 //! Routes of message queues. `{id}` is a queue's id, or `name:<name>`.
 
-use super::Kind::{Number, Text};
+use super::Kind::{Boolean, Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::lookup::FoundMessage;
 use crate::queues::{
     DeadLetterRequest, Deliveries, DetailedNackRequest, JobAckRequest, JobBatch, JobBatchResponse,
     PeekedJobPage, ProgressRequest, PurgeResponse, QueueInfo, QueueInfoPage, QueueSettings, ReceiptsRequest,
-    ReceiveOptions, RedriveOptions, RescheduleRequest, Rescheduled, SettleResponse, SubscriptionDetails,
-    SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
+    ReceiveOptions, RedriveOptions, RescheduleRequest, Rescheduled, SettleResponse, SleepRequest,
+    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
 pub(super) const CURSOR: Parameter = ("cursor", Text, "nextCursor of the previous page.");
 const STATE: Parameter = ("state", Text, "Filter by state: visible, inFlight or delayed.");
+const PURGE: &[Parameter] = &[
+    (
+        "onlyWaiting",
+        Boolean,
+        "Spares the messages that are in flight or delayed.",
+    ),
+    (
+        "includeDelayed",
+        Boolean,
+        "With onlyWaiting, also deletes the delayed messages and sleeping jobs.",
+    ),
+];
 
 #[doc(hidden)]
 #[macro_export]
@@ -30,7 +42,7 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
     delete "/v1/queues/{id}" => queues::queue::delete, QueuesDelete, "message_queues",
         doc("Delete a queue and its messages");
     post "/v1/queues/{id}/purge" => queues::queue::purge, Purge, "message_queues",
-        doc("Delete all messages of a queue").json::<PurgeResponse>();
+        doc("Delete all messages of a queue, or those that wait").query(PURGE).json::<PurgeResponse>();
 
     post "/v1/queues/{id}/messages" => queues::message::send, Send, "send",
         doc("Send messages").body::<JobBatch>().created::<JobBatchResponse>();
@@ -55,6 +67,8 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Move received messages to the dead-letter queue").body::<DeadLetterRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/release" => queues::settle::release, Settle, "settle",
         doc("Return messages without counting the receive").body::<ReceiptsRequest>().json::<SettleResponse>();
+    post "/v1/queues/{id}/sleep" => queues::settle::sleep, Settle, "settle",
+        doc("Put running jobs to sleep, without using an attempt").body::<SleepRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/visibility" => queues::settle::visibility, Settle, "settle",
         doc("Change visibility timeouts, and report the progress of jobs").body::<ProgressRequest>().json::<SettleResponse>();
 

@@ -4,8 +4,8 @@ use super::Kind::{Boolean, Number, Text};
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobNames, JobPage, Workflow, WorkflowPage,
-    WorkflowRequest,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobNames, JobPage, WakeRequest, Workflow,
+    WorkflowPage, WorkflowRequest,
 };
 
 const WAIT: Parameter = (
@@ -34,6 +34,10 @@ const JOB_FILTERS: &[Parameter] = &[
     ),
     LIMIT,
     CURSOR,
+];
+const UNIQUE_KEY: &[Parameter] = &[
+    ("uniqueKey", Text, "The key. Required."),
+    ("groupId", Text, "The group that the job was sent with, if any."),
 ];
 const DELETION: &[Parameter] = &[
     (
@@ -65,6 +69,10 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
         doc("Get a job, or wait for its end").query(&[WAIT]).json::<Job>();
     post "/v1/jobs/{id}/cancel" => workflows::job::cancel, Send, "jobs",
         doc("Cancel a job, also while it runs").json::<Job>();
+    post "/v1/jobs/{id}/wake" => workflows::job::wake, Send, "jobs",
+        doc("Give a job a value, and end its sleep").body::<WakeRequest>();
+    get "/v1/queues/{id}/unique-job" => workflows::job::find_unique, JobsRead, "jobs",
+        doc("Get the job that holds a unique key").query(UNIQUE_KEY).json::<Job>();
 
     post "/v1/workflows" => workflows::workflow::create, Send, "workflows",
         doc("Create a workflow; 200 if its key exists").body::<WorkflowRequest>().created_or_existing::<Workflow>();

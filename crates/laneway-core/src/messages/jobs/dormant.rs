@@ -6,7 +6,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::{JobDetails, JobEnd, JobId, JobKey, JobRecord, JobRetry, JobSpec, JobStart};
-use super::{NewAttempts, StoredAttempts};
+use super::{NewAttempts, SleepState, StoredAttempts};
 use crate::column::Column;
 use crate::ids::{MessageId, Offset, QueueId};
 use crate::memory::{content_bytes, count};
@@ -72,6 +72,7 @@ enum Field {
     ReadyAfterSent,
     Waited,
     End,
+    /// Its upper 32 bits hold the [`SleepState`].
     Receives,
     Arguments,
     ArgumentBytes,
@@ -136,6 +137,7 @@ impl JobRecord {
             && self.error.is_none()
             && self.member.is_none()
             && self.result.is_none()
+            && self.sleep_bits().is_some()
     }
 
     /// Whether it is a dead letter that fits a pack once its attempts are on disk.
@@ -145,6 +147,7 @@ impl JobRecord {
             && self.details.is_some()
             && self.member.is_none()
             && self.result.is_none()
+            && self.sleep_bits().is_some()
     }
 
     /// The span of its message, if it may become dormant.
@@ -232,6 +235,7 @@ impl DormantPack {
         let get = |field| self.get(field, at);
         let narrow = |field| u32::try_from(get(field)).unwrap_or(u32::MAX);
         let wide = |high, low| u128::from(get(high)) << 64 | u128::from(get(low));
+        let half = |bits: u64| u32::try_from(bits & u64::from(u32::MAX)).expect("masked to 32 bits");
         let sent = get(Field::Time).wrapping_sub(get(Field::SentBeforeTime));
         let details = JobDetails {
             spec: JobSpec {
@@ -266,7 +270,7 @@ impl DormantPack {
             keep_seconds: template.keep_seconds,
             position: self.position(at),
             end: self.end(at).map(|end| (self.key(at).0, end)),
-            attempts: narrow(Field::Receives),
+            attempts: half(get(Field::Receives)),
             error: None,
             progress: self.frame(Field::Progress, at),
             result: None,
@@ -275,6 +279,7 @@ impl DormantPack {
             details: Some(Box::new(details)),
             start: template.start,
             stored_attempts: stored_attempts.map(Box::new),
+            sleep: SleepState::from_bits(half(get(Field::Receives) >> 32)).map(Box::new),
         }
     }
 
@@ -371,7 +376,11 @@ impl DormantPack {
         set(Field::ReadyAfterSent, details.ready.0.wrapping_sub(record.sent.0));
         set(Field::Waited, details.waited_us);
         set(Field::End, count(end.expect("every end is listed")));
-        set(Field::Receives, record.attempts.into());
+        let sleep = record.sleep_bits().expect("the record fits");
+        set(
+            Field::Receives,
+            u64::from(sleep) << 32 | u64::from(record.attempts),
+        );
         set(Field::Arguments, frame(Some(details.arguments)));
         set(Field::ArgumentBytes, details.argument_bytes.into());
         set(Field::Progress, frame(record.progress));

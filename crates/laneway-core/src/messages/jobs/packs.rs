@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{JobEnd, JobId, JobKey};
+use super::{JobEnd, JobId, JobKey, JobRecord};
 use crate::command::Block;
 use crate::ids::{Offset, QueueId, Slot};
 use crate::time::WallTime;
@@ -15,6 +15,21 @@ pub const PACK_JOBS_MAX: usize = 128;
 
 /// The memory of a packed job with its index entry.
 pub const PACKED_JOB_BYTES: u64 = 48;
+
+/// A job with a larger result keeps its row, because a listing reads whole packs. Below feature level 7 no
+/// result is this large, even encrypted.
+const PACKED_RESULT_BYTES_MAX: u32 = 80 << 10;
+
+impl JobRecord {
+    /// Whether it may move to a [`JobPack`]. A dead letter may be replayed, and a workflow keeps its jobs
+    /// together.
+    pub(crate) fn may_move_to_disk(&self) -> bool {
+        self.end.is_some_and(|(_, end)| end != JobEnd::DeadLettered)
+            && self.member.is_none()
+            && self.position.is_none()
+            && self.value_bytes[1] <= PACKED_RESULT_BYTES_MAX
+    }
+}
 
 /// Replaces records with a pack, if they are still the oldest of their slot, queue, end and `keep`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

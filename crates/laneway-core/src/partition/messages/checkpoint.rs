@@ -53,6 +53,11 @@ impl MessageTables {
             MessageKey::JobRecord(id) => {
                 let mut record = self.records[&id].clone();
                 let start = std::mem::take(&mut record.start);
+                if let Some(sleep) = record.sleep.take() {
+                    let details = record.details.take();
+                    let stored = record.stored_attempts.take();
+                    return MessageRow::SleepingJob(record, details, start, stored, sleep);
+                }
                 if let Some(stored) = record.stored_attempts.take() {
                     let details = record.details.take();
                     return MessageRow::ReplayedJob(record, details, start, stored);
@@ -150,6 +155,14 @@ impl MessageTables {
                 details,
                 start,
                 stored_attempts: Some(stored),
+                ..*record
+            }
+        } else if let MessageRow::SleepingJob(record, details, start, stored_attempts, sleep) = row {
+            JobRecord {
+                details,
+                start,
+                stored_attempts,
+                sleep: Some(sleep),
                 ..*record
             }
         } else {

@@ -43,10 +43,8 @@ impl Engine<'_> {
             ControlOp::Report(settle, values) => return Ok(self.report(queue, &settle, &values)),
             ControlOp::SettleExpired(settle) => return Ok(self.settle(queue, &settle)),
             ControlOp::Receive(receive, grant) => {
-                return self.run_control(
-                    queue,
-                    ControlOp::ReceiveFor(receive, Some(grant), Recipient::default()),
-                );
+                let worker = Recipient::default();
+                return self.run_control(queue, ControlOp::ReceiveFor(receive, Some(grant), worker));
             }
             ControlOp::ReceiveBy(receive, grant, name) => {
                 let worker = Recipient::named(name);
@@ -81,6 +79,9 @@ impl Engine<'_> {
                     .map(MessageReply::Imported);
             }
             ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
+            ControlOp::Sleep(sleeps) => return Ok(self.sleep_jobs(queue, &sleeps)),
+            ControlOp::Wake(id, signal) => return Ok(self.signal_job(queue, id, signal)),
+            ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step)),
             ControlOp::Fence(token) => {
                 let state = self.control_state_mut(queue);
                 state.fence = state.fence.max(token);

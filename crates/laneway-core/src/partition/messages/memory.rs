@@ -40,6 +40,7 @@ const RECORD_BYTES: u64 = 528;
 /// A record's details, without their texts.
 const DETAILS_BYTES: u64 = 160;
 const ATTEMPT_BYTES: u64 = 64;
+const SLEEP_BYTES: u64 = 64;
 
 /// What a further failed attempt adds to a job's record and history, with a shortened error.
 const RETRY_BYTES: u64 = 512;
@@ -209,7 +210,7 @@ impl JobRecord {
             None if details.is_some_and(has_started) => Stage::Started,
             None => Stage::Waiting,
             Some((_, JobEnd::DeadLettered)) => Stage::Dead,
-            Some(_) if self.member.is_none() && self.position.is_none() => Stage::Packable,
+            Some(_) if self.may_move_to_disk() => Stage::Packable,
             Some(_) => Stage::Finished,
         };
         let details_bytes =
@@ -222,6 +223,7 @@ impl JobRecord {
                 .map_or(0, room_to_retry)
             + content_bytes(&self.error)
             + self.stored_attempts.as_ref().map_or(0, |_| ATTEMPT_BYTES)
+            + self.sleep.as_ref().map_or(0, |_| SLEEP_BYTES)
             + self.member.map_or(0, |_| MEMBER_BYTES);
         Weight::of_queue(self.queue, stage, bytes)
     }
@@ -273,6 +275,10 @@ impl MessageCommand {
                 send_growth(send, DELIVERY_BYTES + CONTROLS_BYTES)
             }
             Operation::Control(ControlOp::SendKept(send, ..)) => send_growth(send, KEPT_BYTES),
+            // It may give a dormant job its own row.
+            Operation::Control(ControlOp::Wake(..)) => {
+                Growth::Urgent(RECORD_BYTES + DETAILS_BYTES + SLEEP_BYTES)
+            }
             Operation::Intervene(actions) => {
                 let growths = actions.iter().map(|(_, action)| match action {
                     MessageAction::Resume(Some(correction)) => Growth::Urgent(count(correction.len())),
@@ -309,6 +315,8 @@ impl MessageCommand {
                 | ControlOp::Cancel(_)
                 | ControlOp::Expire
                 | ControlOp::Supersede
+                | ControlOp::Sleep(_)
+                | ControlOp::PurgeWaiting(_)
                 | ControlOp::Report(..)
                 | ControlOp::SettleExpired(_)
                 | ControlOp::Retention(_)

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use super::Engine;
 use super::index::{QueueIndex, rekey};
 use crate::ids::{Offset, QueueId};
+use crate::messages::controls::PurgeWaiting;
 use crate::messages::{
-    DeliveryState, MessageKey, Position, Queue, QueueState, RedriveCounts, RedriveProgress,
+    DeliveryState, MessageKey, MessageReply, Position, Queue, QueueState, RedriveCounts, RedriveProgress,
 };
 
 impl Engine<'_> {
@@ -79,6 +80,25 @@ impl Engine<'_> {
         self.tables.index.queues.insert(queue, index);
         self.queue_mut(queue).generation += 1;
         purged
+    }
+
+    pub(super) fn purge_waiting(&mut self, queue: QueueId, step: PurgeWaiting) -> MessageReply {
+        let mut positions = Vec::new();
+        let mut next = None;
+        for (seen, message) in self.tables.queue_messages_from(queue, step.from).enumerate() {
+            if seen == usize::from(step.messages_max) {
+                next = Some(message.position);
+                break;
+            }
+            if message.state() == DeliveryState::Visible
+                || message.due().is_some_and(|due| due <= self.now.wall)
+                || step.includes_delayed && matches!(message.state(), DeliveryState::Delayed(_))
+            {
+                positions.push(message.position);
+            }
+        }
+        self.edit_messages(&positions, |_, record| record.state = DeliveryState::Done);
+        MessageReply::PurgedWaiting(positions.len() as u64, next)
     }
 
     pub(super) fn delete_queue(&mut self, queue: QueueId) {

@@ -25,7 +25,11 @@ impl MessageTables {
             }
         } else if let MessageRow::ControlState(state) = &mut row {
             state.expired = 0;
-        } else if let MessageRow::Reply(_, MessageReply::Purged(count)) = &mut row {
+        } else if let MessageRow::Reply(
+            _,
+            MessageReply::Purged(count) | MessageReply::PurgedWaiting(count, _),
+        ) = &mut row
+        {
             *count = 0;
         }
         row

@@ -49,6 +49,7 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         let body = match path.rsplit('/').next().unwrap() {
             "messages" if operation.method == "post" => batch.clone(),
             "start" | "ack" | "nack" | "release" | "dead-letter" => json!({"receipts": ["r"]}),
+            "sleep" => json!({"receipts": [{"receipt": "r", "delay": 1}]}),
             "visibility" => json!({"receipts": [{"receipt": "r", "visibilityTimeout": 1}]}),
             _ if is_message && operation.method == "patch" => json!({"delay": 1}),
             _ => json!({}),
@@ -59,7 +60,14 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         assert_error(&call(foreign).await, 404, "queue_not_found");
         // A producer may change or delete a message, but not read it.
         let may_call = is_message && operation.method != "get";
-        let refused = if may_call { 404 } else { 403 };
+        // It may also look for a job, and this request names no key.
+        let refused = if may_call {
+            404
+        } else if path.ends_with("unique-job") {
+            400
+        } else {
+            403
+        };
         call(producer)
             .await
             .expect(if body == batch { 201 } else { refused });

@@ -1,6 +1,8 @@
 //! Jobs with records, and workflows.
 
 mod named;
+mod operations;
+mod sleep;
 mod start;
 
 use laneway_node::EncryptionKey;
@@ -121,7 +123,7 @@ async fn job_keeps_its_progress_and_first_result_through_a_retry_and_a_restart()
     let second = next(&broker, "q").await;
     assert_eq!(second["job"]["progress"], json!({"cursor": 7}));
     assert_eq!(ack(&broker, "q", &first, json!("stale")).await["ok"], false);
-    let refused = ack(&broker, "q", &second, "x".repeat(65_535).into()).await;
+    let refused = ack(&broker, "q", &second, "x".repeat((1 << 20) - 1).into()).await;
     assert_eq!(refused["error"]["code"], "payload_too_large");
 
     let mut waiter = broker.client().await;
@@ -417,7 +419,13 @@ async fn results_and_progress_of_an_encrypted_queue_are_not_stored_in_the_clear(
     create(broker, json!({"name": "q", "encryptionEnabled": true})).await;
     let step = json!({"name": "a-visible-name", "jobs": [{"queue": "q", "body": SECRET}]});
     begin(broker, &json!({"steps": [step]})).await;
+    let first = next(broker, "q").await;
+    sleep::sleep(broker, &first).await;
+    sleep::wake(broker, &first, "key", SECRET.into())
+        .await
+        .expect(204);
     let message = next(broker, "q").await;
+    assert_eq!(message["job"]["signal"], SECRET);
     report(broker, &message, SECRET.into()).await;
     ack(broker, "q", &message, SECRET.into()).await;
     let job = read(broker, &path("jobs", &message["job"]["id"])).await;

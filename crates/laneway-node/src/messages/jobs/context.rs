@@ -42,6 +42,10 @@ pub struct JobContext {
     /// The earlier receives by workers that did not know the job.
     #[serde(skip)]
     pub unstarted: u32,
+    #[serde(skip)]
+    pub sleeps: u32,
+    #[serde(skip)]
+    pub signal: Option<Bytes>,
 }
 
 impl JobContext {
@@ -53,8 +57,8 @@ impl JobContext {
 /// The type of an attribute that also has the fields of feature level 5, which no job has before.
 const DETAILED: &str = "5";
 
-/// The type of an attribute that also has `unstarted`, which is 0 before feature level 7.
-const WITH_UNSTARTED: &str = "7";
+/// The type of an attribute that also has the fields of feature level 7.
+const LEVEL_7: &str = "7";
 
 /// How the libraries of every release begin the error for a job that they have no function for.
 const UNKNOWN_JOB: &str = "unknown job \"";
@@ -67,10 +71,17 @@ impl Serialize for Delivered {
             return self.received.serialize(serializer);
         };
         let mut received = self.received.clone();
-        let (data_type, value) = if job.unstarted > 0 {
+        let (data_type, value) = if job.unstarted > 0 || job.sleeps > 0 || job.signal.is_some() {
             (
-                WITH_UNSTARTED,
-                codec::encode(&(job, job.chosen_id, job.retry, job.unstarted)),
+                LEVEL_7,
+                codec::encode(&(
+                    job,
+                    job.chosen_id,
+                    job.retry,
+                    job.unstarted,
+                    job.sleeps,
+                    &job.signal,
+                )),
             )
         } else if job.chosen_id.is_some() || job.retry != JobRetry::default() {
             (DETAILED, codec::encode(&(job, job.chosen_id, job.retry)))
@@ -92,11 +103,11 @@ impl<'de> Deserialize<'de> for Delivered {
         let attributes = &mut received.message.attributes;
         let last = attributes.pop_if(|last| last.data_type.is_some() && last.name == HEADER_NAME);
         let job = last.and_then(|last| {
-            let (job, chosen_id, retry, unstarted) = match last.data_type.as_deref() {
-                Some(WITH_UNSTARTED) => codec::decode(&last.value).ok()?,
+            let (job, chosen_id, retry, unstarted, sleeps, signal) = match last.data_type.as_deref() {
+                Some(LEVEL_7) => codec::decode(&last.value).ok()?,
                 Some(DETAILED) => {
                     let (job, chosen_id, retry) = codec::decode(&last.value).ok()?;
-                    (job, chosen_id, retry, 0)
+                    (job, chosen_id, retry, 0, 0, None)
                 }
                 _ => return codec::decode(&last.value).ok(),
             };
@@ -104,6 +115,8 @@ impl<'de> Deserialize<'de> for Delivered {
                 chosen_id,
                 retry,
                 unstarted,
+                sleeps,
+                signal,
                 ..job
             })
         });
@@ -144,10 +157,16 @@ impl Leader<'_> {
         }
         let jobs = self.with_values(jobs, u64::MAX, false).await?;
         let counts_unstarted = feature_level(self.replicas) >= FeatureLevel::RELEASE_0_7;
-        let contexts = indexes
-            .into_iter()
-            .zip(jobs)
-            .map(|(at, JobStatus { job, progress, .. })| {
+        let contexts = indexes.into_iter().zip(jobs).map(
+            |(
+                at,
+                JobStatus {
+                    job,
+                    progress,
+                    signal,
+                    ..
+                },
+            )| {
                 let details = job.record.details.as_ref().filter(|_| counts_unstarted);
                 let receives = received.messages[at].receive_count;
                 let context = JobContext {
@@ -157,11 +176,14 @@ impl Leader<'_> {
                     retry: job.record.spec().map(|spec| spec.retry).unwrap_or_default(),
                     confirm_start: false,
                     unstarted: details.map_or(0, |details| count_unstarted(&details.attempts, receives)),
+                    sleeps: job.record.sleep_state().sleeps,
+                    signal,
                     step: job.step,
                     progress,
                 };
                 (at, context)
-            });
+            },
+        );
         Ok(contexts.collect())
     }
 }

@@ -23,6 +23,11 @@ pub(crate) fn job_not_found() -> RequestError {
     )
 }
 
+pub(super) fn job_ended(state: &str) -> RequestError {
+    let message = format!("the job has ended, so it cannot be woken; its state is {state}");
+    error(ErrorClass::Conflict, "job_ended", message)
+}
+
 pub(crate) fn workflow_not_found() -> RequestError {
     error(
         ErrorClass::NotFound,

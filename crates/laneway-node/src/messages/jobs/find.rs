@@ -1,17 +1,19 @@
-//! Finding a job by a chosen id in any slot, or by its message. Both need feature level 5.
+//! Finding a job by a chosen id in any slot, by its message, or by its unique key.
 
-use laneway_core::ids::PartitionId;
+use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::jobs::{JobId, JobRef};
 use laneway_core::messages::Position;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
+use super::errors::{failed, job_not_found};
 use super::records::Response;
 use crate::api::RequestError;
-use crate::messages::Messages;
 use crate::messages::leader::Leader;
 use crate::messages::outgoing::name_in;
+use crate::messages::placement::{Keys, place, unique_hash};
+use crate::messages::{Messages, QueueRef, validate};
 use crate::routing::AtLeader;
 
 /// The job that a message or dead letter is.
@@ -34,6 +36,35 @@ impl Messages {
         }
         let found = self.router.ask_all(FindChosen(JobId::of_chosen(project, chosen)));
         Ok(found.await?.into_iter().flatten().next())
+    }
+
+    /// The job that holds a unique key. Needs feature level 7.
+    #[doc(hidden)]
+    pub fn unique_job<'a>(
+        &'a self,
+        queue: &'a QueueRef,
+        key: &'a str,
+        group: Option<&'a str>,
+    ) -> Response<'a, JobId> {
+        Box::pin(async move {
+            let queue = self.queue(queue).await.map_err(failed)?;
+            validate::text("uniqueKey", Some(key), validate::ID_CHARS_MAX).map_err(failed)?;
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_7, "finding a job by its key")
+                .await?;
+            let hash = unique_hash(group, key);
+            let keys = Keys {
+                group,
+                unique: Some(hash),
+                ..Keys::default()
+            };
+            let slot = place(&queue, &keys).slot;
+            let found = self
+                .router
+                .at_slot(slot, FindUnique(queue.queue_id(), hash))
+                .await?;
+            found.ok_or_else(job_not_found)
+        })
     }
 
     /// The caller has found the message, and may read it. Empty below feature level 5.
@@ -89,5 +120,20 @@ impl AtLeader for ReadLabel {
             id: job.map(|job| job.reference()),
             name: name.filter(|name| !name.is_empty()),
         })
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct FindUnique(QueueId, u128);
+
+impl AtLeader for FindUnique {
+    const WRITES: bool = false;
+    type Answer = Option<JobId>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        let found =
+            partition.look_linear(move |running| running.machine.messages().unique_job(self.0, self.1));
+        found.await
     }
 }

@@ -20,7 +20,12 @@ use crate::messages::leader::Leader;
 use crate::messages::outgoing::Accepted;
 use crate::routing::AtLeader;
 
-pub const RESULT_BYTES_MAX: usize = 64 << 10;
+pub const RESULT_BYTES_MAX: usize = 1 << 20;
+
+/// The limit below feature level 7.
+pub(crate) const SMALL_RESULT_BYTES_MAX: usize = 64 << 10;
+
+/// Also the limit of a signal.
 pub const PROGRESS_BYTES_MAX: usize = 4 << 10;
 
 /// About what a job takes of a response, without its values and its error.
@@ -30,7 +35,7 @@ const ATTEMPT_BYTES: usize = 256;
 /// A value may be packed or replaced between finding and reading it.
 const READS_MAX: usize = 3;
 
-/// Room for one job or one workflow.
+/// Room for one job.
 pub(crate) const RECORD_BYTES: u64 =
     (JOB_BYTES + RESULT_BYTES_MAX + PROGRESS_BYTES_MAX + ARGUMENT_BYTES_MAX) as u64;
 
@@ -44,6 +49,9 @@ pub struct JobStatus {
     /// The start of its body. Only a read of one job has them.
     #[serde(skip)]
     pub arguments: Option<Bytes>,
+    /// The value of its wake, until it ends. Only its leader has it.
+    #[serde(skip)]
+    pub signal: Option<Bytes>,
 }
 
 impl JobStatus {
@@ -53,6 +61,7 @@ impl JobStatus {
             progress: None,
             result: None,
             arguments: None,
+            signal: None,
         }
     }
 
@@ -121,20 +130,33 @@ fn read_values<E>(
 ) -> Result<Option<Vec<JobStatus>>, E> {
     let (mut all, mut bytes) = (Vec::new(), 0);
     for job in jobs {
-        let (mut values, wanted) = ([None, None, None], 2 + usize::from(with_arguments));
-        for (value, offset) in values.iter_mut().zip(job.record.values()).take(wanted) {
+        let [progress, result, arguments] = job.record.values();
+        let signal = job
+            .record
+            .sleep_state()
+            .signal
+            .filter(|_| job.record.end.is_none());
+        let offsets = [
+            progress,
+            result,
+            arguments.filter(|_| with_arguments),
+            signal.map(|it| it.frame),
+        ];
+        let mut values = [None, None, None, None];
+        for (value, offset) in values.iter_mut().zip(offsets) {
             let Some(offset) = offset else { continue };
             let Some(stored) = read(value_lane(job.id.slot()), offset)?.pop() else {
                 return Ok(None);
             };
             *value = Some(stored.payload);
         }
-        let [progress, result, arguments] = values;
+        let [progress, result, arguments, signal] = values;
         let status = JobStatus {
             job: job.clone(),
             progress,
             result,
             arguments,
+            signal,
         };
         bytes += status.bytes();
         all.push(status);

@@ -98,7 +98,7 @@ impl Batch {
         }
     }
 
-    /// Removes the broker's header from each message, and decrypts its body and job progress.
+    /// Removes the broker's header from each message, and decrypts its body, progress and signal.
     ///
     /// At the first failure, drops that message and all later ones as a [`Batch`] of their own. A release
     /// costs them no attempt. Returns an error only if no message is left.
@@ -107,8 +107,10 @@ impl Batch {
             let Delivered { received, job } = &mut self.messages[at];
             let message = &mut received.message;
             Header::take(&mut message.attributes);
-            let progress = job.as_mut().and_then(|job| job.progress.as_mut());
-            let opened = progress.map_or(Ok(()), |progress| self.owner.keyring.open_body(progress));
+            let opened = job
+                .iter_mut()
+                .flat_map(|job| job.progress.iter_mut().chain(&mut job.signal))
+                .try_for_each(|value| self.owner.keyring.open_body(value));
             if let Err(error) = opened.and_then(|()| self.owner.keyring.open_body(&mut message.body)) {
                 drop(Self {
                     owner: self.owner.clone(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::{PartitionId, QueueId, Slot};
+use laneway_core::internal::controls::Flag;
 use laneway_replica::ready::{Consumer, ReadyKey};
 use tokio::time::Instant;
 
@@ -66,7 +67,9 @@ impl Receiver<'_> {
             .map(|(partition, _)| partition);
         let mut ready = rotated(ready.collect(), rand::random());
         let prefer = self.owner.waiters.preference();
-        ready.sort_by_cached_key(|partition| (yields(*partition), !prefer(*partition)));
+        // Preferring this node's partitions would give their groups more turns.
+        let is_fair = self.queue.has(Flag::FairGroups);
+        ready.sort_by_cached_key(|partition| (yields(*partition), is_fair || !prefer(*partition)));
         // An ack may free a FIFO group. Its partition comes last, so that the others do not starve.
         let acked = acked.filter(|_| self.queue.is_fifo() || ready.is_empty());
         let acked = acked

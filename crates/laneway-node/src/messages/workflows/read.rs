@@ -18,6 +18,9 @@ use crate::routing::AtLeader;
 /// Records that one page looks at in a partition.
 pub(super) const SCAN_MAX: usize = 2_048;
 
+/// Room for one workflow.
+const WORKFLOW_BYTES: u64 = 72 << 10;
+
 /// A page ends with the item that reaches this size.
 pub(super) const PAGE_BYTES_MAX: u64 = 4 << 20;
 
@@ -65,7 +68,7 @@ impl Messages {
     ) -> Response<'a, WorkflowStatus> {
         let read = move || -> Response<'a, (WorkflowStatus, bool)> {
             Box::pin(async move {
-                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
+                let grant = budget::reserve_exactly(WORKFLOW_BYTES).await?;
                 let status = self.read_workflow(project, id).await?;
                 let has_ended = status.workflow.state != WorkflowState::Running;
                 grant.keep(if has_ended { status.bytes() } else { 0 });

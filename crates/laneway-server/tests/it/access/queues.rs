@@ -33,6 +33,7 @@ fn requests_for(queue: &str, webhook: &str) -> Vec<String> {
             "messages" => MESSAGE,
             "start" | "ack" | "release" => r#"{"receipts":["r"]}"#,
             "nack" | "dead-letter" => r#"{"receipts":[{"receipt":"r"}]}"#,
+            "sleep" => r#"{"receipts":[{"receipt":"r","delay":1}]}"#,
             "visibility" => r#"{"receipts":[{"receipt":"r","visibilityTimeout":1}]}"#,
             "subscriptions" => &json!({"url": webhook}).to_string(),
             _ => "{}",

@@ -13,7 +13,7 @@ use super::{Message, MessageModel, REMEMBER_SECONDS, after, hidden_for};
 use crate::model::history::Ended;
 
 /// The receipts of one receive count up from a multiple of this.
-const NONCE_STEP: u64 = 128;
+pub(super) const NONCE_STEP: u64 = 128;
 
 impl Message {
     /// Whether it has had all the receives that its job, or else the queue, allows.
@@ -43,6 +43,7 @@ impl MessageModel {
     pub(super) fn pass_time(&mut self, now: Stamps) {
         self.now = now;
         self.acks.retain(|(_, _, until)| now.lease < *until);
+        self.sleeps.retain(|(_, _, until)| now.lease < *until);
         self.replies.retain(|_, (until, _)| now.lease < *until);
         for at in 0..self.messages.len() {
             let Message { state, position, .. } = self.messages[at];
@@ -195,6 +196,7 @@ impl MessageModel {
                 receive_count: message.receives,
                 first_received: message.first_received,
             });
+            self.deliver_signal(position);
         }
         Ok(())
     }

@@ -2,8 +2,8 @@
 
 use laneway_core::ids::{MessageId, Offset, QueueId, Slot};
 use laneway_core::internal::controls::{
-    ControlItem, ControlOp, ControlState, Flag, Grant, MovedKey, OnDuplicate, REASON_EXPIRED, Requeue,
-    RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
+    ControlItem, ControlOp, ControlState, Flag, Grant, MovedKey, OnDuplicate, PurgeWaiting, REASON_EXPIRED,
+    Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
 };
 use laneway_core::internal::jobs::{JobEnd, Keep};
 use laneway_core::internal::workflows::NewJob;
@@ -139,18 +139,41 @@ impl MessageModel {
                 let fence = &mut self.job_queues.entry(id).or_default().fence;
                 *fence = token.max(*fence);
             }
-            ControlOp::Expire => {
-                let is_due = |message: &Message| message.expiry_time().is_some_and(|time| time <= now);
-                self.expire_by_ttl(queue, is_due);
-                for message in self.messages.iter_mut().filter(|it| it.queue == id && is_due(it)) {
-                    message.job.spared_until = now.plus_seconds(1);
-                }
-            }
+            ControlOp::Sleep(sleeps) => return Ok(self.sleep_all(queue, &sleeps)),
+            ControlOp::Wake(job, signal) => return Ok(self.wake(queue, job, signal)),
+            ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step)),
+            ControlOp::Expire => self.expire_due(queue),
             ControlOp::Supersede => self.cancel_superseded(queue),
             ControlOp::Retention(prefixes) => self.apply_retention(queue, &prefixes),
             ControlOp::ForgetSource(source) => self.sources.retain(|key, _| (key.0, key.2) != (id, source)),
         }
         Ok(MessageReply::Done)
+    }
+
+    fn expire_due(&mut self, queue: &Queue) {
+        let (id, now) = (queue.queue_id(), self.now.wall);
+        let is_due = |message: &Message| message.expiry_time().is_some_and(|time| time <= now);
+        self.expire_by_ttl(queue, is_due);
+        for message in self.messages.iter_mut().filter(|it| it.queue == id && is_due(it)) {
+            message.job.spared_until = now.plus_seconds(1);
+        }
+    }
+
+    fn purge_waiting(&mut self, queue: &Queue, step: PurgeWaiting) -> MessageReply {
+        let now = self.now.wall;
+        let mut positions: Vec<_> = self
+            .of(queue)
+            .map(|it| it.position)
+            .filter(|at| *at >= step.from)
+            .collect();
+        positions.sort_unstable();
+        let next = positions.get(usize::from(step.messages_max)).copied();
+        positions.truncate(step.messages_max.into());
+        let purged = self.remove(queue.queue_id(), JobEnd::Purged, |it| {
+            let is_ready = it.state == Visible || it.release_time().is_some_and(|due| due <= now);
+            positions.contains(&it.position) && (is_ready || step.includes_delayed && it.is_idle())
+        });
+        MessageReply::PurgedWaiting(purged, next)
     }
 
     fn cancel_superseded(&mut self, queue: &Queue) {
@@ -318,7 +341,7 @@ impl MessageModel {
             .ok_or(Unchanged::InFlight)
     }
 
-    fn requeue(&mut self, queue: &Queue, copy: Requeue) -> Result<WallTime, Unchanged> {
+    pub(super) fn requeue(&mut self, queue: &Queue, copy: Requeue) -> Result<WallTime, Unchanged> {
         let (at, now) = (self.find_idle(queue, copy.from)?, self.now.wall);
         let message = &self.messages[at];
         let (group, state, due) = match (copy.to, message.release_time()) {
@@ -330,6 +353,9 @@ impl MessageModel {
         };
         let old = message.clone();
         let position = self.append(old.queue, LaneName { group, ..old.group }, state, None);
+        let slept = self
+            .open_job(copy.from)
+            .and_then(|id| self.records[&id].sleep.receives);
         self.follow_copy(copy.from, old.queue, position);
         self.take(at, JobEnd::Cancelled);
         if let Some(at) = self.find(queue, position) {
@@ -343,6 +369,9 @@ impl MessageModel {
             ..old.job
         };
         self.set_job(position, job);
+        if let Some(receives) = slept {
+            self.keep_receives(position, receives);
+        }
         Ok(due)
     }
 

@@ -8,7 +8,7 @@ use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{BundleId, PartitionId};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::{HistoryCommand, HistoryKey};
-use laneway_core::internal::jobs::{JobFilter, JobId, Located, PastAttempts};
+use laneway_core::internal::jobs::{JobFilter, JobId, Located, PastAttempts, Signal};
 use laneway_core::internal::state::{
     LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };
@@ -19,6 +19,7 @@ use laneway_core::reply::{BundleEnd, Effect, Outcome, Pushed, Reply, StoreChange
 use laneway_core::slots::Split;
 use laneway_core::time::Stamps;
 
+use super::sleep::Sleeper;
 use super::{Choices, MessageModel};
 use crate::model::history::check_history;
 
@@ -334,7 +335,17 @@ impl Lockstep {
                 frames,
                 [expected.progress, expected.result],
             )?;
-            for offset in offsets.into_iter().flatten() {
+            let sleep = *view.record.sleep.take().unwrap_or_default();
+            let block = |Signal { frame: offset, .. }| self.values.get(&Position { lane, offset }).copied();
+            let sleeper = Sleeper {
+                sleeps: sleep.sleeps,
+                receives: sleep.saved_receives,
+                signal: sleep.signal.and_then(block),
+                unseen: sleep.unseen.and_then(block),
+            };
+            same("sleep", sleeper, expected.sleep)?;
+            let signals = sleep.signal.into_iter().chain(sleep.unseen).map(|it| it.frame);
+            for offset in offsets.into_iter().flatten().chain(signals) {
                 let is_kept = self
                     .machine
                     .payload_span(lane)

@@ -79,7 +79,7 @@ impl MessageModel {
         }
         for (_, reply) in child.replies.values_mut() {
             // A repeated purge adds up the counts of both halves.
-            if let MessageReply::Purged(count) = reply {
+            if let MessageReply::Purged(count) | MessageReply::PurgedWaiting(count, _) = reply {
                 *count = 0;
             }
         }

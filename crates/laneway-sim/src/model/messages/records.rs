@@ -12,6 +12,7 @@ use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
 use laneway_core::messages::{MessageReply, Position, Queue, Rejection, Settle, SettleAction, uuid_v7};
 use laneway_core::time::WallTime;
 
+use super::sleep::Sleeper;
 use super::{Message, MessageModel};
 
 #[derive(Clone, Debug)]
@@ -24,6 +25,7 @@ pub(super) struct Record {
     pub(super) unswept: Option<QueueId>,
     pub(super) spec: Option<JobSpec>,
     pub(super) is_packed: bool,
+    pub(super) sleep: Sleeper,
 }
 
 impl Record {
@@ -47,12 +49,14 @@ impl Record {
                 details: None,
                 start: JobStart::default(),
                 stored_attempts: None,
+                sleep: None,
             },
             progress: None,
             result: None,
             unswept: None,
             spec: None,
             is_packed: false,
+            sleep: Sleeper::default(),
         }
     }
 
@@ -121,6 +125,7 @@ impl MessageModel {
         let record = self.record_mut(id);
         (record.row.position, record.unswept) = (None, None);
         record.row.start = JobStart::default();
+        record.sleep.receives = None;
         record.row.end.get_or_insert((now, end));
         let has_succeeded = is_first && end == JobEnd::Succeeded;
         record
@@ -145,6 +150,7 @@ impl MessageModel {
         let message = self.index_of(from).map(|at| self.messages[at].clone());
         let record = self.record_mut(id);
         record.row.start = JobStart::default();
+        record.sleep.receives = None;
         message.inspect(|message| record.count_attempts(message));
         (record.row.position, record.row.end, record.unswept) = (Some(to), None, None);
         if record.phase() == Some(Phase::Parked) {

@@ -282,6 +282,7 @@ impl Generator {
                 seen.push("job replayed from disk".to_owned());
             }
             seen.extend((record.start.returns > 0).then(|| "job given back".to_owned()));
+            seen.extend(super::sleep::cases(&record, tables.job_record(*id).is_none()));
             seen.extend(record.result.map(|_| "job result".to_owned()));
             seen.extend(record.progress.map(|_| "job progress".to_owned()));
             if let Some(member) = record.member

@@ -10,7 +10,7 @@ use crate::time::WallTime;
 
 impl Engine<'_> {
     /// Returns when the message is due.
-    pub(super) fn requeue(&mut self, queue: QueueId, copy: Requeue) -> Result<WallTime, Unchanged> {
+    pub(crate) fn requeue(&mut self, queue: QueueId, copy: Requeue) -> Result<WallTime, Unchanged> {
         let message = self.tables.idle_message(queue, copy.from)?;
         let (name, now) = (&self.tables.lanes[&copy.from.lane].name, self.now.wall);
         let (group, due) = match copy.to {
@@ -34,11 +34,15 @@ impl Engine<'_> {
             ..self.take_controls(copy.from).unwrap_or_default()
         };
         let history = self.histories().take(HistoryKey::of_message(copy.from));
+        let saved_receives = self.tables.saved_receives(copy.from);
         let id = self.detach_job(copy.from, queue);
         self.edit_messages(&[copy.from], |_, record| record.state = DeliveryState::Done);
         let position = self.append_moved(queue, name, None, copy.block);
         self.add_controls(position, &[row], true);
         self.resume_job(id, position);
+        if let Some((id, receives)) = id.zip(saved_receives) {
+            self.carry_sleep(id, position, receives);
+        }
         if let Some(history) = history {
             self.histories().put(HistoryKey::of_message(position), history);
         }

@@ -107,6 +107,7 @@ impl Engine<'_> {
             });
             let is_last = retry.is_last_attempt(&queue.settings, leased.receive_count);
             self.edit_start(id, |start| start.is_pending = worker.confirms_start && is_last);
+            self.deliver_signal(id);
         }
     }
 

@@ -39,21 +39,19 @@ pub(crate) struct JobIndex {
 pub(super) struct Group {
     queue: QueueId,
     pub(super) end: Option<JobEnd>,
-    /// The slot and `keep` of records that will not change again. A dead letter may be replayed, and a
-    /// workflow keeps its jobs together.
+    /// The slot and `keep` of records that may be packed.
     pub(super) packing: Option<(Slot, u32)>,
 }
 
 impl Group {
     pub(super) fn of(id: JobId, record: &JobRecord) -> Self {
         let end = record.end.map(|(_, end)| end);
-        let is_final = end.is_some_and(|end| end != JobEnd::DeadLettered)
-            && record.member.is_none()
-            && record.position.is_none();
         Self {
             queue: record.queue,
             end,
-            packing: is_final.then(|| (id.slot(), record.keep_seconds)),
+            packing: record
+                .may_move_to_disk()
+                .then(|| (id.slot(), record.keep_seconds)),
         }
     }
 }
@@ -197,5 +195,9 @@ impl MessageTables {
         record.position.map_or_else(|| record.end.is_some(), has_message)
             && record.member.is_none_or(has_step)
             && (record.end.is_none() || record.start == JobStart::default())
+            && record.sleep_state().saved_receives.is_none_or(|receives| {
+                let lane = record.position.and_then(|at| self.lanes.get(&at.lane));
+                receives <= record.attempts && lane.is_some_and(|lane| lane.name.is_scheduled())
+            })
     }
 }

@@ -17,6 +17,7 @@ impl JobEnd {
     pub(crate) fn of(operation: &Operation) -> Self {
         match operation {
             Operation::Settle(_) | Operation::Control(ControlOp::Report(..)) => Self::Succeeded,
+            Operation::Control(ControlOp::PurgeWaiting(_)) => Self::Purged,
             Operation::Receive(_)
             | Operation::Expire(_)
             | Operation::Control(
@@ -75,6 +76,7 @@ impl Engine<'_> {
             details: None,
             start: JobStart::default(),
             stored_attempts: None,
+            sleep: None,
         }
     }
 
@@ -149,6 +151,7 @@ impl Engine<'_> {
         self.edit_ending(id, |record| {
             record.position = None;
             record.start = JobStart::default();
+            record.end_sleep();
             if record.end.is_none() {
                 record.end = Some((now, end));
                 record.add_attempts(last.as_ref());
@@ -185,6 +188,7 @@ impl Engine<'_> {
         self.edit_record(id, |record| {
             record.position = None;
             record.start = JobStart::default();
+            record.end_sleep();
             record.add_attempts(last.as_ref().filter(|_| record.end.is_none()));
         });
         Some(id)

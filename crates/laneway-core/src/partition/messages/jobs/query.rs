@@ -18,6 +18,14 @@ impl MessageTables {
         self.open_job_at(queue, position).map(|(id, _)| id)
     }
 
+    /// The job that holds a unique key. If a replacement waits behind it, that one.
+    pub fn unique_job(&self, queue: QueueId, key: u128) -> Option<JobId> {
+        self.queue(queue)?;
+        let holders = self.holders(queue, key).into_iter();
+        let (position, _) = holders.max_by_key(|(_, row)| row.follows)?;
+        self.job_id_at(queue, position)
+    }
+
     pub fn job_view(&self, id: JobId, now: WallTime) -> Option<JobView> {
         let mut record = self.live_record(id, now)?.into_owned();
         let state = self.job_state(&record, now);
@@ -69,6 +77,7 @@ impl MessageTables {
         match (message.due(), message.state) {
             _ if self.waits_for_step(position) => Some(JobWait::Step),
             (Some(NOT_DUE), _) => Some(JobWait::UniqueKey),
+            (Some(due), _) if job.record.is_asleep() => Some(JobWait::Sleep(due)),
             (Some(due), _) => Some(JobWait::Time(due)),
             (None, DeliveryState::Delayed(until)) => {
                 let due = WallTime(now.wall.0 + until.0.saturating_sub(now.lease.0));
