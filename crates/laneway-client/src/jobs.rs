@@ -11,8 +11,8 @@ pub(crate) mod workflow;
 use std::time::Duration;
 
 use laneway_wire::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobPage, JobState, Workflow, WorkflowPage,
-    WorkflowRequest, WorkflowState,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobPage, JobState, WakeRequest, Workflow,
+    WorkflowPage, WorkflowRequest, WorkflowState,
 };
 use serde::de::DeserializeOwned;
 
@@ -67,6 +67,11 @@ impl Client {
     pub async fn cancel_job(&self, id: &str) -> Result<Job, ClientError> {
         self.post(&path(JOBS, &[id, "cancel"]), &serde_json::Map::new())
             .await
+    }
+
+    /// Gives a job a value and ends its sleep. With a request id, a repeat wakes it once.
+    pub async fn wake_job(&self, id: &str, request: &WakeRequest) -> Result<(), ClientError> {
+        self.post(&path(JOBS, &[id, "wake"]), request).await
     }
 
     /// Creates a workflow, wholly or not at all.

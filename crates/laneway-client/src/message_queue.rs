@@ -5,9 +5,10 @@ mod redrives;
 mod subscriptions;
 
 use laneway_wire::queues::{PAGE_MAX, PurgeResponse, QueueInfo, QueueInfoPage, QueueSettings};
+use laneway_wire::workflows::Job;
 use serde::de::DeserializeOwned;
 
-use crate::path::{push_query, push_segment};
+use crate::path::{push_given, push_query, push_segment};
 use crate::{Client, ClientError};
 
 pub(crate) const QUEUES: &str = "/v1/queues";
@@ -86,6 +87,22 @@ impl MessageQueue {
         self.client
             .post(&self.path(&["purge"]), &serde_json::Map::new())
             .await
+    }
+
+    /// Deletes the messages that wait only for a consumer, or also the delayed ones.
+    pub async fn purge_waiting(&self, include_delayed: bool) -> Result<PurgeResponse, ClientError> {
+        let path = format!(
+            "{}/purge?onlyWaiting=true&includeDelayed={include_delayed}",
+            self.path
+        );
+        self.client.post(&path, &serde_json::Map::new()).await
+    }
+
+    /// Reads the job that holds a unique key in this group.
+    pub async fn unique_job(&self, key: &str, group: Option<&str>) -> Result<Job, ClientError> {
+        let mut path = self.path(&["unique-job"]);
+        push_given(&mut path, [("uniqueKey", Some(key)), ("groupId", group)]);
+        self.client.get(&path).await
     }
 
     pub(crate) fn path(&self, segments: &[&str]) -> String {

@@ -7,14 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
-use laneway_client::wire::workflows::{Job, JobPage, JobState, Workflow, WorkflowPage, WorkflowState};
+use laneway_client::wire::workflows::{
+    Job, JobPage, JobState, WakeRequest, Workflow, WorkflowPage, WorkflowState,
+};
 use laneway_client::{Client, ClientError};
 use serde_json::value::RawValue;
 
 use self::delete::{DeleteArgs, Kind};
 use self::list::{ListArgs, name_table, seconds};
 use super::facts::add_facts;
-use super::retry::{POLL_INTERVAL, retrying};
+use super::retry::{POLL_INTERVAL, random_id, retrying};
 use super::table::Table;
 use super::terminal::{self, Exit};
 use super::{printed, shown};
@@ -33,6 +35,21 @@ pub(super) enum JobCommand {
     Get { id: String },
     /// Wait for a job's end, and show it. Exits 4 unless it succeeded, and 5 if --max-wait passes first.
     Wait(WaitArgs),
+    /// Show the job that holds a unique key.
+    Find {
+        queue: String,
+        unique_key: String,
+        /// The group that the job was sent with.
+        #[arg(long)]
+        group: Option<String>,
+    },
+    /// Wake a sleeping job. A job that does not sleep keeps the value for its next run.
+    Wake {
+        id: String,
+        /// The job's signal as JSON, such as true or '"yes"' [default: null].
+        #[arg(value_parser = json_value, allow_negative_numbers = true)]
+        value: Option<Box<RawValue>>,
+    },
     /// Cancel a job, also a running one. If it is a dead letter, that is deleted.
     Cancel { id: String },
     /// Delete finished jobs with their results, to free memory and quota. A workflow's jobs go only with it.
@@ -100,6 +117,7 @@ impl JobCommand {
         matches!(
             self,
             Self::Cancel { .. }
+                | Self::Wake { .. }
                 | Self::Delete {
                     filter: DeleteArgs { dry_run: false, .. },
                     ..
@@ -111,6 +129,27 @@ impl JobCommand {
         let job = match self {
             Self::Get { id } => client.job(id, Duration::ZERO).await?,
             Self::Cancel { id } => client.cancel_job(id).await?,
+            Self::Find {
+                queue,
+                unique_key,
+                group,
+            } => {
+                client
+                    .message_queue(queue)
+                    .unique_job(unique_key, group.as_deref())
+                    .await?
+            }
+            Self::Wake { id, value } => {
+                let mut request = WakeRequest::default();
+                request.signal.clone_from(value);
+                client
+                    .with_request_id(&random_id())
+                    .wake_job(id, &request)
+                    .await?;
+                return shown(json, &serde_json::json!({"woken": true}), |_| {
+                    "woke the job\n".to_owned()
+                });
+            }
             Self::List(args) => return args.run(client, json).await,
             Self::Names { queue } => return shown(json, &client.job_names(queue).await?, name_table),
             Self::Delete { id: Some(id), .. } => return delete::one_job(id, client, json, yes).await,
@@ -199,6 +238,10 @@ impl WaitArgs {
     }
 }
 
+fn json_value(text: &str) -> Result<Box<RawValue>, String> {
+    serde_json::from_str(text).map_err(|error| format!("not JSON ({error}); a string needs its quotes"))
+}
+
 fn exit_with(report: &str, exit: Exit) -> Result<String> {
     printed(terminal::print(report))?;
     bail!(exit)
@@ -234,7 +277,10 @@ fn describe_job(job: &Job) -> String {
                 "waiting for",
                 job.waiting_for.map(|wait| wait.as_str().to_owned()).as_ref(),
             ),
-            ("due", job.due_at.as_ref()),
+            (
+                if job.sleeping { "sleeps until" } else { "due" },
+                job.due_at.as_ref(),
+            ),
             ("attempts", Some(&job.attempts.to_string())),
             (
                 "max attempts",

@@ -89,6 +89,12 @@ pub(super) enum QueueCommand {
         /// Only this lane of a lane queue.
         #[arg(long)]
         lane: Option<String>,
+        /// Message queue: spare the messages that are in flight or delayed.
+        #[arg(long, conflicts_with = "lane")]
+        only_waiting: bool,
+        /// With --only-waiting, also delete the delayed messages and sleeping jobs.
+        #[arg(long, requires = "only_waiting")]
+        include_delayed: bool,
     },
     /// Send messages to a message queue.
     #[command(
@@ -136,12 +142,18 @@ impl QueueCommand {
 
     pub(super) async fn question(&self, client: &Client) -> Result<Option<String>> {
         Ok(match self {
-            Self::Purge { which, lane } => {
-                let count = purge(client, which, lane.clone(), true).await?;
+            Self::Purge {
+                which,
+                lane,
+                only_waiting,
+                include_delayed,
+            } => {
+                let waiting = only_waiting.then_some(*include_delayed);
+                let count = purge(client, which, lane.clone(), waiting, true).await?;
                 Some(format!("Delete {count} message(s) of {:?}?", which.name))
             }
             Self::Delete(which) => {
-                let count = purge(client, which, None, true)
+                let count = purge(client, which, None, None, true)
                     .await
                     .map_or_else(|_| "all its".to_owned(), |count| count.to_string());
                 Some(format!(
@@ -196,8 +208,14 @@ impl QueueCommand {
             Self::Pause(which) => update(client, which, &Settings::paused(true), json).await,
             Self::Resume(which) => update(client, which, &Settings::paused(false), json).await,
             Self::Lanes(args) => args.run(client, json).await,
-            Self::Purge { which, lane } => {
-                let purged = purge(client, which, lane.clone(), false).await?;
+            Self::Purge {
+                which,
+                lane,
+                only_waiting,
+                include_delayed,
+            } => {
+                let waiting = only_waiting.then_some(*include_delayed);
+                let purged = purge(client, which, lane.clone(), waiting, false).await?;
                 shown(json, &serde_json::json!({"purged": purged}), |_| {
                     format!("deleted {purged} message(s)\n")
                 })
@@ -236,9 +254,19 @@ async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bo
     settings::show(client, &updated, json).await
 }
 
-/// Returns the number of messages.
-async fn purge(client: &Client, which: &AnyQueue, lane: Option<String>, dry_run: bool) -> Result<u64> {
+/// Returns the number of messages. `waiting` spares those in flight, and says whether the delayed ones go.
+async fn purge(
+    client: &Client,
+    which: &AnyQueue,
+    lane: Option<String>,
+    waiting: Option<bool>,
+    dry_run: bool,
+) -> Result<u64> {
     let Some(queue) = which.message_queue(client).await? else {
+        ensure!(
+            waiting.is_none(),
+            Exit::Usage("--only-waiting is for message queues")
+        );
         let request = PurgeLanesRequest {
             partition: lane,
             dry_run: Some(dry_run),
@@ -250,7 +278,15 @@ async fn purge(client: &Client, which: &AnyQueue, lane: Option<String>, dry_run:
         let counts = queue
             .approximate
             .context("cannot count the queue's messages: retry, or pass --yes")?;
-        return Ok(counts.visible + counts.in_flight + counts.delayed);
+        return Ok(match waiting {
+            None => counts.visible + counts.delayed + counts.in_flight,
+            Some(true) => counts.visible + counts.delayed,
+            Some(false) => counts.visible,
+        });
     }
-    Ok(client.message_queue(&queue.id).purge().await?.purged)
+    let queue = client.message_queue(&queue.id);
+    Ok(match waiting {
+        None => queue.purge().await?.purged,
+        Some(include_delayed) => queue.purge_waiting(include_delayed).await?.purged,
+    })
 }

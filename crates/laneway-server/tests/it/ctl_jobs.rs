@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::broker::eventually;
 use crate::ctl_lanes::Ctl;
+use crate::http::Http;
 
 #[test]
 fn message_is_sent_for_later_moved_and_cancelled() {
@@ -34,6 +35,37 @@ fn message_is_sent_for_later_moved_and_cancelled() {
     let cancel = format!("queue cancel q {}", ctl.ok("queue send q c --delay 1h").trim());
     ctl.ok(&cancel);
     assert!(ctl.run(1, &cancel, "").contains("message_not_found"));
+}
+
+#[tokio::test]
+async fn sleeping_job_is_found_spared_by_a_purge_and_woken() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create q --fair-groups true");
+    assert!(ctl.ok("export").contains("fairGroups = true"));
+    let http = Http::ready(ctl.json("context list")[0]["url"].as_str().unwrap(), "").await;
+    let job = json!({"body": "a", "keep": 600, "uniqueKey": "k", "groupId": "g"});
+    let post = async |status, verb: &str, body: serde_json::Value| {
+        http.expect(status, &format!("POST /v1/queues/q/{verb} {body}"))
+            .await
+    };
+    post(201, "messages", json!({"messages": [job]})).await;
+    let receive = async || {
+        post(200, "receive", json!({"waitTime": 30, "visibilityTimeout": 600})).await["messages"][0].take()
+    };
+    let message = receive().await;
+    post(
+        200,
+        "sleep",
+        json!({"receipts": [{"receipt": message["receipt"], "delay": "3d"}]}),
+    )
+    .await;
+    assert!(ctl.ok("job find q k --group g").contains("sleeps until"));
+    ctl.ok("queue send q plain");
+    assert_eq!(ctl.json("queue purge q --only-waiting")["purged"], 1);
+    let wake = format!("job wake {}", message["job"]["id"].as_str().unwrap());
+    assert!(ctl.run(2, &format!("{wake} yes"), "").contains("not JSON"));
+    ctl.ok(&format!("{wake} -7"));
+    assert_eq!(receive().await["job"]["signal"], -7);
 }
 
 #[test]

@@ -54,9 +54,11 @@ pub(super) fn in_context(
         }
         // A queue goes on accepting groups after its limit is removed.
         (false, true)
-            if field(queue, "limits.perKey").is_null() && (is_new("queue") || is_new("message.groupId")) =>
+            if field(queue, "limits.perKey").is_null()
+                && *field(queue, "fairGroups") != true
+                && (is_new("queue") || is_new("message.groupId")) =>
         {
-            "message.groupId applies only to fifo queues, and to standard queues with limits.perKey"
+            "message.groupId applies only to fifo queues, and to standard queues with limits.perKey or fairGroups"
         }
         _ if message_bytes(fields) as u64 > bytes_max => "message is larger than the queue's maxMessageBytes",
         _ => return Ok(()),

@@ -153,8 +153,8 @@ fn compare(key: &Key, live: &Live, wanted: &Fields, rotates: bool) -> Option<Cha
     for name in current.keys().chain(wanted.keys()) {
         let (from, to) = (field(current, name).clone(), field(wanted, name).clone());
         // The API omits these values.
-        let is_omitted =
-            (MAPS.contains(&&**name) && to == json!({})) || (name == "deadLetterOnRetention" && to == false);
+        let is_omitted = (MAPS.contains(&&**name) && to == json!({}))
+            || (matches!(&**name, "deadLetterOnRetention" | "fairGroups") && to == false);
         let is_same = from == to || (from.is_null() && is_omitted);
         if !is_same && !key.kind.identity().contains(&&**name) {
             fields.insert(name.clone(), Difference { from, to });

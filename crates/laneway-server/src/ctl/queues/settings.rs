@@ -84,6 +84,9 @@ pub(crate) struct Settings {
     /// Message queue: move messages that pass --retention to the --dlq, and drop those whose ttl ends.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     dead_letter_on_retention: Option<bool>,
+    /// Standard queue: accept messages with a group, and let the groups take turns.
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    fair_groups: Option<bool>,
     /// Message queue: delete the queue and its messages once nobody has received from it for this long.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     expires_after: Option<u32>,
@@ -134,6 +137,9 @@ impl Settings {
         }
         if self.dead_letter_on_retention.is_some() {
             bail!(Exit::Usage("--dead-letter-on-retention is for message queues"));
+        }
+        if self.fair_groups.is_some() {
+            bail!(Exit::Usage("--fair-groups is for message queues"));
         }
         if self.expires_after.is_some() || self.no_expires_after {
             bail!(Exit::Usage(
@@ -190,6 +196,7 @@ impl Settings {
         spec.limits = self.limits.over(current.and_then(|queue| queue.limits));
         spec.dead_letter_on_expiry = self.dead_letter_on_expiry;
         spec.dead_letter_on_retention = self.dead_letter_on_retention;
+        spec.fair_groups = self.fair_groups;
         spec.encryption_enabled = self.encryption;
         spec.expires_after = match self.expires_after {
             Some(seconds) => Given::Value(seconds),
@@ -301,6 +308,7 @@ fn describe(queue: &QueueInfo, dlq: &str) -> String {
             queue.dead_letter_on_retention,
             "true".to_owned(),
         ),
+        ("fair groups", queue.fair_groups, "true".to_owned()),
         ("encryption", queue.encryption_enabled, "true".to_owned()),
         ("throttled by", !throttled_by.is_empty(), throttled_by.join(", ")),
         ("sent for later", jobs.scheduled > 0, jobs.scheduled.to_string()),
