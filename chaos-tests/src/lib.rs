@@ -36,6 +36,7 @@ mod relay;
 pub mod scale;
 pub mod sched;
 pub mod server;
+pub mod sleeping;
 pub mod split_pause;
 pub mod state;
 pub mod stats;

@@ -13,7 +13,7 @@ use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
     ageing, backup, clock, cluster, failover, injected, jobs, kill9, leases, matrix, messages, scale,
-    split_pause, state, topics, workflows, worst_day,
+    sleeping, split_pause, state, topics, workflows, worst_day,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -48,6 +48,8 @@ enum Command {
     Topics(ScenarioArgs),
     /// Checks 200 workflows under the faults of `state`, while their workers and creators are killed too.
     Workflows(WorkflowsArgs),
+    /// Lets jobs sleep and wakes them at random moments, under the faults of `state`.
+    Sleeping(SleepingArgs),
     /// Watches leases over deaths and changes of leaders.
     LeaseOverFailover(LeaseArgs),
     /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs
@@ -232,6 +234,17 @@ struct WorkflowsArgs {
 }
 
 #[derive(Debug, Args)]
+struct SleepingArgs {
+    #[command(flatten)]
+    common: Common,
+    /// The least number of jobs. More are sent until the faults are over.
+    #[arg(long, default_value_t = 10_000)]
+    jobs: usize,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+#[derive(Debug, Args)]
 struct MessagesArgs {
     #[command(flatten)]
     common: Common,
@@ -368,6 +381,7 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
             args.run,
         ),
         Command::Workflows(args) => run_workflows(&args.common, args.smoke, args.run),
+        Command::Sleeping(args) => run_sleeping(&args),
         Command::LeaseOverFailover(args) => run_leases(&args),
         Command::Clock(args) => run_clock(&args),
         Command::Scale(args) => run_scale(&args, false),
@@ -530,6 +544,14 @@ fn run_workflows(common: &Common, is_smoke: bool, run: RunArgs) -> anyhow::Resul
     say(format_args!("workflows{flag} {run}"));
     in_folder(common, |dir, binary| {
         let work = workflows::run(size, &binary, run.storage.settings(), run.seed, dir);
+        until_stopped(Box::pin(work)).map(|()| true)
+    })
+}
+
+fn run_sleeping(SleepingArgs { common, jobs, run }: &SleepingArgs) -> anyhow::Result<bool> {
+    say(format_args!("sleeping --jobs {jobs} {run}"));
+    in_folder(common, |dir, binary| {
+        let work = sleeping::run(*jobs, &binary, run.storage.settings(), run.seed, dir);
         until_stopped(Box::pin(work)).map(|()| true)
     })
 }

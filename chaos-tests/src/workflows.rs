@@ -205,7 +205,7 @@ async fn step_jobs(client: &mut Client, workflow: &str, step: &str) -> Result<Ve
 }
 
 /// The items of all pages. These are small, so that some listings span a fault.
-async fn list(client: &mut Client, path: &str, field: &str) -> Result<Vec<Value>> {
+pub(crate) async fn list(client: &mut Client, path: &str, field: &str) -> Result<Vec<Value>> {
     let (mut all, mut cursor) = (Vec::new(), String::new());
     loop {
         let page = client.get(&format!("{path}?limit=30{cursor}")).await?;

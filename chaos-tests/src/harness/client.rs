@@ -39,6 +39,14 @@ impl Client {
         self.retry(Call::post(path, body.to_string(), DEADLINE)).await
     }
 
+    /// Like [`Self::post`], with one idempotency key for all tries.
+    pub(crate) async fn post_keyed(&mut self, path: &str, body: &Value) -> Result<Value> {
+        let key = rand::random::<u128>().to_string();
+        let mut call = Call::post(path, body.to_string(), DEADLINE);
+        call.request_id = Some(&key);
+        self.retry(call).await
+    }
+
     pub(crate) async fn get(&mut self, path: &str) -> Result<Value> {
         self.retry(Call::get(path, DEADLINE)).await
     }

@@ -11,8 +11,8 @@ use crate::repo::{binary, release_binary, run, say};
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
     /// As `chaos matrix` takes them: --fault F, --workload W, --minutes M, --smoke, --list, --seed N, --nodes
-    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE. Or `ageing` or `worst-day`, which have
-    /// their own --help.
+    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE. Or `ageing`, `sleeping` or `worst-day`,
+    /// which have their own --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
     options: Vec<String>,
 }
@@ -23,7 +23,7 @@ pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
     if args
         .options
         .first()
-        .is_some_and(|first| first == "ageing" || first == "worst-day")
+        .is_some_and(|first| first == "ageing" || first == "sleeping" || first == "worst-day")
     {
         return run_scenario(Command::new(chaos), &args.options);
     }

@@ -48,6 +48,7 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("upgrade", Heavy, Xtask("upgrade")),
     Step::new("worst-day", Heavy, Xtask("chaos worst-day")),
     Step::new("monitoring", Light, Xtask("monitoring")),
+    Step::new("sleeping", Heavy, Xtask("chaos sleeping")),
     Step::new("ageing", Light, Xtask("chaos ageing")),
     // Every other build has test features on, which could hide an error in what the packages are built from.
     Step::new(

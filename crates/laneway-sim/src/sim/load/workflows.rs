@@ -1,12 +1,14 @@
 //! The workload of jobs with results and of workflows. Each workflow is a step of several jobs, one of which
 //! adds more, and then a join if they all succeed, or else an alert.
 
+mod sleep;
+
 use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{try_join, try_join3};
+use futures_util::future::try_join3;
 use laneway_node::internal::jobs::{
     AttemptEnd, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
     confirming_starts,
@@ -41,7 +43,11 @@ const ADDED: [&str; 2] = ["added-1", "added-2"];
 
 /// Every run uses new queues.
 pub(super) async fn run(connect: impl Fn() -> Client) {
-    let checks = try_join(run_queue(&connect, false), run_queue(&connect, true));
+    let checks = try_join3(
+        run_queue(&connect, false),
+        run_queue(&connect, true),
+        Box::pin(sleep::run(connect(), connect())),
+    );
     if let Err(why) = Box::pin(checks).await {
         connect().broker.shared.note_odd(format!("workflows: {why}"));
     }
