@@ -3,8 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Cluster;
+use laneway_wire::controls::LaneControlsPatch;
+use laneway_wire::queues::QueueSettings;
+
+use crate::failover::unique_id;
 use crate::path::push_segment;
+use crate::{Client, Cluster, LanewayError, MessageQueue};
 
 /// A lane queue or a message queue of a [`Cluster`]. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -50,6 +54,52 @@ impl Queue {
     /// Whether it is a lane queue, whose messages have no attributes and no controls.
     pub fn is_lane_queue(&self) -> bool {
         self.kind == Kind::Lane
+    }
+
+    /// Stops deliveries to all workers. Sends go on, and so do the messages that workers already hold.
+    pub async fn pause(&self) -> Result<(), LanewayError> {
+        Box::pin(self.set_paused(true)).await
+    }
+
+    /// Ends a pause.
+    pub async fn resume(&self) -> Result<(), LanewayError> {
+        Box::pin(self.set_paused(false)).await
+    }
+
+    /// Deletes the waiting messages of a message queue, and returns how many. Those in flight go on. Those
+    /// that wait for a time, a retry, a wake or a step stay, unless you `include_delayed`.
+    pub async fn purge_waiting(&self, include_delayed: bool) -> Result<u64, LanewayError> {
+        if self.kind == Kind::Lane {
+            return Err(LanewayError::invalid(
+                "only a message queue can purge what waits; use Client::purge",
+            ));
+        }
+        let id = &unique_id();
+        let purge = |client: Client| async move {
+            self.at(&client.with_request_id(id))
+                .purge_waiting(include_delayed)
+                .await
+        };
+        Ok(self.cluster.request(purge).await?.purged)
+    }
+
+    async fn set_paused(&self, paused: bool) -> Result<(), LanewayError> {
+        let set = |client: Client| async move {
+            if self.kind == Kind::Lane {
+                let mut patch = LaneControlsPatch::default();
+                patch.paused = Some(paused);
+                return client.set_lane_controls(&self.name, &patch).await.map(drop);
+            }
+            let mut settings = QueueSettings::default();
+            settings.paused = Some(paused);
+            self.at(&client).configure(&settings).await.map(drop)
+        };
+        self.cluster.request(set).await
+    }
+
+    /// This message queue at one node.
+    pub(crate) fn at(&self, client: &Client) -> MessageQueue {
+        client.message_queue(&format!("name:{}", self.name))
     }
 
     /// The path of one of a message queue's routes.

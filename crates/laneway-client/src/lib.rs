@@ -98,7 +98,10 @@ pub use stuck::{HeadAction, LaneTarget, StuckQuery};
 pub use topics::TopicHandle;
 pub use transport::Client;
 pub use webhook::verify_webhook;
-pub use worker::{Commit, Failure, Job, JobWorker, Message, RecordedSend, Recording, Transaction, Worker};
+pub use worker::{
+    BatchMessage, BatchWorker, Commit, Concurrency, Failure, Job, JobWorker, Message, RecordedSend,
+    Recording, Transaction, Worker,
+};
 
 /// Compiles the README's program as a test.
 #[cfg(doctest)]

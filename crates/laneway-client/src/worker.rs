@@ -3,6 +3,8 @@
 //! `schedule` decides which requests to make, and `protocol` makes them. The messages of one response that
 //! belong to one lane or FIFO group form a run, which `run` handles in order and settles.
 
+mod batch;
+mod concurrency;
 mod confirm;
 mod details;
 mod identity;
@@ -29,7 +31,10 @@ use tokio::sync::mpsc;
 use crate::handle::{Kind, whole_seconds};
 use crate::{Cluster, LanewayError, Queue, Start};
 use lost_receives::LostReceives;
+use run::{Handler, Handling};
 
+pub use batch::{BatchMessage, BatchWorker};
+pub use concurrency::Concurrency;
 pub(crate) use details::SOURCES_MAX;
 pub use job::Job;
 pub use message::{Failure, Message};
@@ -37,7 +42,6 @@ pub use named::JobWorker;
 pub use recording::{Commit, RecordedSend, Recording};
 pub use transaction::Transaction;
 
-const CONCURRENCY_MAX: usize = 10_000;
 const PREFETCH_MAX: usize = 10_000;
 const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(1);
 
@@ -53,7 +57,9 @@ pub struct Worker {
     queue: Queue,
     group: Option<String>,
     start: Start,
-    concurrency: usize,
+    concurrency: Concurrency,
+    /// Set by a worker for batches.
+    batch_size: Option<usize>,
     prefetch: Option<usize>,
     lease_seconds: u32,
     retry_delay: Option<Duration>,
@@ -79,7 +85,8 @@ impl Queue {
             queue: self.clone(),
             group: None,
             start: Start::All,
-            concurrency: 1,
+            concurrency: Concurrency::new(1),
+            batch_size: None,
             prefetch: None,
             lease_seconds: 30,
             retry_delay: None,
@@ -111,10 +118,16 @@ impl Worker {
 
     /// Sets how many handlers run at once, from 1 to 10,000. The default is 1.
     ///
-    /// One worker runs the messages of a standard queue's group one at a time, so a limit per key above 1
-    /// takes several workers.
+    /// One worker runs the messages of a standard queue's group one at a time, unless the queue has
+    /// `fair_groups`. So a limit per key above 1 takes that setting or several workers.
     pub fn concurrency(mut self, handlers: usize) -> Self {
-        self.concurrency = handlers;
+        self.concurrency = Concurrency::new(handlers);
+        self
+    }
+
+    /// Like [`Self::concurrency`], with a number that can change while the worker runs.
+    pub fn adjustable_concurrency(mut self, handlers: &Concurrency) -> Self {
+        self.concurrency = handlers.clone();
         self
     }
 
@@ -210,14 +223,8 @@ impl Worker {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        self.validate()?;
-        let identity = Some(self.new_identity());
-        let worker = Self {
-            identity,
-            lost_receives: Arc::default(),
-            ..self
-        };
-        schedule::run(worker, Box::new(move |message| Box::pin(handler(message))), stop).await
+        let handler: Handler = Box::new(move |message| Box::pin(handler(message)));
+        schedule::run(self, Handling::Each(Arc::new(handler)), None, stop).await
     }
 
     /// The cluster with a request timeout that leaves time to try another node before a lease ends.
@@ -246,9 +253,8 @@ impl Worker {
     }
 
     fn validate(&self) -> Result<(), LanewayError> {
-        let problem = if !(1..=CONCURRENCY_MAX).contains(&self.concurrency) {
-            "concurrency must be between 1 and 10,000"
-        } else if self.prefetch.is_some_and(|messages| messages > PREFETCH_MAX) {
+        Concurrency::check(self.concurrency.get())?;
+        let problem = if self.prefetch.is_some_and(|messages| messages > PREFETCH_MAX) {
             "prefetch must be at most 10,000"
         } else if self.timeout == Some(Duration::ZERO) {
             "the timeout must be positive"

@@ -4,12 +4,14 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use laneway_wire::queues::PAGE_MAX;
-use laneway_wire::workflows::{Job, JobState, Workflow, WorkflowState};
+use laneway_wire::workflows::{Job, JobState, WakeRequest, Workflow, WorkflowState};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use crate::failover::RETRY_TIMEOUT;
-use crate::{Client, Cluster, LanewayError};
+use crate::encode::to_json;
+use crate::failover::{RETRY_TIMEOUT, unique_id};
+use crate::{Client, Cluster, LanewayError, Queue};
 
 /// The broker does not hold a long poll for a job that it lacks.
 const UNSENT_PAUSE: Duration = Duration::from_millis(250);
@@ -67,6 +69,22 @@ impl Cluster {
     }
 }
 
+impl Queue {
+    /// The job that holds this unique key among those of `group`. `None` once the key is free.
+    pub async fn find_job<R>(
+        &self,
+        unique_key: &str,
+        group: Option<&str>,
+    ) -> Result<Option<JobHandle<R>>, LanewayError> {
+        self.check_for_jobs()?;
+        let find = |client: Client| async move { self.at(&client).unique_job(unique_key, group).await };
+        match self.cluster.request(find).await {
+            Err(error) if error.code() == "job_not_found" => Ok(None),
+            found => Ok(Some(self.cluster.job(&found?.id))),
+        }
+    }
+}
+
 impl<R> JobHandle<R> {
     /// The id, for [`Cluster::job`].
     pub fn id(&self) -> &str {
@@ -111,6 +129,17 @@ impl<R> JobHandle<R> {
     pub async fn cancel(&self) -> Result<bool, LanewayError> {
         let cancel = |client: Client| async move { client.cancel_job(&self.id).await };
         was_cancelled(self.cluster.request(cancel).await)
+    }
+
+    /// Ends the job's sleep, or else its next one, and gives it a [signal](crate::Job::signal) of up to 4 KiB.
+    /// Fails with `job_ended` if it has ended.
+    pub async fn wake(&self, signal: &(impl Serialize + ?Sized)) -> Result<(), LanewayError> {
+        let mut request = WakeRequest::default();
+        request.signal = Some(to_json(signal)?);
+        let (request, id) = (&request, &unique_id());
+        let wake =
+            |client: Client| async move { client.with_request_id(id).wake_job(&self.id, request).await };
+        self.cluster.request(wake).await
     }
 
     async fn read(&self, wait: Duration) -> Result<Job, LanewayError> {

@@ -8,13 +8,24 @@ use crate::handle::Kind;
 use crate::path::push_query;
 
 impl Worker {
-    /// The value of the header for one run.
+    /// The value of the header.
+    pub(super) fn identity(&self) -> Option<Arc<str>> {
+        Some(
+            format!(
+                "{}&concurrency={}",
+                self.identity.as_ref()?,
+                self.concurrency.get()
+            )
+            .into(),
+        )
+    }
+
+    /// The part of the header that stays the same during one run.
     pub(super) fn new_identity(&self) -> Arc<str> {
         let mut query = String::new();
         push_query(&mut query, "id", &unique_id()[..16]);
         push_query(&mut query, "host", &host_name());
         push_query(&mut query, "pid", &std::process::id().to_string());
-        push_query(&mut query, "concurrency", &self.concurrency.to_string());
         if self.queue.kind == Kind::Lane {
             push_query(&mut query, "queue", &self.queue.name);
             push_query(&mut query, "group", self.group.as_deref().unwrap_or_default());

@@ -18,7 +18,7 @@ use super::{Failure, Message};
 use crate::encode::to_json;
 use crate::{Call, Client, Cluster, LanewayError};
 
-const RESULT_BYTES_MAX: usize = 64 << 10;
+const RESULT_BYTES_MAX: usize = 1 << 20;
 const PROGRESS_BYTES_MAX: usize = 4 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -60,6 +60,19 @@ impl Job {
     /// Its message, with the attempt and the attributes. A transaction that acknowledges it stores no result.
     pub fn message(&self) -> &Message {
         &self.0
+    }
+
+    /// How often it has returned [`Failure::Sleep`].
+    pub fn sleeps(&self) -> u32 {
+        self.record().and_then(|record| record.sleeps).unwrap_or(0)
+    }
+
+    /// The value that it was woken with, or `None` without a wake. It stays until the job sleeps again.
+    pub fn signal<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
+        let woken = self.record().filter(|record| record.woken);
+        woken
+            .map(|record| serde_json::from_str(record.signal.as_deref().map_or("null", RawValue::get)))
+            .transpose()
     }
 
     /// Reports progress of up to 4 KiB, without waiting. Return its error, which dead-letters the job.

@@ -80,6 +80,11 @@ impl Lease {
         }
     }
 
+    /// Whether its lane or group runs one message at a time. A group that only takes turns does not.
+    pub(super) fn is_ordered(&self) -> bool {
+        self.lane.is_some() && !self.hints.unordered_groups
+    }
+
     /// Cancels the running handler, and drops the rest of the run.
     pub(super) fn lose(&self) {
         self.lost.send_replace(true);
@@ -152,8 +157,8 @@ impl Message {
     }
 }
 
-/// Why a handler did not finish its message. `?` makes one from any error, and each but `Postpone` uses an
-/// attempt.
+/// Why a handler did not finish its message. `?` makes one from any error, and each but `Postpone` and
+/// `Sleep` uses an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
@@ -170,6 +175,9 @@ pub enum Failure {
     /// The worker keeps it for this time, at most an hour, and then returns it without using an attempt. Its
     /// lane or FIFO group waits too.
     Postpone(Duration),
+    /// The broker keeps the job for this time, at most 366 days, or until [`crate::JobHandle::wake`]. Its
+    /// handler then runs again from the start. What cannot sleep, such as a FIFO queue's job, fails instead.
+    Sleep(Duration),
 }
 
 impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for Failure {

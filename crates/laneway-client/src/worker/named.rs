@@ -54,7 +54,7 @@ impl Worker {
 }
 
 impl JobWorker {
-    /// Adds a job's handler. Arguments that do not decode, or a result of more than 64 KiB, dead-letter the
+    /// Adds a job's handler. Arguments that do not decode, or a result of more than 1 MiB, dead-letter the
     /// job at once.
     pub fn job<A, R, F>(
         mut self,

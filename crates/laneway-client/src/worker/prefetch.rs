@@ -31,7 +31,9 @@ pub(super) struct Usage {
 
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
-    concurrency: usize,
+    pub(super) concurrency: usize,
+    /// Set if a handler gets this many messages at once.
+    pub(super) batch_size: Option<usize>,
     batch_max: usize,
     /// The user's setting, which overrides hints and measurements.
     fixed: Option<usize>,
@@ -59,9 +61,31 @@ impl Prefetch {
 
     /// The size of the next receive, if one is due. It counts as asked for until [`Self::received`].
     pub(super) fn reserve(&mut self) -> Option<usize> {
+        let count = match self.batch_size {
+            Some(size) => self.wanted_for_batches(size),
+            None => self.wanted(),
+        };
+        self.receives += usize::from(count > 0);
+        self.messages += count;
+        (count > 0).then_some(count)
+    }
+
+    fn wanted_for_batches(&self, size: usize) -> usize {
+        let extra = self
+            .fixed
+            .unwrap_or(if self.hints.may_prefetch { size } else { 0 });
+        let room = (self.concurrency * size + extra).saturating_sub(self.messages);
+        if room == 0 || self.bytes >= BYTES_MAX {
+            return 0;
+        }
+        // A lane gives no more until its messages are settled, so a small receive would hide its backlog.
+        self.batch_max.min(if self.is_unordered { room } else { size })
+    }
+
+    fn wanted(&self) -> usize {
         // Responses can overtake each other, and a single handler should get the oldest message first.
         if self.concurrency == 1 && self.is_unordered && self.receives > 0 {
-            return None;
+            return 0;
         }
         let (depth, capacity) = match self.fixed {
             Some(extra) => (extra + 1, self.concurrency + extra),
@@ -72,7 +96,7 @@ impl Prefetch {
         let spreads = self.is_unordered || self.wants_one_per_group();
         let full = if spreads { capacity } else { depth }.min(self.batch_max);
         let room = capacity.saturating_sub(self.messages);
-        let count = if self.messages >= MESSAGES_MAX || self.bytes >= BYTES_MAX {
+        if self.messages >= MESSAGES_MAX || self.bytes >= BYTES_MAX {
             0
         } else if self.runs + self.receives < self.concurrency {
             // A handler is idle, however much waits in the lanes of the others.
@@ -87,16 +111,15 @@ impl Prefetch {
             room.min(full)
         } else {
             0
-        };
-        self.receives += usize::from(count > 0);
-        self.messages += count;
-        (count > 0).then_some(count)
+        }
     }
 
     /// Whether a second message of a FIFO group would be a prefetch that is not allowed, and the broker can
     /// leave it out.
     pub(super) fn wants_one_per_group(&self) -> bool {
-        self.hints.one_per_group && self.fixed.map_or(!self.hints.may_prefetch, |fixed| fixed == 0)
+        self.batch_size.is_none()
+            && self.hints.one_per_group
+            && self.fixed.map_or(!self.hints.may_prefetch, |fixed| fixed == 0)
     }
 
     /// How many messages to hold for each handler, with the one that it runs.
@@ -134,6 +157,11 @@ impl Prefetch {
         self.runs += 1;
         self.messages += usage.messages;
         self.bytes += usage.bytes;
+    }
+
+    /// A batch has finished some messages of a run that goes on.
+    pub(super) fn run_shrank(&mut self, messages: usize) {
+        self.messages -= messages;
     }
 
     pub(super) fn run_ended(&mut self, usage: Usage) {

@@ -33,8 +33,8 @@ const REASON_BYTES_MAX: usize = 4_096;
 /// The results in one request. A proxy may reset a larger upload instead of responding with a 413.
 const RESULTS_BYTES_MAX: usize = 512 << 10;
 
-/// The backoff of a job whose result is too large for a proxy, if it cannot be dead-lettered.
-const OVERSIZED_RETRY_SECONDS: u32 = 60;
+/// The backoff of a job whose result or sleep was refused, if it cannot be dead-lettered.
+const REFUSED_RETRY_SECONDS: u32 = 60;
 
 const LEASE_ENDED: &str = "invalid or expired lease";
 
@@ -75,7 +75,7 @@ impl Worker {
         wait: Duration,
     ) -> Result<(Vec<Run>, Vec<Verdict>), LanewayError> {
         client.wants_hints = true;
-        client.worker.clone_from(&self.identity);
+        client.worker = self.identity();
         let count = u32::try_from(count).expect("at most one batch");
         if self.queue.kind == Kind::Message {
             let mut request = ReceiveOptions::default();
@@ -150,30 +150,52 @@ impl Worker {
         Ok(verdicts_by_ack(acks, verdicts))
     }
 
-    /// Fails a job whose result alone is too large for a proxy.
+    /// Fails a job whose result alone is too large for a proxy or an earlier broker.
     async fn ack_with_results(&self, client: &Client, acks: &[JobAck]) -> Result<Vec<Verdict>, LanewayError> {
         let largest = acks
             .iter()
             .filter_map(|ack| Some(ack.result.as_ref()?.get().len()))
             .max();
         let mut verdicts = Vec::new();
-        for part in acks.chunks(RESULTS_BYTES_MAX / largest.unwrap_or(1)) {
+        for part in acks.chunks((RESULTS_BYTES_MAX / largest.unwrap_or(1)).max(1)) {
             verdicts.extend(self.settle(client, "ack", part).await?);
         }
         for (ack, verdict) in acks.iter().zip(&verdicts) {
-            if verdict.as_ref().is_err_and(LanewayError::is_too_large) {
-                let error = "payload_too_large: the result was rejected with status 413";
-                let mut item = json!({"receipt": ack.receipt, "error": error});
-                let verb = if self.can_dead_letter {
-                    "dead-letter"
-                } else {
-                    item["delay"] = OVERSIZED_RETRY_SECONDS.into();
-                    "nack"
-                };
-                all_decided(self.settle(client, verb, &[item]).await?)?;
-            }
+            let error = match verdict {
+                Err(error) if error.is_too_large() => "the result was rejected with status 413".to_owned(),
+                Err(error) if error.code() == "payload_too_large" => error.to_string(),
+                _ => continue,
+            };
+            self.fail_refused(client, &ack.receipt, format!("payload_too_large: {error}"))
+                .await?;
         }
         Ok(verdicts)
+    }
+
+    async fn sleep(&self, client: &Client, receipt: &str, delay: Duration) -> Verdict {
+        let item = json!({"receipt": receipt, "delay": whole_seconds(delay)});
+        let verdicts = self.settle_whole(client, "sleep", &[item]).await;
+        match verdicts.and_then(|verdicts| verdicts.into_iter().collect::<Verdict>()) {
+            Err(error) if error.code() == "receipt_expired" => Ok(()),
+            Err(error) if !error.is_transient() => {
+                tracing::warn!(queue = %self.queue.name, %error, "sleep was rejected");
+                self.fail_refused(client, receipt, format!("cannot sleep: {error}"))
+                    .await
+            }
+            result => result,
+        }
+    }
+
+    /// Another attempt would only be refused again.
+    async fn fail_refused(&self, client: &Client, receipt: &str, error: String) -> Verdict {
+        let mut item = json!({"receipt": receipt, "error": error});
+        let verb = if self.can_dead_letter {
+            "dead-letter"
+        } else {
+            item["delay"] = REFUSED_RETRY_SECONDS.into();
+            "nack"
+        };
+        all_decided(self.settle(client, verb, &[item]).await?)
     }
 
     /// Fails the message at `index` if there is a `failure`, and returns all others from there on without
@@ -220,6 +242,9 @@ impl Worker {
         let Some((failure, details)) = failure else {
             return Ok(());
         };
+        if let Failure::Sleep(delay) = failure {
+            return Box::pin(self.sleep(&client, &lease.receipts[index], *delay)).await;
+        }
         let mut item = json!({"receipt": lease.receipts[index], "error": reason(failure)});
         if let Some(delay) = delay {
             item["delay"] = whole_seconds(delay).min(SECONDS_MAX).into();
@@ -253,7 +278,7 @@ impl Worker {
 
     /// Renews the leases of one response, and marks those that have ended as lost.
     pub(super) async fn renew(&self, mut client: Client, leases: &[&Lease]) -> Result<(), LanewayError> {
-        client.worker.clone_from(&self.identity);
+        client.worker = self.identity();
         let Some(first) = leases.first() else {
             return Ok(());
         };
@@ -362,16 +387,17 @@ impl Worker {
         runs
     }
 
-    /// The run of `lane`, which is added if it is new. A message without a lane has its own.
+    /// The run of `lane`, which is added if it is new. A message without an order has its own.
     fn run_of<'a>(
         self: &Arc<Self>,
         runs: &'a mut Vec<Run>,
         lane: Option<String>,
         hints: Option<WorkerHints>,
     ) -> &'a mut Run {
-        let known = lane
-            .as_ref()
-            .and_then(|_| runs.iter().rposition(|run| run.lease.lane == lane));
+        let known = lane.as_ref().and_then(|_| {
+            runs.iter()
+                .rposition(|run| run.lease.is_ordered() && run.lease.lane == lane)
+        });
         let index = known.unwrap_or(runs.len());
         if known.is_none() {
             runs.push(Run {
@@ -532,5 +558,6 @@ fn reason(failure: &Failure) -> &str {
             &text[..text.floor_char_boundary(REASON_BYTES_MAX)]
         }
         Failure::RetryAfter(_) | Failure::Postpone(_) => RETRY_REASON,
+        Failure::Sleep(_) => "cannot sleep: only a job of a standard queue can",
     }
 }

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::task::{JoinSet, unconstrained};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::batch::{Offers, Outcome};
+use super::concurrency::{Slot, Slots, Turn};
 use super::confirm::Confirmation;
 use super::details::Details;
 use super::message::{Content, Lease};
@@ -37,6 +39,11 @@ const POSTPONE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) type Handler = Box<dyn Fn(Message) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
 
+pub(super) enum Handling {
+    Each(Arc<Handler>),
+    Batches(Offers),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Running,
@@ -51,13 +58,15 @@ pub(super) enum Phase {
 pub(super) struct Progress {
     pub(super) ack: Option<Ack>,
     pub(super) ended: Option<Usage>,
+    /// Messages that no longer count as held, although their run goes on.
+    pub(super) freed: usize,
 }
 
 /// What the tasks of one worker share.
 pub(super) struct Shared {
     pub(super) worker: Arc<Worker>,
-    pub(super) handler: Handler,
-    pub(super) handlers: Arc<Semaphore>,
+    pub(super) handling: Handling,
+    pub(super) slots: Arc<Slots>,
     /// Counts the calls of the handler that have ended.
     pub(super) finished: AtomicUsize,
     pub(super) phase: watch::Sender<Phase>,
@@ -96,7 +105,14 @@ impl Shared {
                 details: None,
             };
             leases.push(Arc::clone(&runner.lease));
-            tasks.spawn(runner.run(run.messages, queue_for(&self.handlers)));
+            match &self.handling {
+                Handling::Each(handler) => {
+                    tasks.spawn(runner.run(Arc::clone(handler), run.messages, self.slots.queue()))
+                }
+                Handling::Batches(offers) => {
+                    tasks.spawn(runner.run_in_batches(offers.clone(), run.messages, received))
+                }
+            };
         }
         let settled = async move {
             while let Some(Ok(result)) = tasks.join_next().await {
@@ -148,22 +164,28 @@ impl Shared {
         }
     }
 
-    async fn handle_in_middleware(self: &Arc<Self>, message: Message, lease: &Lease) -> Result<(), Failure> {
+    async fn handle_in_middleware(
+        self: &Arc<Self>,
+        handler: &Arc<Handler>,
+        message: Message,
+        lease: &Lease,
+    ) -> Result<(), Failure> {
         let queue = &self.worker.queue;
         let layers = &queue.cluster.middleware.handlers;
         if layers.is_empty() {
-            return self.handle(message, lease).await;
+            return self.handle(handler, message, lease).await;
         }
         let shared = Arc::clone(self);
+        let handler = Arc::clone(handler);
         let handle = |message: Message| async move {
             let lease = Arc::clone(&message.lease);
-            Details::catch_panic(shared.handle(message, &lease)).await
+            Details::catch_panic(shared.handle(&handler, message, &lease)).await
         };
         Next::chain(layers, queue, handle).run(message).await
     }
 
-    async fn handle(&self, message: Message, lease: &Lease) -> Result<(), Failure> {
-        let mut handling = (self.handler)(message);
+    async fn handle(&self, handler: &Handler, message: Message, lease: &Lease) -> Result<(), Failure> {
+        let mut handling = handler(message);
         let Some(limit) = self.worker.timeout else {
             return handling.await;
         };
@@ -188,18 +210,6 @@ impl Shared {
     pub(super) async fn reaches(&self, phase: Phase) {
         // The sender is in `self`, so this cannot fail.
         drop(self.phase.subscribe().wait_for(|now| *now >= phase).await);
-    }
-}
-
-/// A place in the queue for a free handler.
-type Turn = BoxFuture<'static, Option<OwnedSemaphorePermit>>;
-
-/// Takes the place at once, because tasks do not start in the order in which they were spawned.
-fn queue_for(handlers: &Arc<Semaphore>) -> Turn {
-    let mut turn = Arc::clone(handlers).acquire_owned().map(Result::ok).boxed();
-    match unconstrained(&mut turn).now_or_never() {
-        Some(handler) => std::future::ready(handler).boxed(),
-        None => turn,
     }
 }
 
@@ -229,27 +239,85 @@ impl Drop for Runner {
 }
 
 impl Runner {
-    async fn run(mut self, messages: Vec<Content>, turn: Turn) -> Result<(), LanewayError> {
+    async fn run(
+        mut self,
+        handler: Arc<Handler>,
+        messages: Vec<Content>,
+        turn: Turn,
+    ) -> Result<(), LanewayError> {
         let failure = match self.free_handler(turn).await {
-            Some(_handler) => self.handle_all(messages).await,
+            Some(_slot) => self.handle_all(&handler, messages).await,
             None => None,
         };
-        self.report(Some(self.usage));
+        self.settle(failure).await
+    }
+
+    /// Offers the messages at once, so that a batch has them in the order of their response.
+    fn run_in_batches(
+        mut self,
+        offers: Offers,
+        contents: Vec<Content>,
+        received: Instant,
+    ) -> impl Future<Output = Result<(), LanewayError>> {
+        let retries: Vec<_> = contents
+            .iter()
+            .map(|content| content.retries(&self.shared.worker))
+            .collect();
+        let messages = contents
+            .into_iter()
+            .enumerate()
+            .map(|(index, content)| self.message(index, content));
+        let mut outcome = offers.add(messages.collect(), received);
+        async move {
+            let failure = loop {
+                let Outcome {
+                    handled,
+                    failure,
+                    rest,
+                } = outcome.await.unwrap_or_default();
+                self.handled += handled;
+                self.lease.handled.store(self.handled, SeqCst);
+                if let Some((failure, details)) = failure {
+                    self.retries = retries[self.handled];
+                    self.details = details;
+                    break Some(failure);
+                }
+                if rest.first().is_none_or(|next| next.index > self.handled) {
+                    break None;
+                }
+                outcome = offers.add(rest, received);
+                self.usage.messages -= handled;
+                self.report(None, handled);
+            };
+            self.settle(failure).await
+        }
+    }
+
+    fn message(&self, index: usize, content: Content) -> Message {
+        Message {
+            content,
+            lease: Arc::clone(&self.lease),
+            index,
+        }
+    }
+
+    async fn settle(&mut self, failure: Option<Failure>) -> Result<(), LanewayError> {
+        self.report(Some(self.usage), 0);
         // A failure would take the unacknowledged messages before it along.
         for ack in self.acks.drain(..) {
             drop(ack.await);
         }
-        if self.handled < self.usage.messages {
+        if self.handled < self.lease.receipts.len() {
             Box::pin(self.give_back(failure)).await?;
         }
         self.lease.is_settled.store(true, SeqCst);
         Ok(())
     }
 
-    async fn free_handler(&self, turn: Turn) -> Option<OwnedSemaphorePermit> {
+    async fn free_handler(&self, turn: Turn) -> Option<Slot> {
         tokio::select! {
             biased;
-            handler = turn => handler,
+            slot = turn => Some(slot),
             () = self.shared.reaches(Phase::Stopping) => None,
             () = self.has_waited_too_long() => None,
         }
@@ -269,7 +337,7 @@ impl Runner {
     }
 
     /// Stops at the first message that fails, is cancelled or must not start.
-    async fn handle_all(&mut self, messages: Vec<Content>) -> Option<Failure> {
+    async fn handle_all(&mut self, handler: &Arc<Handler>, messages: Vec<Content>) -> Option<Failure> {
         let (shared, lease, started) = (Arc::clone(&self.shared), Arc::clone(&self.lease), Instant::now());
         let mut lost = lease.lost.subscribe();
         let mut ack_due = pin!(sleep_until(started + ACK_INTERVAL));
@@ -277,7 +345,8 @@ impl Runner {
         for (index, content) in messages.into_iter().enumerate() {
             let is_late =
                 index > 0 && self.stall_timeout.is_some() && started + self.usage.busy > self.give_up_at;
-            if is_late || *lost.borrow() || *shared.phase.borrow() > Phase::Running {
+            let is_excess = index > 0 && shared.slots.has_excess();
+            if is_late || is_excess || *lost.borrow() || *shared.phase.borrow() > Phase::Running {
                 break;
             }
             self.retries = content.retries(&shared.worker);
@@ -286,12 +355,10 @@ impl Runner {
             }
             lease.reports.values().confirmation = None;
             lease.outlasts_outage.store(self.may_outlast_outage(), SeqCst);
-            let message = Message {
-                content,
-                lease: Arc::clone(&lease),
-                index,
-            };
-            let mut handling = pin!(Details::watch(shared.handle_in_middleware(message, &lease)));
+            let message = self.message(index, content);
+            let mut handling = pin!(Details::watch(
+                shared.handle_in_middleware(handler, message, &lease)
+            ));
             let mut may_cancel = true;
             let result = loop {
                 tokio::select! {
@@ -305,7 +372,7 @@ impl Runner {
                         may_cancel = false;
                     }
                     () = &mut ack_due, if self.acked < index => {
-                        self.report(None);
+                        self.report(None, 0);
                         ack_due.as_mut().reset(Instant::now() + ACK_INTERVAL);
                     }
                 }
@@ -358,12 +425,12 @@ impl Runner {
     /// A transaction has acknowledged this message. Only in a lane does that cover the messages before it.
     fn skip_ack(&mut self, index: usize) {
         if self.acked < index && self.shared.worker.queue.kind == Kind::Message {
-            self.report(None);
+            self.report(None, 0);
         }
         self.acked = index + 1;
     }
 
-    fn report(&mut self, ended: Option<Usage>) {
+    fn report(&mut self, ended: Option<Usage>, freed: usize) {
         let messages = std::mem::replace(&mut self.acked, self.handled)..self.handled;
         let ack = (!messages.is_empty()).then(|| {
             let (decided, decision) = oneshot::channel();
@@ -375,7 +442,7 @@ impl Runner {
             }
         });
         // The scheduler outlives its runs.
-        drop(self.shared.progress.send(Progress { ack, ended }));
+        drop(self.shared.progress.send(Progress { ack, ended, freed }));
     }
 
     async fn give_back(&self, failure: Option<Failure>) -> Result<(), LanewayError> {
@@ -427,20 +494,4 @@ fn backoff(first: Duration, attempt: u32) -> Duration {
             .max(first)
             .min(Duration::from_secs(SECONDS_MAX.into())),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn runs_get_a_handler_in_order_whichever_task_starts_first() {
-        let handlers = Arc::new(Semaphore::new(1));
-        let [first, second, mut third] = std::array::from_fn(|_| queue_for(&handlers));
-        for earlier in [first, second] {
-            assert!((&mut third).now_or_never().is_none());
-            assert!(earlier.now_or_never().flatten().is_some());
-        }
-        assert!(third.now_or_never().flatten().is_some());
-    }
 }

@@ -8,14 +8,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use laneway_wire::queues::BATCH_MAX;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Worker;
+use super::batch::Gatherer;
+use super::concurrency::Slots;
 use super::prefetch::Prefetch;
 use super::protocol::{Ack, Run, Verdict};
-use super::run::{Handler, Phase, Progress, Shared};
+use super::run::{Handling, Phase, Progress, Shared};
 use crate::handle::Kind;
 use crate::{Client, LanewayError};
 
@@ -57,13 +59,18 @@ struct Scheduler {
 }
 
 pub(super) async fn run(
-    worker: Worker,
-    handler: Handler,
+    mut worker: Worker,
+    handling: Handling,
+    gatherer: Option<Gatherer>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), LanewayError> {
+    worker.validate()?;
+    worker.identity = Some(worker.new_identity());
+    worker.lost_receives = Arc::default();
+    let mut concurrency = worker.concurrency.0.subscribe();
     let (shutdown_timeout, request_timeout) = (worker.shutdown_timeout, worker.queue.cluster.request_timeout);
     let (sender, mut progress) = mpsc::unbounded_channel();
-    let mut scheduler = Scheduler::new(worker, handler, sender);
+    let mut scheduler = Scheduler::new(worker, handling, sender);
     let shared = Arc::clone(&scheduler.shared);
     let mut shutdown = pin!(async {
         stop.await;
@@ -71,6 +78,13 @@ pub(super) async fn run(
         sleep(shutdown_timeout).await;
         shared.phase.send_replace(Phase::Cancelling);
         sleep(request_timeout).await;
+    });
+    // It shares this task, so that it sees all runs of a response at once.
+    let mut gathering = Box::pin(async {
+        match gatherer {
+            Some(gatherer) => gatherer.run(&shared).await,
+            None => std::future::pending().await,
+        }
     });
     loop {
         scheduler.start_requests();
@@ -83,6 +97,11 @@ pub(super) async fn run(
                 let text = "the worker stopped before it could settle all messages; they return when their leases end";
                 return Err(LanewayError::new("shutdown_timeout", text));
             }
+            Ok(()) = concurrency.changed() => {
+                scheduler.prefetch.concurrency = shared.worker.concurrency.get();
+                shared.slots.resize(scheduler.prefetch.concurrency);
+            }
+            never = &mut gathering => match never {},
             Some(event) = scheduler.tasks.join_next() => {
                 scheduler.on_event(event.map_err(|error| LanewayError::new("closed", error.to_string()))??);
             }
@@ -99,17 +118,20 @@ pub(super) async fn run(
 }
 
 impl Scheduler {
-    fn new(worker: Worker, handler: Handler, progress: mpsc::UnboundedSender<Progress>) -> Self {
+    fn new(worker: Worker, handling: Handling, progress: mpsc::UnboundedSender<Progress>) -> Self {
         let batch_max = match worker.queue.kind {
             Kind::Lane => LANE_BATCH_MAX,
             Kind::Message => BATCH_MAX,
         };
+        let concurrency = worker.concurrency.get();
+        let mut prefetch = Prefetch::new(concurrency, batch_max, worker.prefetch);
+        prefetch.batch_size = worker.batch_size;
         Self {
-            prefetch: Prefetch::new(worker.concurrency, batch_max, worker.prefetch),
+            prefetch,
             shared: Arc::new(Shared {
-                handlers: Arc::new(Semaphore::new(worker.concurrency)),
+                slots: Slots::new(concurrency),
                 worker: Arc::new(worker),
-                handler,
+                handling,
                 finished: AtomicUsize::new(0),
                 phase: watch::Sender::new(Phase::Running),
                 progress,
@@ -124,6 +146,7 @@ impl Scheduler {
 
     fn on_progress(&mut self, progress: Progress) {
         self.acks.extend(progress.ack);
+        self.prefetch.run_shrank(progress.freed);
         if let Some(usage) = progress.ended {
             self.prefetch.run_ended(usage);
         }
@@ -155,7 +178,7 @@ impl Scheduler {
         }
         for run in &runs {
             self.prefetch
-                .run_started(run.usage(), run.lease.lane.is_some(), run.lease.hints);
+                .run_started(run.usage(), run.lease.is_ordered(), run.lease.hints);
         }
         if !runs.is_empty() {
             let settled = Arc::clone(&self.shared).process(runs, self.prefetch.stall_timeout());

@@ -240,6 +240,11 @@ impl<'a> Transaction<'a> {
     /// the handler, also one with an unknown outcome: the message comes again only if nothing was committed.
     pub async fn try_commit(self) -> Result<Result<(), Conflict>, LanewayError> {
         let (lease, index) = (&self.message.lease, self.message.index);
+        if lease.worker.batch_size.is_some() {
+            return Err(LanewayError::invalid(
+                "a batch handler cannot commit a transaction",
+            ));
+        }
         let (queue, receipt) = (&lease.worker.queue, &lease.receipts[index]);
         let ack = match queue.kind {
             Kind::Lane => Operation::Ack {

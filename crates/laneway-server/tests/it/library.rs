@@ -20,7 +20,7 @@ use crate::http::Http;
 use crate::proxy::{Action, Proxy};
 
 /// A node with the lane queue `q`, which does not deduplicate, and the FIFO queue `q`.
-async fn start() -> (TempDir, Broker) {
+pub(crate) async fn start() -> (TempDir, Broker) {
     let dir = temp_dir();
     let broker = Broker::in_process(&dir.path().join("data"));
     let configure = r#"POST /api/v1/configure {"queue":"q","options":{"dedupWindowSeconds":0}}"#;
@@ -39,12 +39,12 @@ fn cluster(url: &str) -> Cluster {
     Cluster::new([Client::new(url).unwrap()]).unwrap()
 }
 
-fn both_kinds(url: &str) -> [Queue; 2] {
+pub(crate) fn both_kinds(url: &str) -> [Queue; 2] {
     let cluster = cluster(url);
     [cluster.lane_queue("q"), cluster.message_queue("q")]
 }
 
-fn numbered(lane: &str, n: u64) -> NewMessage {
+pub(crate) fn numbered(lane: &str, n: u64) -> NewMessage {
     NewMessage::json(&n).unwrap().lane(lane)
 }
 

@@ -78,10 +78,10 @@ async fn hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried()
         Ok(String::new())
     });
     let test = async {
-        let largest = result.send(&(64 << 10)).await.unwrap();
-        assert_eq!(largest.result().await.unwrap().len(), (64 << 10) - 2);
+        let largest = result.send(&(1 << 20)).await.unwrap();
+        assert_eq!(largest.result().await.unwrap().len(), (1 << 20) - 2);
         for (name, arguments, error) in [
-            ("result", json!((64 << 10) + 1), "payload_too_large"),
+            ("result", json!((1 << 20) + 1), "payload_too_large"),
             ("progress", json!((4 << 10) + 1), "payload_too_large"),
             ("result", json!("text"), "invalid arguments"),
         ] {
