@@ -31,7 +31,7 @@ impl Owner {
 pub enum Stage {
     /// Also lanes, delivery records and keys.
     Waiting,
-    /// Jobs that run or await a retry, and the failures of messages.
+    /// Jobs that run, sleep or await a retry, and the failures of messages.
     Started,
     Dead,
     /// Finished jobs whose records can still move to disk.

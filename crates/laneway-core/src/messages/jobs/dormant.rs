@@ -199,6 +199,10 @@ impl DormantPack {
         ENDS[self.index(Field::End, at)]
     }
 
+    pub(crate) fn is_asleep(&self, at: usize) -> bool {
+        self.sleep(at).is_some_and(|sleep| sleep.saved_receives.is_some())
+    }
+
     /// Each end that a job has, perhaps several times.
     pub(crate) fn ends(&self) -> impl Iterator<Item = Option<JobEnd>> {
         let uniform = self.columns[Field::End as usize].uniform();
@@ -279,7 +283,7 @@ impl DormantPack {
             details: Some(Box::new(details)),
             start: template.start,
             stored_attempts: stored_attempts.map(Box::new),
-            sleep: SleepState::from_bits(half(get(Field::Receives) >> 32)).map(Box::new),
+            sleep: self.sleep(at).map(Box::new),
         }
     }
 
@@ -414,6 +418,10 @@ impl DormantPack {
             self.templates.push(template);
             self.templates.len() - 1
         })
+    }
+
+    fn sleep(&self, at: usize) -> Option<SleepState> {
+        SleepState::from_bits(u32::try_from(self.get(Field::Receives, at) >> 32).ok()?)
     }
 
     fn first_expiry(&self) -> Option<WallTime> {

@@ -207,7 +207,7 @@ impl JobRecord {
         let details = self.details.as_deref();
         let has_started = |it: &JobDetails| it.attempts.last().is_some_and(|last| last.started >= it.ready);
         let stage = match self.end {
-            None if details.is_some_and(has_started) => Stage::Started,
+            None if self.is_asleep() || details.is_some_and(has_started) => Stage::Started,
             None => Stage::Waiting,
             Some((_, JobEnd::DeadLettered)) => Stage::Dead,
             Some(_) if self.may_move_to_disk() => Stage::Packable,
@@ -234,6 +234,7 @@ impl DormantPack {
         let stage = match self.end(0) {
             Some(JobEnd::DeadLettered) => Stage::Dead,
             Some(_) if self.messages == 0 => Stage::Finished,
+            None if self.is_asleep(0) => Stage::Started,
             Some(_) | None => Stage::Waiting,
         };
         // The allocator rounds sizes up, by an eighth on average.

@@ -9,7 +9,9 @@ use crate::messages::{Delivery, Position};
 impl Delivery {
     /// False for a message that was only delayed. It is new work, whose failure would take more memory.
     pub(super) fn is_retry(&self) -> bool {
-        self.receive_count > 0 || self.age.is_some()
+        // Only the end of a sleep sets this time without a receipt.
+        let has_slept = self.nonce == 0 && self.first_received.0 > 0;
+        self.receive_count > 0 || self.age.is_some() || has_slept
     }
 }
 

@@ -53,6 +53,7 @@ pub(in crate::messages) async fn round(
         let may_release = |queue: &QueueId| {
             !full.contains(queue)
                 || tables.counts(*queue).visible < ROUND_MESSAGES_MAX as u64
+                || tables.needs_woken_jobs(*queue, now.wall)
                 || tables.has_expiries_due(*queue, now.wall)
         };
         let wait_us = tables

@@ -9,8 +9,20 @@ use crate::messages::controls::{Due, Requeue, RequeueTo, Unchanged};
 use crate::messages::jobs::{JobId, Signal, Sleep, SleepError, SleepState};
 use crate::messages::{DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, Position};
 use crate::partition::messages::{Engine, MessageTables};
+use crate::time::WallTime;
+
+const FEW_PAGES: usize = 16;
 
 impl MessageTables {
+    /// Whether the next due message is a sleeping job's, and few retries wait. A full queue must release it
+    /// even behind a backlog, because it may deliver nothing else until such jobs have ended.
+    #[doc(hidden)]
+    pub fn needs_woken_jobs(&self, queue: QueueId, now: WallTime) -> bool {
+        let next = self.messages_due(queue, now, 1).pop();
+        next.is_some_and(|position| self.saved_receives(position).is_some())
+            && self.index.queues[&queue].visible_pages.len() < FEW_PAGES
+    }
+
     /// `None` unless the message is that of a sleeping job.
     pub(crate) fn saved_receives(&self, position: Position) -> Option<u32> {
         self.stored_job(self.job_id(position)?)?
@@ -76,13 +88,14 @@ impl Engine<'_> {
         Ok(())
     }
 
-    /// Follows the move of a sleeping job's message: the job sleeps on, or gets its receives back.
+    /// Follows the move of a sleeping job's message: the job sleeps on, or gets its receives back. With its
+    /// delivery record, it is then delivered like a retry.
     pub(crate) fn carry_sleep(&mut self, id: JobId, position: Position, receives: u32) {
         if self.tables.lanes[&position.lane].name.is_scheduled() {
             self.edit_record(id, |record| {
                 record.sleep.get_or_insert_default().saved_receives = Some(receives)
             });
-        } else if receives > 0 {
+        } else {
             let now = self.now.wall;
             self.edit_record(id, |record| record.attempts -= receives);
             self.edit_messages(&[position], |_, message| {

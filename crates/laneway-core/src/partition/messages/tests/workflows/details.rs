@@ -262,3 +262,21 @@ fn a_pack_whose_jobs_have_changed_is_refused() {
         (0, 69)
     );
 }
+
+#[test]
+fn a_large_result_stays_out_of_packs() {
+    for (bytes, is_packed) in [(65 << 10, 1), (1 << 20, 0)] {
+        let mut driver = Driver::new(QueueType::Standard);
+        let (id, _) = driver.send_chosen(1, JobSpec::default());
+        let ack = Settle {
+            receipts: vec![(driver.receive(SOURCE, 1)[0].receipt, SettleAction::Ack)],
+            lenient: false,
+        };
+        let result = Some(Block { at: 0, bytes });
+        driver.run(SOURCE, Operation::Control(ControlOp::Report(ack, vec![result])));
+        let (ended, _) = driver.view(id).record.end.unwrap();
+        driver.pass(3);
+        driver.pack(vec![(ended, id)]);
+        assert_eq!(driver.tables().packed_jobs(), is_packed);
+    }
+}

@@ -283,3 +283,36 @@ fn dormant_jobs_are_charged_little_memory() {
         assert!(bytes <= bytes_max, "a {kind} job is charged {bytes} bytes");
     }
 }
+
+/// Otherwise a backlog that goes to sleep would outgrow a full node, or could never end on one.
+#[test]
+fn sleeping_jobs_count_as_deliveries_and_return_as_retries() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.pass(1);
+    driver.send_jobs(0..80, None);
+    let leased = driver.receive(SOURCE, 64);
+    let first = leased[0].receipt.position;
+    let id = driver.tables().job_id(first).unwrap();
+    let sleeps = leased.iter().map(|it| Sleep {
+        receipt: it.receipt,
+        seconds: 600,
+        copy: Some(SleepCopy {
+            tag: it.receipt.nonce,
+            sent: WallTime(1),
+            block: Block::default(),
+        }),
+    });
+    driver.run(SOURCE, Operation::Control(ControlOp::Sleep(sleeps.collect())));
+    assert_eq!(driver.make_dormant(EAGER), 80);
+    driver.machine.measure_memory();
+    assert!(driver.machine.delivery_bytes(SOURCE) > 64 * 32);
+    assert!(!driver.tables().needs_woken_jobs(SOURCE, driver.wall()));
+
+    driver.run(SOURCE, Operation::Control(ControlOp::Wake(id, Block::default())));
+    assert!(driver.tables().needs_woken_jobs(SOURCE, driver.wall()));
+    assert!(!driver.machine.has_retry_due(SOURCE, first.lane, None));
+    let asleep = driver.view(id).record.position.unwrap();
+    driver.move_to(asleep, RequeueTo::Ready(String::new()));
+    assert!(driver.machine.has_retry_due(SOURCE, first.lane, None));
+    driver.check_values();
+}
