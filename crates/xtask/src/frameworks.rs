@@ -2,13 +2,13 @@
 
 use anyhow::Result;
 
-use crate::broker::Broker;
-use crate::repo::{self, command, run};
+use crate::libraries::packages::{install_python, python_module};
+use crate::repo::{self, run};
 
 pub(crate) fn check(pages: &[String]) -> Result<()> {
-    let broker = Broker::start("frameworks", &repo::release_binary()?)?;
-    run(command("python3")
-        .arg(repo::root().join("chaos-tests/clients/frameworks/pages.py"))
-        .arg(&broker.url)
-        .args(pages))
+    install_python()?;
+    run(python_module("pytest")
+        .args(["--quiet", "-p", "no:cacheprovider", "tests/slow_frameworks.py"])
+        .args(["-k", &pages.join(" or ")])
+        .env("LANEWAY_BINARY", repo::release_binary()?))
 }

@@ -1,6 +1,6 @@
 """Follows pages of the manual as a reader would.
 
-A Python block that starts with `# name.py` is appended to that file. Shell blocks share one shell, except
+Code that starts with a file's name in a comment is appended to it. Shell blocks share one shell, except
 those that end in `# keeps running`; starting such a command again first stops it. The lines of a text block
 must appear in order in what is printed after the shell block before it.
 """
@@ -65,15 +65,18 @@ class Reader:
 
     def follow(self, text):
         blocks = BLOCK.findall(text)
-        assert {language for _, language, _ in blocks} == {"python", "sh", "text"}
+        assert {language for _, language, _ in blocks} > {"sh", "text"}
         for skipped, language, body in blocks:
             if not skipped:
                 getattr(self, language)(body)
 
     def python(self, code):
-        if name := re.match(r"# ([\w/]+\.py)", code):
+        if name := re.match(r"(?:#|//) ([\w/]+\.(py|ts|mjs))", code):
+            (self.folder / name[1]).parent.mkdir(parents=True, exist_ok=True)
             with (self.folder / name[1]).open("a") as file:
                 file.write(code)
+
+    ts = js = python
 
     def sh(self, commands):
         self.seen = self.log.stat().st_size
