@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
+use laneway_raft::{Group, node_number};
 use parking_lot::Mutex;
 
 use super::change::CAUGHT_UP_LAG_MAX;
@@ -29,6 +30,8 @@ pub(crate) struct CatchUp(Mutex<BTreeMap<PartitionId, Progress>>);
 enum Progress {
     /// Entries applied here, and entries that must be.
     Behind(u64, u64),
+    /// It has caught up, but the group cannot count on its vote yet.
+    AwaitsVote,
     /// What it lacks later is on its way.
     Done,
 }
@@ -41,6 +44,7 @@ impl Progress {
         let (here, end) = (past(applied), past(last));
         let there = match before {
             Some(Self::Behind(_, there)) => there.min(end),
+            Some(Self::AwaitsVote) => here,
             Some(Self::Done) | None => end,
         };
         if here < there {
@@ -74,6 +78,10 @@ impl CatchUp {
             Some(Progress::Done) => None,
             Some(Progress::Behind(here, there)) => Some(format!(
                 "{} is being copied from its leader: {here} of {there} entries are here",
+                group_name(group)
+            )),
+            Some(Progress::AwaitsVote) => Some(format!(
+                "{} has not made this node a voter yet",
                 group_name(group)
             )),
             None => Some(format!(
@@ -126,7 +134,23 @@ async fn look(cluster: &Cluster, id: PartitionId, before: Option<Progress>) -> O
     }
     let group = cluster.replicas.group(id)?;
     let member = described.members.iter().find(|member| member.node == leader)?;
-    Some(Progress::next(before, group.metrics().applied, member.matched))
+    Some(
+        match Progress::next(before, group.metrics().applied, member.matched) {
+            Progress::Done if awaits_vote(cluster, &group) => Progress::AwaitsVote,
+            progress => progress,
+        },
+    )
+}
+
+/// Whether this replica has yet to replace that of the node's former disk. Without a layout, every node is
+/// meant to vote. The local log decides, because the leader may be the next node to stop.
+fn awaits_vote(cluster: &Cluster, group: &Group) -> bool {
+    let us = cluster.router.local.identity().raft_id();
+    let voters = group.members().voters;
+    voters
+        .iter()
+        .any(|voter| *voter != us && node_number(*voter) == node_number(us))
+        || cluster.router.layout().is_none() && !voters.contains(&us)
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ impl Cluster {
     }
 
     /// A voter goes by the other voters, because it does not hear of a running leader that has yet to connect
-    /// to it.
+    /// to it. Without a layout there are no hints, so a replica that has yet to join cannot tell.
     fn is_down(&self, group: PartitionId) -> bool {
         let us = self.router.local.identity().raft_id();
         let replica = self.replicas.group(group);
@@ -66,7 +66,7 @@ impl Cluster {
         {
             self.lack_of_quorum(group).is_some()
         } else {
-            self.router.why_unavailable(group).is_some()
+            self.router.layout().is_some() && self.router.why_unavailable(group).is_some()
         }
     }
 
