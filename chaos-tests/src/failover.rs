@@ -2,6 +2,7 @@
 
 mod agent;
 pub mod exactly_once;
+mod haproxy;
 mod ledger;
 mod load;
 mod nats;
@@ -17,6 +18,7 @@ use tokio::time::sleep;
 
 pub use self::agent::run_agent;
 use self::agent::{Client, Libraries};
+use self::haproxy::Haproxy;
 use self::ledger::Target;
 use self::load::Load;
 use self::nats::NatsServer;
@@ -24,6 +26,7 @@ use crate::cluster::READY_MAX;
 use crate::cluster::nodes::{Nodes, Site};
 use crate::harness::wait_for;
 use crate::host::Hosts;
+use crate::host::disk::Frozen;
 use crate::host::wire::Way;
 use crate::server::Settings;
 use crate::stats::say;
@@ -37,7 +40,7 @@ const LOW_DISK_BYTES: u64 = 200 << 20;
 /// What to measure.
 #[derive(Debug, Args)]
 pub struct Options {
-    /// The faults. Those of the network and the disk need root.
+    /// The faults. The cuts and those of the disk need root.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Fault::value_variants().to_vec())]
     fault: Vec<Fault>,
     /// The nodes that get each fault in turn.
@@ -55,6 +58,9 @@ pub struct Options {
     /// Also run NATS JetStream through the kill and the freeze, with this binary.
     #[arg(long, value_name = "PATH")]
     nats_server: Option<PathBuf>,
+    /// Give the clients one address, behind this HAProxy binary with the Helm chart's readiness probe.
+    #[arg(long, value_name = "PATH")]
+    haproxy: Option<PathBuf>,
     #[command(flatten)]
     libraries: Libraries,
 }
@@ -71,10 +77,14 @@ enum Fault {
     CutOut,
     /// The next node does not hear this one.
     CutLink,
+    /// Relays withhold all bytes to the node, while its own arrive.
+    Deaf,
     /// The disk has less free space than the broker reserves.
     DiskLow,
     /// The disk has no free space.
     DiskFull,
+    /// Every write to the disk hangs.
+    DiskHang,
     /// SIGTERM, and a start as soon as the node has exited.
     Restart,
 }
@@ -84,7 +94,7 @@ impl Fault {
         matches!(self, Self::Kill | Self::Freeze)
     }
 
-    fn inject(self, nodes: &mut Nodes, node: u16) -> Result<()> {
+    fn inject(self, nodes: &mut Nodes, node: u16, duration: Duration) -> Result<Option<Frozen>> {
         match self {
             Self::Kill => nodes.kill(&[node]),
             Self::Freeze => nodes.freeze(node).map(drop),
@@ -94,13 +104,17 @@ impl Fault {
             Self::DiskLow => nodes.disk(node)?.fill(LOW_DISK_BYTES),
             Self::DiskFull => nodes.disk(node)?.fill(0),
             Self::Restart => nodes.stop(node),
-        }
+            Self::Deaf => nodes.relays().map(|relays| relays.deafen(node, duration)),
+            Self::DiskHang => return nodes.disk(node)?.freeze().map(Some),
+        }?;
+        Ok(None)
     }
 
     fn heal(self, nodes: &mut Nodes, node: u16) -> Result<()> {
         match self {
             Self::Kill | Self::Restart => nodes.start(node),
             Self::Freeze => nodes.thaw(node),
+            Self::Deaf | Self::DiskHang => Ok(()),
             Self::CutIn | Self::CutOut | Self::CutLink => nodes.heal_wires(),
             Self::DiskLow | Self::DiskFull => {
                 nodes.disk(node)?.free()?;
@@ -115,16 +129,50 @@ impl Fault {
 
 /// Runs in the empty folder `dir`, and fails if a target is missed.
 pub async fn run(options: &Options, binary: &Path, dir: &Path) -> Result<()> {
+    ensure!(
+        options.haproxy.is_some() || options.client != [Client::Boto3],
+        "boto3 needs --haproxy"
+    );
+    // Relays would hide a closed port and bypass the cuts, so their fault gets a cluster of its own.
+    let (relayed, direct): (Vec<_>, Vec<_>) = options
+        .fault
+        .iter()
+        .copied()
+        .partition(|fault| *fault == Fault::Deaf);
+    let mut outcome = Ok(());
+    for (faults, dir) in [(direct, dir.to_owned()), (relayed, dir.join("relayed"))] {
+        if !faults.is_empty() {
+            std::fs::create_dir_all(&dir)?;
+            outcome = outcome.and(Box::pin(run_cluster(options, &faults, binary, &dir)).await);
+        }
+    }
+    outcome
+}
+
+async fn run_cluster(options: &Options, faults: &[Fault], binary: &Path, dir: &Path) -> Result<()> {
+    let relayed = faults.contains(&Fault::Deaf);
     let is_signal = |fault: &Fault| matches!(fault, Fault::Kill | Fault::Freeze | Fault::Restart);
-    let hosts = if options.fault.iter().all(is_signal) {
+    let hosts = if relayed || faults.iter().all(is_signal) {
         Hosts::Loopback
     } else {
         Hosts::Own
     };
-    let mut nodes = start_nodes(binary, hosts, dir).await?;
-    let mut clients = BTreeSet::from_iter(options.client.iter().map(|client| (*client, urls(&nodes))));
+    let mut nodes = start_nodes(binary, hosts, relayed, dir).await?;
+    let haproxy = options
+        .haproxy
+        .as_ref()
+        .map(|binary| Haproxy::start(binary, &nodes, dir))
+        .transpose()?;
+    let (urls, target) = match &haproxy {
+        Some(haproxy) => (haproxy.url.clone(), Target::OneAddress),
+        None => (urls(&nodes), Target::Latency),
+    };
+    let mut clients = BTreeSet::from_iter(options.client.iter().map(|client| (*client, urls.clone())));
+    clients.retain(|(client, _)| *client != Client::Boto3 || haproxy.is_some());
     let mut nats = Vec::new();
-    if let Some(binary) = &options.nats_server {
+    if let Some(binary) = &options.nats_server
+        && !relayed
+    {
         nats = NatsServer::start_cluster(binary, dir)?;
         let urls = Vec::from_iter(nats.iter().map(|server| server.url.as_str()));
         clients.insert((Client::Nats, urls.join(",")));
@@ -137,12 +185,13 @@ pub async fn run(options: &Options, binary: &Path, dir: &Path) -> Result<()> {
             Ok(command)
         })?;
     }
-    let outcome = inject_faults(options, &mut nodes, &mut nats, &mut load).await;
-    conclude(outcome, &nodes, &load, Target::Latency, dir)
+    let outcome = inject_faults(options, faults, &mut nodes, &mut nats, &mut load).await;
+    conclude(outcome, &nodes, &load, target, dir)
 }
 
 async fn inject_faults(
     options: &Options,
+    faults: &[Fault],
     nodes: &mut Nodes,
     nats: &mut [NatsServer],
     load: &mut Load,
@@ -150,7 +199,8 @@ async fn inject_faults(
     load.warm_up().await?;
     load.ledger.lock().jobs_max = usize::MAX;
     settle(nodes, load).await?;
-    for &fault in &options.fault {
+    let duration = Duration::from_secs(options.seconds);
+    for &fault in faults {
         for &node in &options.node {
             let mut nats = nats
                 .get_mut(usize::from(node - 1))
@@ -163,13 +213,14 @@ async fn inject_faults(
                 .lock()
                 .note(format!("{fault:?}: node {node}, which leads {led:?}"));
             load.ledger.lock().is_before_fault = false;
-            block_in_place(|| fault.inject(nodes, node))?;
+            let frozen = block_in_place(|| fault.inject(nodes, node, duration))?;
             if let Some(server) = &mut nats {
                 server.inject(fault)?;
             }
             if fault != Fault::Restart {
-                sleep(Duration::from_secs(options.seconds)).await;
+                sleep(duration).await;
             }
+            block_in_place(|| drop(frozen));
             block_in_place(|| fault.heal(nodes, node))?;
             load.ledger.lock().note(format!("healed node {node}"));
             if let Some(server) = nats {
@@ -192,14 +243,14 @@ async fn settle(nodes: &mut Nodes, load: &mut Load) -> Result<()> {
     load.catch_up().await
 }
 
-async fn start_nodes(binary: &Path, hosts: Hosts, dir: &Path) -> Result<Nodes> {
+async fn start_nodes(binary: &Path, hosts: Hosts, relayed: bool, dir: &Path) -> Result<Nodes> {
     let site = Site {
         dir,
         binary,
         nodes: 3,
         settings: Settings::Default,
         hosts,
-        relayed: false,
+        relayed,
     };
     let mut nodes = Nodes::on(site).await?;
     nodes.start_all()?;

@@ -96,7 +96,8 @@ enum Command {
         options: worst_day::Options,
     },
     /// Times sends and job starts through each library and Celery, while each node in turn has each fault.
-    /// A send may take 2 s and a start 5 s. The logs are always kept.
+    /// A send may take 2 s and a start 5 s, or a second more with --haproxy, `deaf` or `disk-hang`.
+    /// The logs are always kept.
     Failover {
         #[command(flatten)]
         common: Common,

@@ -34,6 +34,10 @@ pub(crate) struct Weather {
     pub(crate) bytes_per_second: Option<u32>,
     /// Connections break after a random time up to this, and what was under way in them still arrives.
     pub(crate) breaks_within: Option<Duration>,
+    /// Bytes to the node that asks are withheld until then.
+    pub(crate) withholds_responses: Option<Instant>,
+    /// The same for bytes to the node that is asked.
+    pub(crate) withholds_requests: Option<Instant>,
 }
 
 /// All relays of a run; dropped, they end, and the connections through them.
@@ -88,6 +92,19 @@ impl Relays {
         }
     }
 
+    /// Withholds all bytes to `node` for this long, while its own arrive. A packet filter cannot do that,
+    /// because TCP stops sending without acknowledgments.
+    pub(crate) fn deafen(&self, node: u16, duration: Duration) {
+        let end = Instant::now() + duration;
+        self.set(|from, to| {
+            Some(Weather {
+                withholds_responses: (from == node).then_some(end),
+                withholds_requests: (to == node).then_some(end),
+                ..Weather::default()
+            })
+        });
+    }
+
     /// Good weather everywhere.
     pub(crate) fn clear(&self) {
         self.set(|_, _| Some(Weather::default()));
@@ -134,8 +151,20 @@ async fn join(asking: TcpStream, target: String, weather: Arc<Mutex<Weather>>) {
     let (from_asking, to_asking) = asking.into_split();
     let (from_asked, to_asked) = asked.into_split();
     let broken = Arc::new(tokio::sync::Notify::new());
-    let there = carry(from_asking, to_asked, Arc::clone(&weather), Arc::clone(&broken));
-    let back = carry(from_asked, to_asking, Arc::clone(&weather), Arc::clone(&broken));
+    let there = carry(
+        from_asking,
+        to_asked,
+        Arc::clone(&weather),
+        Arc::clone(&broken),
+        |now| now.withholds_requests,
+    );
+    let back = carry(
+        from_asked,
+        to_asking,
+        Arc::clone(&weather),
+        Arc::clone(&broken),
+        |now| now.withholds_responses,
+    );
     let breaking = break_in_time(weather, broken);
     tokio::pin!(breaking);
     let carrying = async { tokio::join!(there, back) };
@@ -169,6 +198,7 @@ async fn carry(
     to: OwnedWriteHalf,
     weather: Arc<Mutex<Weather>>,
     broken: Arc<tokio::sync::Notify>,
+    withheld_until: fn(Weather) -> Option<Instant>,
 ) {
     let (held, due_parts) = mpsc::channel(PARTS_MAX);
     let delivering = deliver(to, due_parts);
@@ -184,7 +214,7 @@ async fn carry(
             };
             let Ok(length @ 1..) = read else { return };
             let now = *weather.lock();
-            last_due = due(now, last_due, length);
+            last_due = due(now, last_due, length).max(withheld_until(now).unwrap_or(last_due));
             if held.send((last_due, room[..length].to_vec())).await.is_err() {
                 return;
             }

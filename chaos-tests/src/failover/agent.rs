@@ -25,13 +25,15 @@ pub(super) enum Client {
     TypeScript,
     Rust,
     Celery,
+    /// Runs only with --haproxy, because it takes one address.
+    Boto3,
     #[value(skip)]
     Nats,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Libraries {
-    /// A Python with `laneway`, `celery` and `nats-py`. Without it, `cargo xtask bench` installs one.
+    /// A Python with `laneway`, `celery`, `boto3` and `nats-py`. Without it, `cargo xtask bench` installs one.
     #[arg(long, value_name = "PATH", default_value = "python3")]
     python: PathBuf,
     /// The compiled TypeScript package. Without it, `cargo xtask bench` compiles the default.
@@ -47,6 +49,7 @@ impl Libraries {
         let (program, args) = match client {
             Client::Python => python("python_agent.py"),
             Client::Celery => python("celery_agent.py"),
+            Client::Boto3 => python("boto3_agent.py"),
             Client::Nats => python("nats_agent.py"),
             Client::Rust => (std::env::current_exe()?, vec!["agent".into()]),
             Client::TypeScript => (

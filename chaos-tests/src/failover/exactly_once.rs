@@ -33,7 +33,7 @@ pub struct Options {
 
 /// Runs in the empty folder `dir`, and fails unless every job ran once and succeeded.
 pub async fn run(options: &Options, binary: &Path, dir: &Path) -> Result<()> {
-    let mut nodes = start_nodes(binary, Hosts::Loopback, dir).await?;
+    let mut nodes = start_nodes(binary, Hosts::Loopback, false, dir).await?;
     let mut load = Load::default();
     for client in [Client::Python, Client::TypeScript, Client::Rust] {
         load.add(client, options.rate, dir, |role| {

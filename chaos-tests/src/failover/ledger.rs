@@ -14,6 +14,9 @@ use crate::stats::say;
 const SEND_MAX: Duration = Duration::from_secs(2);
 const START_MAX: Duration = Duration::from_secs(5);
 
+/// Added to both behind one address, and for a fault that leaves the leader's heartbeats running.
+const ALLOWANCE: Duration = Duration::from_secs(1);
+
 /// A slower job is listed in the timeline.
 const SLOW: Duration = Duration::from_millis(500);
 
@@ -24,6 +27,7 @@ const HEADER: &str = "| Fault | Client | Jobs | Slowest send, s | Slowest start,
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
     Latency,
+    OneAddress,
     ExactlyOnce,
 }
 
@@ -124,7 +128,7 @@ impl Ledger {
         for ((fault, client), jobs) in rows {
             let (cells, missed) = summarize(&jobs, target);
             table += &format!("| {fault:?} | {client:?} | {cells} | {} |\n", missed.join(", "));
-            passed &= missed.is_empty() || client == Client::Nats;
+            passed &= missed.is_empty() || matches!(client, Client::Nats | Client::Boto3);
         }
         say(format_args!("\n{table}"));
         std::fs::write(dir.join("table.md"), table)?;
@@ -179,9 +183,12 @@ fn summarize(jobs: &[&Job], target: Target) -> (String, Vec<&'static str>) {
     let failed = count(|job| job.failure.is_some());
     let missing = count(Job::is_missing);
     let repeated = count(|job| job.starts.len() > 1);
+    let is_hidden = count(|job| matches!(job.fault, Some(Fault::Deaf | Fault::DiskHang))) > 0;
+    let allowance = ALLOWANCE * u32::from(target == Target::OneAddress || is_hidden);
+    let is_timed = target != Target::ExactlyOnce;
     let checks = [
-        (target == Target::Latency && send > SEND_MAX).then_some("send"),
-        (target == Target::Latency && start > START_MAX).then_some("start"),
+        (is_timed && send > SEND_MAX + allowance).then_some("send"),
+        (is_timed && start > START_MAX + allowance).then_some("start"),
         (errors > 0).then_some("errors"),
         (failed > 0).then_some("failed"),
         (missing > 0).then_some("missing"),

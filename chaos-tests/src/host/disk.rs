@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -34,6 +35,16 @@ const NO_LOG_FLUSH: u32 = 2;
 pub(crate) struct Disk {
     image: PathBuf,
     mounted_at: PathBuf,
+}
+
+/// Thaws a file system when it is dropped. Until then, a process that writes to it cannot be killed.
+#[derive(Debug)]
+pub(crate) struct Frozen(String);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        let _swept_later = run("fsfreeze", &["--unfreeze", &self.0]);
+    }
 }
 
 impl Disk {
@@ -139,6 +150,18 @@ impl Disk {
         );
         fs::remove_file(&synced)?;
         Ok(())
+    }
+
+    /// Makes every write hang.
+    pub(crate) fn freeze(&self) -> anyhow::Result<Frozen> {
+        let at = self.mounted_at.display().to_string();
+        // Otherwise this would freeze the machine's own file system.
+        ensure!(
+            fs::metadata(&at)?.dev() != fs::metadata(self.mounted_at.join(".."))?.dev(),
+            "{at} is not mounted"
+        );
+        run("fsfreeze", &["--freeze", &at])?;
+        Ok(Frozen(at))
     }
 
     /// Takes all free space but so many bytes.

@@ -66,6 +66,9 @@ impl Claim {
             }
         };
         freezer::sweep(&dash);
+        for mounted_at in mounts_below(&self.folder) {
+            let _not_frozen = run("fsfreeze", &["--unfreeze", &mounted_at]);
+        }
         let namespaces = names(&run("ip", &["netns", "list"]).unwrap_or_default(), &dash);
         let mut killed = false;
         for namespace in &namespaces {

@@ -63,7 +63,12 @@ pub(crate) fn install_python() -> Result<PathBuf> {
     }
     run(command(venv.join("bin/pip"))
         .args(["install", "--quiet", "--disable-pip-version-check"])
-        .args(["nats-py==2.17.0", "--editable", "crates/clients/python[celery]"]))?;
+        .args([
+            "boto3==1.45.8",
+            "nats-py==2.17.0",
+            "--editable",
+            "crates/clients/python[celery]",
+        ]))?;
     Ok(venv.join("bin/python"))
 }
 

@@ -88,6 +88,12 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("instructions", Lint, Measure("bench instructions --check")),
     Step::new("flood", Lint, Measure("flood")),
     Step::new("mutants", Lint, Xtask("mutants")),
+    // Late, because its bounds need a quiet machine.
+    Step::new(
+        "failover",
+        Lint,
+        Measure("bench failover --haproxy haproxy --node 1 --fault freeze,cut-link,deaf,disk-hang"),
+    ),
     // Last, because the brokers that record its profile need a quiet machine.
     Step::new("dist", Lint, Measure("dist --check")),
 ];
