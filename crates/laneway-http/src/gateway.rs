@@ -144,8 +144,8 @@ impl Gateway {
         *self.closing.borrow()
     }
 
-    /// Resolves when a long poll must stop waiting: the server shuts down, the cluster is fenced, or the
-    /// caller's key is revoked. Cancel safe.
+    /// Resolves when a long poll must stop waiting: the server shuts down, the node withdraws, the cluster
+    /// is fenced, or the caller's key is revoked. Cancel safe.
     pub(crate) async fn closing(&self) {
         let mut closing = self.closing.clone();
         let mut fence = self.node.archive().watch_fence();
@@ -161,6 +161,7 @@ impl Gateway {
             _ = closing.wait_for(|closing| *closing) => {}
             _ = fence.wait_for(Option::is_some) => {}
             () = revoked => {}
+            () = self.node.next_withdrawal() => {}
         }
     }
 

@@ -24,6 +24,7 @@ pub(crate) mod requests;
 pub(crate) mod restored;
 mod silence;
 pub(crate) mod totals;
+mod withdrawal;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -88,6 +89,7 @@ pub(crate) struct Cluster {
     partitions_when_ready: OnceLock<usize>,
     pub(crate) clock_guard: Arc<ClockGuard>,
     pub(crate) catch_up: CatchUp,
+    pub(crate) withdrawal: withdrawal::Withdrawal,
     pub(crate) requests: requests::Requests,
     /// Why the data was marked as corrupt.
     pub(crate) corruption: OnceLock<String>,
@@ -116,6 +118,7 @@ impl Cluster {
             partitions_when_ready: OnceLock::new(),
             clock_guard,
             catch_up: CatchUp::default(),
+            withdrawal: withdrawal::Withdrawal::default(),
             requests: requests::Requests::default(),
             corruption: OnceLock::new(),
             lacks_archive: AtomicBool::new(false),
@@ -141,6 +144,11 @@ impl Cluster {
         runner.spawn(Task::DiskLatency, self, |cluster| async move {
             cluster.disk_latency.watch(&cluster.replicas.wal).await
         });
+        runner.spawn(
+            Task::Withdrawal,
+            self,
+            |it| async move { it.watch_faults().await },
+        );
         runner.spawn_per_peer(Task::Pings, peers, self, ping::ask);
         runner.spawn(Task::MemberCheck, &with_peers, |(cluster, peers)| async move {
             member_check::watch(&cluster, &peers).await

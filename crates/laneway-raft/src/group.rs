@@ -443,11 +443,28 @@ impl Group {
         self.inner.snapshots.as_deref()
     }
 
-    /// Whether this replica leads, needs other voters, and has not heard from a quorum for `limit`.
+    /// Whether this replica leads, needs other voters, and yields or has heard no quorum for `limit`.
     #[doc(hidden)]
     #[must_use]
     pub fn has_lost_quorum(&self, limit: Duration) -> bool {
         self.inner.timers.has_lost_quorum(&self.inner.raft, limit)
+    }
+
+    /// Whether this replica has heard from its leader, but not within `limit`. It still names that leader
+    /// until another campaigns with a quorum's support.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_leader(&self, limit: Duration) -> bool {
+        let metrics = self.inner.raft.metrics();
+        let silence = self.inner.timers.since_leader(&metrics.borrow_watched());
+        silence.is_some_and(|silence| silence > limit)
+    }
+
+    /// A leader that *yields* sends no heartbeats and rejects proposals, so the other voters elect a
+    /// successor if they can. Unlike stepping down, this needs no disk, and can be undone within the term.
+    #[doc(hidden)]
+    pub fn set_yielding(&self, is_yielding: bool) {
+        self.inner.timers.set_yielding(is_yielding);
     }
 
     #[must_use]

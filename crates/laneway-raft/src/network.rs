@@ -126,6 +126,9 @@ impl PeerLink {
         // one, lest a follower on a slow link start an election, and give up after `within`.
         let mut calls = FuturesUnordered::new();
         let reply = loop {
+            if self.timers.is_yielding() {
+                return Err(Unreachable::new(&io::Error::other("this leader yields")).into());
+            }
             calls.push(self.call(within, Verb::Append, body.clone()));
             if let Ok(Some(reply)) = tokio::time::timeout(self.timers.heartbeat(), calls.next()).await {
                 break reply?;

@@ -13,6 +13,7 @@ mod quiet;
 mod status;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -48,6 +49,8 @@ pub(crate) struct Timers {
     pub(crate) cadence: Arc<Cadence>,
     /// Whether keepalives have paused the timers; see [`quiet`].
     quiet: watch::Sender<bool>,
+    /// See [`Group::set_yielding`](crate::Group::set_yielding).
+    yielding: AtomicBool,
 }
 
 struct State {
@@ -80,6 +83,7 @@ impl Timers {
             appended: runtime::watch::Sender::default(),
             cadence: peers.map(Peers::cadence).unwrap_or_default(),
             quiet: watch::Sender::new(false),
+            yielding: AtomicBool::new(false),
         })
     }
 

@@ -20,10 +20,15 @@ use crate::names::{only_value, values};
 
 /// Tells the client if another node would serve it better.
 pub(super) fn advise(gateway: &Gateway, response: &mut Response) {
+    if gateway.node.is_withdrawn() {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
     let reason = match gateway.node.avoid() {
         Some(Avoid::NoQuorum) => "no-quorum",
         Some(Avoid::LeaderUnreachable) => "leader-unreachable",
         Some(Avoid::DiskFull) => "disk-full",
+        Some(Avoid::DiskStalled) => "disk-stalled",
         None if gateway.is_closing() => "shutting-down",
         None => return,
     };

@@ -3,6 +3,7 @@
 use laneway_node::ClusterChange;
 use laneway_node::internal::test_util::{TestCluster, eventually};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::broker::{Broker, messages, payloads};
 use crate::client::Answer;
@@ -160,4 +161,47 @@ async fn probe_reports_a_silent_node_for_a_limited_time() {
     assert!(reports("/no-such-route", "1").await);
     tokio::time::sleep(std::time::Duration::from_secs(30)).await;
     assert!(reports("/livez", "1").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_a_stalled_disk_closes_its_connections_and_still_forwards() {
+    let cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
+    let broker = Broker::serve(cluster.node(2)).await;
+    broker.push_numbers("q", "a", 0..1).await;
+    broker
+        .post("/v1/queues", &json!({"name": "empty"}))
+        .await
+        .expect(201);
+    let lead = ClusterChange::TransferLeader(None, 1);
+    eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
+    cluster.settle().await;
+    let mut idle = broker.client().await;
+    idle.request("GET", "/readyz/node", "").await.expect(200);
+    let poll = async |seconds: u64| {
+        let began = Instant::now();
+        let response = broker
+            .post("/v1/queues/empty/receive", &json!({"waitTime": seconds}))
+            .await;
+        assert_eq!(response.header("connection"), Some("close"));
+        assert_eq!(response.expect(200).json()["messages"], json!([]));
+        began.elapsed().as_secs()
+    };
+
+    cluster.stall_disks(&[2]);
+    let began = Instant::now();
+    poll(20).await;
+    assert!(idle.try_answer("GET").await.is_none());
+    assert!(began.elapsed().as_secs() < 5);
+    let probe = broker.get("/readyz/node").await.expect(503);
+    assert_eq!(probe.header("x-laneway-avoid"), Some("disk-stalled"));
+    // A client that has only this node is served as before.
+    assert_eq!(poll(2).await, 2);
+    broker.push_numbers("q", "a", 1..2).await;
+
+    cluster.stall_disks(&[]);
+    await_advice(&broker, None).await;
+    assert_eq!(
+        broker.get("/readyz/node").await.expect(200).header("connection"),
+        None
+    );
 }

@@ -73,6 +73,7 @@ tasks! {
     MemberCheck = "member_check",
     CatchUp = "catch_up",
     DiskLatency = "disk_latency",
+    Withdrawal = "withdrawal",
     MissingMessages = "missing_messages",
     Fencing = "fencing",
     PeerAddresses = "peer_addresses",

@@ -21,6 +21,8 @@ pub enum Avoid {
     LeaderUnreachable,
     /// Its replicas may fall behind.
     DiskFull,
+    /// Its disk completes no write, while another node's does.
+    DiskStalled,
 }
 
 #[derive(Debug, Default)]
@@ -34,12 +36,14 @@ impl Cluster {
             return avoid;
         }
         let disk_full = self.replicas.disk.is_low().then_some(Avoid::DiskFull);
-        let avoid = self.network_problem(peers).or(disk_full);
+        let withdrawn_for = *self.withdrawal.cause.borrow();
+        let stalled = withdrawn_for.filter(|cause| *cause == Avoid::DiskStalled);
+        let avoid = self.network_problem(peers).or(disk_full).or(stalled);
         *self.advice.0.lock() = Some((Instant::now(), avoid));
         avoid
     }
 
-    fn network_problem(&self, peers: &Peers) -> Option<Avoid> {
+    pub(super) fn network_problem(&self, peers: &Peers) -> Option<Avoid> {
         let liveness = &self.router.liveness;
         // A ping may take one and a half election timeouts. A wrong guess only moves clients.
         let limit = PING_INTERVAL + self.router.quorum_lost_after * 3 / 8;

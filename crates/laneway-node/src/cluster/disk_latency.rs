@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use laneway_storage::wal::Wal;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -30,17 +31,25 @@ const BYTES_PER_MS_MIN: u64 = 5_000;
 
 /// What is known of the disk.
 #[derive(Debug, Default)]
-pub(crate) struct DiskLatency(AtomicBool);
+pub(crate) struct DiskLatency {
+    is_slow: AtomicBool,
+    current_wait: Mutex<Duration>,
+}
 
 impl DiskLatency {
     /// Whether others should lead.
     pub(crate) fn is_slow(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.is_slow.load(Ordering::Relaxed)
+    }
+
+    /// How long the write in progress has taken, beyond the time that its size explains.
+    pub(super) fn current_wait(&self) -> Duration {
+        *self.current_wait.lock()
     }
 
     /// Says so once when it becomes slow and once when it no longer is.
     fn set(&self, slow: bool) {
-        if self.0.swap(slow, Ordering::Relaxed) == slow {
+        if self.is_slow.swap(slow, Ordering::Relaxed) == slow {
             return;
         }
         if slow {
@@ -70,6 +79,10 @@ impl DiskLatency {
                 let allowance = Duration::from_millis((wal.bytes_queued() - before) / BYTES_PER_MS_MIN);
                 self.set(waits.note((began + allowance).clamp(counted, now), now));
                 counted = now;
+                *self.current_wait.lock() = match answer {
+                    Ok(_) => Duration::ZERO,
+                    Err(_) => now.saturating_duration_since(began + allowance),
+                };
                 match answer {
                     Ok(Ok(Ok(()))) => break,
                     Ok(_) => return,

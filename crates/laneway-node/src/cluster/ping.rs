@@ -8,6 +8,7 @@ use laneway_raft::{PeerCallError, Peers, node_number};
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::Cluster;
 use crate::routing::Verb;
@@ -27,6 +28,10 @@ const TRIGGERED_INTERVAL: Duration = Duration::from_millis(20);
 /// process keeps its connections, while its host name may lead to a replacement.
 const UNANSWERED_MAX: u32 = 7;
 
+/// As the body of a ping, it asks whether the peer serves all partitions. In the first byte of the response,
+/// it says yes. Releases before 0.7 never ask, and ignore the question.
+const SERVES_ALL: u8 = 0x80;
+
 /// Pings a peer until the task is aborted.
 pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     let (trigger, mut led) = (cluster.router.liveness.ping_trigger(peer), Led::new());
@@ -36,7 +41,12 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     let mut recovery = JoinSet::new();
     loop {
         let asked = clock.monotonic_us();
-        let answered = send(&peers, peer).await;
+        let sent = Instant::now();
+        let mut ping = request();
+        if cluster.withdrawal.should_ask(sent) {
+            ping.push(Bytes::from_static(&[SERVES_ALL]));
+        }
+        let answered = peers.call_small(peer, SILENT_AFTER, ping).await;
         unanswered = match answered {
             Err(PeerCallError::NoAnswer { .. }) => unanswered + 1,
             _ => 0,
@@ -51,6 +61,7 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
         };
         clock.heard(peer, pong.wall_us, asked);
         cluster.router.liveness.heard(peer, pong.health);
+        cluster.withdrawal.record(peer, sent, pong.serves_all);
         drop(recovery.try_join_next());
         if recovery.is_empty() && cluster.router.liveness.is_recovering(peer) {
             recovery.spawn(confirm_recovery(Arc::clone(&cluster), peers.clone(), peer));
@@ -76,14 +87,11 @@ fn request() -> Vec<Bytes> {
     vec![Bytes::from_static(&[Pong::NUMBER])]
 }
 
-async fn send(peers: &Peers, peer: u16) -> Result<Bytes, PeerCallError> {
-    peers.call_small(peer, SILENT_AFTER, request()).await
-}
-
 /// The answer to a ping: `health u8 ‖ wall clock in µs, u64 LE ‖ encoded layout revision and led partitions`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pong {
     health: Health,
+    serves_all: bool,
     /// The peer's own wall clock.
     wall_us: u64,
     layout_revision: u64,
@@ -96,17 +104,20 @@ impl Cluster {
     pub(super) async fn responds_now(&self, raft_id: u64) -> bool {
         let node = node_number(raft_id);
         let responds = match &self.router.peers {
-            Some(peers) if !self.is_node(node) => send(peers, node).await.is_ok(),
+            Some(peers) if !self.is_node(node) => {
+                peers.call_small(node, SILENT_AFTER, request()).await.is_ok()
+            }
             _ => true,
         };
         responds && self.router.raft_id_of(node) == Some(raft_id)
     }
 
-    pub(crate) async fn ping(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
+    pub(crate) async fn ping(&self, from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         let pong = Pong {
             health: self.health(),
+            serves_all: body == [SERVES_ALL] && self.serves_all(),
             wall_us: self.replicas.clock.own_wall_us(),
-            led: self.router.led_partitions(),
+            led: self.router.led_partitions(from),
             layout_revision: self.router.known_layout.borrow().revision,
         };
         Ok(vec![pong.encode()])
@@ -115,7 +126,8 @@ impl Cluster {
 
 impl Pong {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = vec![self.health as u8];
+        let flag = if self.serves_all { SERVES_ALL } else { 0 };
+        let mut bytes = vec![self.health as u8 | flag];
         bytes.extend_from_slice(&self.wall_us.to_le_bytes());
         bytes.extend(codec::encode(&(self.layout_revision, &self.led)));
         bytes.into()
@@ -126,7 +138,8 @@ impl Pong {
         let (wall_us, rest) = rest.split_first_chunk()?;
         let (layout_revision, led) = codec::decode(rest).ok()?;
         Some(Self {
-            health: Health::of(*health),
+            health: Health::of(health & !SERVES_ALL),
+            serves_all: health & SERVES_ALL != 0,
             wall_us: u64::from_le_bytes(*wall_us),
             layout_revision,
             led,
@@ -142,6 +155,7 @@ mod tests {
     fn pong_is_golden_and_cut_ones_are_refused() {
         let pong = Pong {
             health: Health::Impaired,
+            serves_all: false,
             wall_us: 0x0102_0304_0506_0708,
             layout_revision: 9,
             led: vec![(laneway_core::ids::PartitionId(3), 4)],

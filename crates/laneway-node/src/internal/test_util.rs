@@ -16,9 +16,10 @@ use futures_util::future::join_all;
 use laneway_replica::seams::Seams;
 use laneway_storage::vfs::{Crash, SimVfs, Vfs};
 use tempfile::TempDir;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep};
 
+use self::machine::TaskDriver;
 pub use self::machine::{TestClock, simulated};
 use self::network::{Endpoint, Network};
 use crate::internal::reserve_address;
@@ -124,6 +125,7 @@ pub struct TestCluster {
     /// The clock of all simulated nodes.
     pub clock: Arc<TestClock>,
     network: Arc<Network>,
+    stalled: watch::Sender<Vec<usize>>,
     tune: fn(&mut NodeOptions),
     _turn: Option<SemaphorePermit<'static>>,
 }
@@ -148,6 +150,7 @@ impl TestCluster {
             dirs: Vec::new(),
             addresses: (1..).take(nodes).map(address).collect(),
             network: Arc::default(),
+            stalled: watch::Sender::default(),
             clock: Arc::new(TestClock::new(Instant::now())),
             tune,
             _turn: None,
@@ -213,6 +216,10 @@ impl TestCluster {
                 node: at,
             }),
             clock: self.clock.clone(),
+            wal_driver: Some(Arc::new(TaskDriver {
+                node: at,
+                stalled: self.stalled.clone(),
+            })),
             ..simulated(disk, Instant::now())
         })
     }
@@ -260,10 +267,20 @@ impl TestCluster {
 
     /// Holds back all traffic of these simulated nodes, and releases that of the others.
     pub fn isolate(&self, nodes: &[usize]) {
+        let links = |&node: &usize| (0..self.nodes.len()).flat_map(move |peer| [[node, peer], [peer, node]]);
+        self.cut(&Vec::from_iter(nodes.iter().flat_map(links)));
+    }
+
+    /// Holds back the traffic from the first node of each pair to the second, and releases all other.
+    pub fn cut(&self, links: &[[usize; 2]]) {
         assert!(self.dirs.is_empty(), "a real network cannot be cut");
-        self.network
-            .isolated
-            .send_replace(nodes.iter().copied().collect());
+        self.network.cut.send_replace(links.iter().copied().collect());
+    }
+
+    /// Holds back the log writes of these simulated nodes, and releases those of the others.
+    pub fn stall_disks(&self, nodes: &[usize]) {
+        assert!(self.dirs.is_empty(), "a real disk cannot be stalled");
+        self.stalled.send_replace(nodes.to_vec());
     }
 
     /// Delays the traffic between simulated nodes by this much in each direction.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_replica::partition::PartitionHandle;
 
@@ -62,7 +63,22 @@ impl Node {
         self.inner.cluster.avoid()
     }
 
+    /// Whether this node cannot serve, so that its connections should close.
+    #[doc(hidden)]
+    pub fn is_withdrawn(&self) -> bool {
+        self.inner.cluster.withdrawal.cause.borrow().is_some()
+    }
+
+    /// Resolves when this node next withdraws. A withdrawal in progress does not count, or the long polls of
+    /// a client that has no other node would spin.
+    #[doc(hidden)]
+    pub fn next_withdrawal(&self) -> BoxFuture<'_, ()> {
+        let mut cause = self.inner.cluster.withdrawal.cause.subscribe();
+        Box::pin(async move { while cause.changed().await.is_ok() && cause.borrow().is_none() {} })
+    }
+
     fn with_local_problems(&self, mut reasons: Vec<String>) -> Readiness {
+        reasons.extend(self.inner.cluster.withdrawal.problem().map(str::to_owned));
         if self.waits_for_room() {
             reasons.push(format!(
                 "the disk of {} is full and writes wait: free some space",

@@ -5,6 +5,7 @@ use laneway_core::ids::PartitionId;
 use laneway_raft::{Leadership, node_number};
 
 use super::Router;
+use super::liveness::Health;
 
 /// The partitions that a node leads, each with its term.
 pub(crate) type Led = Vec<(PartitionId, u64)>;
@@ -20,8 +21,9 @@ pub(super) fn newest(local: Leadership, hint: Leadership) -> Leadership {
 }
 
 impl Router {
-    pub(crate) fn led_partitions(&self) -> Led {
-        if self.layout().is_none() {
+    /// The hints for `peer`. Without a layout its own replicas know the leaders, unless its disk stalls them.
+    pub(crate) fn led_partitions(&self, peer: u16) -> Led {
+        if self.layout().is_none() && self.liveness.health(peer) != Some(Health::Slow) {
             return Led::new();
         }
         let led = self

@@ -58,6 +58,13 @@ impl GroupView<'_> {
         let is_lost = |group: &Group| group.has_lost_quorum(self.quorum_lost_after);
         self.group.as_ref().is_some_and(is_lost)
     }
+
+    /// Whether the leader has stopped replicating to this node, and does not claim the group in its pings.
+    fn leader_is_lost(&self) -> bool {
+        let is_lost = |group: &Group| group.has_lost_leader(self.quorum_lost_after * 2);
+        self.hint.is_none_or(|hint| hint.borrow().leader.is_none())
+            && self.group.as_ref().is_some_and(is_lost)
+    }
 }
 
 /// The group's name in messages for users.
@@ -170,8 +177,11 @@ impl Router {
         if self.raft_id_of(leader).is_none() {
             return Some(format!("{name} is led by node {leader}, which cannot be reached"));
         }
-        (!self.liveness.answers(leader))
-            .then(|| format!("{name} is led by node {leader}, which does not respond"))
+        if !self.liveness.answers(leader) {
+            return Some(format!("{name} is led by node {leader}, which does not respond"));
+        }
+        view.leader_is_lost()
+            .then(|| format!("{name} has no leader: node {leader} has stopped sending heartbeats"))
     }
 
     /// Sends `request` to the leader of a Raft group, whichever slots the group has. While there is no

@@ -5,6 +5,8 @@ mod healing;
 #[cfg(test)]
 mod placement;
 #[cfg(test)]
+mod readiness;
+#[cfg(test)]
 mod recovery;
 
 use std::path::PathBuf;

@@ -4,6 +4,7 @@
 //! tells `network/pacing.rs` who the voters are.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
@@ -94,6 +95,7 @@ impl Timers {
             && self.hard_state.votes_for(committed.leader_id)
             && metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
             && voters.contains(&metrics.id)
+            && !self.is_yielding()
             && self.state.lock().handed_over != Some(metrics.vote);
         is_steady.then_some(SteadyLeader { voters, committed })
     }
@@ -103,11 +105,19 @@ impl Timers {
         self.state.lock().handed_over = Some(vote);
     }
 
+    pub(crate) fn set_yielding(&self, is_yielding: bool) {
+        self.yielding.store(is_yielding, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_yielding(&self) -> bool {
+        self.yielding.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn quorum_timeout(&self) -> Duration {
         self.lease() * QUORUM_TIMEOUTS
     }
 
-    /// Whether this replica leads, needs other voters, and has not heard from a quorum for `limit`.
+    /// Whether this replica leads, needs other voters, and yields or has heard no quorum for `limit`.
     pub(crate) fn has_lost_quorum(&self, raft: &Raft, limit: Duration) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -115,7 +125,7 @@ impl Timers {
         sets.iter().flatten().any(|voter| *voter != metrics.id)
             && metrics.last_quorum_acked.is_some_and(|at| {
                 let since_ack = at.elapsed();
-                since_ack > limit && self.since_quorum(metrics.vote, since_ack) > limit
+                self.is_yielding() || since_ack > limit && self.since_quorum(metrics.vote, since_ack) > limit
             })
     }
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{RaftMetrics, ServerState};
+use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::Instant;
 
 use super::Timers;
@@ -119,6 +119,13 @@ impl Timers {
             .contact
             .filter(|(known, _)| *known == vote)
             .map(|(_, at)| at)
+    }
+
+    /// A follower's or learner's time since it heard from its leader. `None` if it never has.
+    pub(crate) fn since_leader(&self, metrics: &RaftMetrics<Types>) -> Option<Duration> {
+        let since_append = metrics.last_leader_contact?.elapsed();
+        let keepalive = self.last_keepalive(metrics.vote);
+        Some(keepalive.map_or(since_append, |at| at.elapsed().min(since_append)))
     }
 
     /// A leader's time since it heard from a quorum, counting both keepalives and openraft's `since_ack`.

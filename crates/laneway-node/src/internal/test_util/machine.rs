@@ -8,7 +8,7 @@ use laneway_replica::seams::{OpenWal, Seams, WalDriver};
 use laneway_storage::rows::VfsRowStore;
 use laneway_storage::vfs::SimVfs;
 use laneway_storage::wal::{Wal, WalOpenError, WalRecovery};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// Seams on `disk` and Tokio's clock. Nodes with the same `epoch` agree on the time.
@@ -19,7 +19,7 @@ pub fn simulated(disk: &SimVfs, epoch: Instant) -> Seams {
         journals: vfs.clone(),
         rows: Arc::new(move |dir| Ok(Arc::new(VfsRowStore::open(vfs.clone(), dir)?))),
         clock: Arc::new(TestClock::new(epoch)),
-        wal_driver: Some(Arc::new(TaskDriver)),
+        wal_driver: Some(Arc::new(TaskDriver::default())),
         ..Seams::machine()
     }
 }
@@ -59,8 +59,12 @@ impl Clock for TestClock {
     }
 }
 
-#[derive(Debug)]
-struct TaskDriver;
+#[derive(Debug, Default)]
+pub(super) struct TaskDriver {
+    pub(super) node: usize,
+    /// The nodes whose logs write nothing.
+    pub(super) stalled: watch::Sender<Vec<usize>>,
+}
 
 impl WalDriver for TaskDriver {
     fn open(&self, open: OpenWal<'_>) -> Result<(Wal, WalRecovery), WalOpenError> {
@@ -68,9 +72,12 @@ impl WalDriver for TaskDriver {
         let notify = Arc::clone(&queued);
         let (wal, recovery) = open(Box::new(move || notify.notify_one()))?;
         let driven = wal.clone();
+        let node = self.node;
+        let mut stalled = self.stalled.subscribe();
         tokio::spawn(async move {
             loop {
                 queued.notified().await;
+                drop(stalled.wait_for(|stalled| !stalled.contains(&node)).await);
                 driven.step();
             }
         });

@@ -21,8 +21,8 @@ const LATENCY: Duration = Duration::from_millis(1);
 pub(super) struct Network {
     /// The node and the accept queue at each address.
     listeners: Mutex<BTreeMap<String, (usize, mpsc::UnboundedSender<PeerStream>)>>,
-    /// Data from and to these nodes is held back.
-    pub(super) isolated: watch::Sender<BTreeSet<usize>>,
+    /// Data from the first node of each pair to the second is held back.
+    pub(super) cut: watch::Sender<BTreeSet<[usize; 2]>>,
     /// Added to [`LATENCY`], without limiting the rate.
     pub(super) extra_latency: watch::Sender<Duration>,
 }
@@ -31,8 +31,8 @@ impl Network {
     /// The writing and the reading end of one direction of a connection.
     fn pipe(&self, nodes: [usize; 2]) -> (Box<DuplexStream>, Box<DuplexStream>) {
         let ((writer, mut source), (mut sink, reader)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
-        let mut isolated = self.isolated.subscribe();
-        let is_open = move |isolated: &BTreeSet<usize>| !nodes.iter().any(|node| isolated.contains(node));
+        let mut cut = self.cut.subscribe();
+        let is_open = move |cut: &BTreeSet<[usize; 2]>| !cut.contains(&nodes);
         let extra_latency = self.extra_latency.subscribe();
         let (sender, mut in_transit) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -41,7 +41,7 @@ impl Network {
                 buffer.clear();
                 let bytes = source.read_buf(&mut buffer).await.unwrap_or(0);
                 sleep(LATENCY).await;
-                drop(isolated.wait_for(is_open).await);
+                drop(cut.wait_for(is_open).await);
                 let due = Instant::now() + *extra_latency.borrow();
                 if bytes == 0 || sender.send((due, buffer.clone())).is_err() {
                     return;
@@ -74,8 +74,8 @@ impl PeerTransport for Endpoint {
         Box::pin(async move {
             let listeners = self.network.listeners.lock();
             let (peer, queue) = listeners.get(address).ok_or(io::ErrorKind::ConnectionRefused)?;
-            let pipe = || self.network.pipe([self.node, *peer]);
-            let ((output, requests), (responses, input)) = (pipe(), pipe());
+            let (output, requests) = self.network.pipe([self.node, *peer]);
+            let (responses, input) = self.network.pipe([*peer, self.node]);
             let accepted = PeerStream {
                 input: requests,
                 output: responses,
