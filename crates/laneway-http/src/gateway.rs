@@ -161,7 +161,7 @@ impl Gateway {
             _ = closing.wait_for(|closing| *closing) => {}
             _ = fence.wait_for(Option::is_some) => {}
             () = revoked => {}
-            () = self.node.next_withdrawal() => {}
+            () = self.node.withdrawn() => {}
         }
     }
 

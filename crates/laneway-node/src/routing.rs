@@ -47,7 +47,7 @@ use crate::routing::liveness::Liveness;
 
 pub(crate) use errors::{advises_retry, refused, retry_message, unexpected, unreadable};
 pub(crate) use leader::group_name;
-pub(crate) use retry::{RetryDeadline, after_another_attempt};
+pub(crate) use retry::{FAIL_FAST, RetryDeadline, after_another_attempt};
 pub(crate) use route::{Route, RouteError, RouteTable, Target};
 
 /// Maps slots to partitions and gets requests to their leaders.

@@ -192,6 +192,7 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
         Err(error) => return reject(error, request).await,
     };
     let span = debug_span!("request", verb = route.label, request_id);
+    let fails_fast = failover::leaves_retries(route, request.headers());
     let start = |request| super::worker::start_handler(route, gateway.clone(), request);
     let mut handler = match failover::receive_ids(route, request.headers()) {
         Ok(None) => start(request),
@@ -200,6 +201,7 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     };
     // The body's reader reports the size, once it has all of it.
     let handled = pin!(offload_future(0, handler.as_mut()).instrument(span));
+    let handled = pin!(gateway.node.failing_fast(fails_fast, handled));
     let collected = pin!(warning::collect(handled));
     let response = pin!(async {
         let ((result, warning), charge) = gateway.responses.scope(collected).await;

@@ -10,6 +10,7 @@ use laneway_wire::failover::{
     AVOID_HEADER, CLUSTER_HEADER, FAIL_FAST_HEADER, LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX,
     RECEIVE_ID_HEADER, SILENT_NODE,
 };
+use laneway_wire::queues::IDEMPOTENCY_KEY_HEADER;
 
 use super::dispatch::reject;
 use super::essential;
@@ -36,11 +37,25 @@ pub(super) fn advise(gateway: &Gateway, response: &mut Response) {
     headers.insert(AVOID_HEADER, HeaderValue::from_static(reason));
 }
 
+/// Whether the client would rather retry than wait at a node that cannot serve it.
+fn prefers_retry(route: &Route, headers: &HeaderMap) -> bool {
+    !essential::passes_fence(route) && values(headers, FAIL_FAST_HEADER).any(|value| value == "1")
+}
+
+/// Whether a withdrawn node may leave the retries to the client. Only this node can resend any other write,
+/// such as an increment or a transaction, without applying it twice.
+pub(super) fn leaves_retries(route: &Route, headers: &HeaderMap) -> bool {
+    let is_repeatable = match route.label {
+        "push" | "pop" | "ack" | "extend" | "receive" | "settle" => true,
+        "send" => values(headers, IDEMPOTENCY_KEY_HEADER).next().is_some(),
+        _ => false,
+    };
+    is_repeatable && prefers_retry(route, headers)
+}
+
 /// Whether the request lacks the quorum that it needs, and its client would rather retry than wait.
 pub(super) fn fails_fast(gateway: &Gateway, route: &Route, headers: &HeaderMap) -> bool {
-    !essential::passes_fence(route)
-        && values(headers, FAIL_FAST_HEADER).any(|value| value == "1")
-        && gateway.node.avoid() == Some(Avoid::NoQuorum)
+    prefers_retry(route, headers) && gateway.node.avoid() == Some(Avoid::NoQuorum)
 }
 
 pub(super) async fn reject_without_quorum(request: Request) -> Response {

@@ -261,7 +261,7 @@ async fn should_close(node: &Node, closing: &mut watch::Receiver<bool>) {
     tokio::select! {
         biased;
         () = closed(closing) => {}
-        () = node.next_withdrawal().then(|()| sleep(WITHDRAWAL_GRACE)) => {}
+        () = node.withdrawn().then(|()| sleep(WITHDRAWAL_GRACE)) => {}
     }
 }
 

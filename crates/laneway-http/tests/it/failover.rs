@@ -194,8 +194,8 @@ async fn node_with_a_stalled_disk_closes_its_connections_and_still_forwards() {
     assert!(began.elapsed().as_secs() < 5);
     let probe = broker.get("/readyz/node").await.expect(503);
     assert_eq!(probe.header("x-laneway-avoid"), Some("disk-stalled"));
-    // A client that has only this node is served as before.
-    assert_eq!(poll(2).await, 2);
+    // A client that has only this node is still served, and does not spin.
+    assert_eq!(poll(20).await, 1);
     broker.push_numbers("q", "a", 1..2).await;
 
     cluster.stall_disks(&[]);
@@ -204,4 +204,34 @@ async fn node_with_a_stalled_disk_closes_its_connections_and_still_forwards() {
         broker.get("/readyz/node").await.expect(200).header("connection"),
         None
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn withdrawn_node_waits_for_a_leader_unless_the_client_prefers_to_retry() {
+    // Rebalancing would move the leader of any further partition to a node that can be reached.
+    let cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
+    let broker = Broker::serve(cluster.node(2)).await;
+    broker.post("/v1/queues", &json!({"name": "m"})).await.expect(201);
+    let lead = ClusterChange::TransferLeader(None, 1);
+    eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
+    cluster.settle().await;
+    cluster.cut(&[[0, 2]]);
+    eventually(async || cluster.node(2).is_withdrawn().then_some(())).await;
+    for (headers, seconds) in [
+        ("x-laneway-fail-fast: 1\r\nidempotency-key: a\r\n", 0),
+        ("x-laneway-fail-fast: 1\r\n", 3),
+        ("idempotency-key: b\r\n", 3),
+    ] {
+        let began = Instant::now();
+        let response = call(
+            &broker,
+            headers,
+            "POST",
+            "/v1/queues/m/messages",
+            r#"{"messages":[{"body":"1"}]}"#,
+        )
+        .await;
+        assert_eq!(response.expect(503).json()["error"]["code"], "no_leader");
+        assert_eq!(began.elapsed().as_secs(), seconds);
+    }
 }

@@ -5,6 +5,8 @@
 //! node whose fault began last stays in service.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use laneway_raft::{Group, node_number};
@@ -30,6 +32,8 @@ pub(crate) struct Withdrawal {
     fault: Mutex<Option<Fault>>,
     /// Why the node is withdrawn, if it is.
     pub(crate) cause: watch::Sender<Option<Avoid>>,
+    /// Whether there is a cause. Every request reads this.
+    pub(crate) is_active: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
@@ -76,6 +80,7 @@ impl Withdrawal {
     }
 
     fn publish(&self, cause: Option<Avoid>) {
+        self.is_active.store(cause.is_some(), Ordering::Relaxed);
         if self
             .cause
             .send_if_modified(|known| std::mem::replace(known, cause) != cause)

@@ -1,6 +1,7 @@
 //! What a node tells of itself.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,9 +13,13 @@ use super::Node;
 use crate::api::{GroupDigest, GroupStatus, Metrics, NodeStatus, Readiness, RequestError, StorageStatus};
 use crate::cluster::advice::Avoid;
 use crate::process;
+use crate::routing::FAIL_FAST;
 
 /// Longest wait for the leaders' word on the queues.
 const GAUGES_WAIT: Duration = Duration::from_millis(500);
+
+/// The length of a long poll at a withdrawn node. Without it, a client that has no other node would spin.
+const WITHDRAWN_WAIT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Whether it serves all partitions and its replicas have caught up since it started, and what it lacks.
@@ -66,15 +71,26 @@ impl Node {
     /// Whether this node cannot serve, so that its connections should close.
     #[doc(hidden)]
     pub fn is_withdrawn(&self) -> bool {
-        self.inner.cluster.withdrawal.cause.borrow().is_some()
+        self.inner.cluster.withdrawal.is_active.load(Ordering::Relaxed)
     }
 
-    /// Resolves when this node next withdraws. A withdrawal in progress does not count, or the long polls of
-    /// a client that has no other node would spin.
+    /// Resolves when this node withdraws, or after a pause if it already has.
     #[doc(hidden)]
-    pub fn next_withdrawal(&self) -> BoxFuture<'_, ()> {
-        let mut cause = self.inner.cluster.withdrawal.cause.subscribe();
-        Box::pin(async move { while cause.changed().await.is_ok() && cause.borrow().is_none() {} })
+    pub fn withdrawn(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.is_withdrawn() {
+                tokio::time::sleep(WITHDRAWN_WAIT).await;
+            }
+            let mut cause = self.inner.cluster.withdrawal.cause.subscribe();
+            drop(cause.wait_for(Option::is_some).await);
+        })
+    }
+
+    /// If `fails_fast`, `request` waits for no leader while this node is withdrawn.
+    #[doc(hidden)]
+    pub fn failing_fast<F: Future>(&self, fails_fast: bool, request: F) -> impl Future<Output = F::Output> {
+        let flag = fails_fast.then(|| Arc::clone(&self.inner.cluster.withdrawal.is_active));
+        FAIL_FAST.scope(flag, request)
     }
 
     fn with_local_problems(&self, mut reasons: Vec<String>) -> Readiness {

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::call::{Call, TypedCall};
+use super::retry::should_give_up;
 use super::{AtLeader, GroupVerb, Route, RouteError, Router, Target, wire};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 
@@ -334,7 +335,7 @@ impl Router {
             match outcome {
                 Err(error) if error.is_no_leader() => {
                     self.refresh_hint(group);
-                    if Instant::now() >= leader_by || view.stopped.is_some() {
+                    if should_give_up(leader_by) || view.stopped.is_some() {
                         return Err(self.with_reason(group, error));
                     }
                 }

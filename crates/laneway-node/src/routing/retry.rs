@@ -1,11 +1,25 @@
 //! Backoff between attempts, and which error to report after several.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::api::{ErrorClass, RequestError};
 use crate::options::NodeLimits;
+
+tokio::task_local! {
+    /// While this flag is set, the request's client would rather retry at another node than wait here.
+    pub(crate) static FAIL_FAST: Option<Arc<AtomicBool>>;
+}
+
+/// Whether the current request should make no further attempt.
+pub(super) fn should_give_up(deadline: Instant) -> bool {
+    let fails_fast =
+        FAIL_FAST.try_with(|flag| flag.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)));
+    fails_fast.unwrap_or(false) || Instant::now() >= deadline
+}
 
 /// Paces retries with exponential backoff until a deadline, `leader_wait_ms` from its creation.
 ///
@@ -36,7 +50,7 @@ impl RetryDeadline {
     /// process may have been suspended. The pause is random, so that two conflicting requests do not collide
     /// again.
     pub(crate) async fn wait(&mut self) -> bool {
-        if Instant::now() >= self.until {
+        if should_give_up(self.until) {
             return false;
         }
         let pause_ms = 1 + rand::random::<u64>() % self.pause_ms;
