@@ -34,6 +34,7 @@ pub use crate::lanes::reports::page::Page;
 pub use crate::lanes::reports::queues::QueuePage;
 pub use crate::messages::controls::status::{ControlCounts, ControlView, Wait};
 pub use crate::messages::jobs::context::Delivered;
+pub use crate::messages::mapped::map_payloads;
 pub use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
 pub use crate::messages::receive::ReceiveMode;
 pub use crate::messages::subscriptions::realm::RealmSubscription;

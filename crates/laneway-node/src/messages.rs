@@ -23,6 +23,7 @@ pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod lease;
 pub(crate) mod lookup;
+pub(crate) mod mapped;
 pub(crate) mod outgoing;
 mod payloads;
 pub(crate) mod peek;

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{JobContext, NOT_DUE, confirming_starts};
-use laneway_node::internal::{Accepted, ControlView, Due, Flag, ReceiveMode, Unchanged};
+use laneway_node::internal::{Accepted, ControlView, Due, Flag, ReceiveMode, Unchanged, map_payloads};
 use laneway_node::messages::{
     Message, MessageId, MessageState, Messages, PeekedMessage, Queue, QueueRef, ReceiveRequest,
     ReceivedMessage, WallTime,
@@ -43,6 +43,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
         outgoing.message.trace_parent = trace_parent;
         messages.push(outgoing);
     }
+    map_payloads(&mut messages, |outgoing| &mut outgoing.message.body);
     let ids = Vec::from_iter(messages.iter().filter_map(|outgoing| outgoing.job.chosen_id));
     if !ids.is_empty() {
         Box::pin(check_chosen_ids(call.messages(), call.caller(), ids)).await?;

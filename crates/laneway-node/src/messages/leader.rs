@@ -164,11 +164,10 @@ impl Apply {
     }
 
     /// Adds the bytes that the operation's blocks refer to.
-    pub(super) fn with_blob(self, blob: Vec<u8>) -> Self {
-        Self {
-            blob: blob.into(),
-            ..self
-        }
+    pub(super) fn with_blob(mut self, blob: Vec<u8>) -> Self {
+        self.blob = blob.into();
+        super::mapped::map_payloads(std::slice::from_mut(&mut self.blob), |blob| blob);
+        self
     }
 
     fn only_acks(&self) -> bool {

@@ -49,6 +49,25 @@ async fn sixteen_senders_store_batches_of_6_mb() {
 }
 
 #[tokio::test]
+async fn sixteen_senders_fill_a_message_queue_with_batches_of_6_mb() {
+    let dir = temp_dir();
+    let (_broker, http) = start(dir.path()).await;
+    http.expect(201, r#"POST /v1/queues {"name":"q"}"#).await;
+    let messages = vec![json!({"body": "x".repeat(60_000)}).to_string(); 100].join(",");
+    let mut senders = JoinSet::new();
+    for _ in 0..16 {
+        let send = format!(r#"POST /v1/queues/q/messages {{"messages":[{messages}]}}"#);
+        let http = http.retrying_after(429);
+        senders.spawn(async move {
+            for _ in 0..cases(1, 6) {
+                http.until(201, "messageId", &send).await;
+            }
+        });
+    }
+    senders.join_all().await;
+}
+
+#[tokio::test]
 async fn all_waiters_on_one_key_get_its_value() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
