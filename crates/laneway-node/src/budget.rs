@@ -14,8 +14,8 @@ mod connections;
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
@@ -39,6 +39,9 @@ const SHARES: u64 = 8;
 
 /// Concurrent reads that may exceed their grant. This bounds how far the budget can be overdrawn.
 const UNSIZED_READS_MAX: usize = 4;
+
+/// A node reads one message that exceeds its grant at a time for each this much of its memory.
+const OVERSIZED_READ_BYTES: u64 = 128 << 20;
 
 /// Estimated size of a large listing of lanes or groups.
 const LISTING_BYTES: u64 = 16 * 1024 * 1024;
@@ -72,6 +75,7 @@ struct Shared {
     turn: Mutex<()>,
     freed: Notify,
     unsized_reads: Arc<Semaphore>,
+    oversized_reads: OnceLock<Arc<Semaphore>>,
 }
 
 impl ResponseBudget {
@@ -85,6 +89,7 @@ impl ResponseBudget {
                 turn: Mutex::new(()),
                 freed: Notify::new(),
                 unsized_reads: Arc::new(Semaphore::new(UNSIZED_READS_MAX)),
+                oversized_reads: OnceLock::new(),
             }),
             account: None,
         })
@@ -94,6 +99,9 @@ impl ResponseBudget {
     #[doc(hidden)]
     #[must_use]
     pub fn charged_to(&self, memory: &MemoryAccount, kind: MemoryKind) -> Self {
+        let reads = usize::try_from(memory.total_bytes() / OVERSIZED_READ_BYTES).unwrap_or(usize::MAX);
+        let semaphore = || Arc::new(Semaphore::new(reads.clamp(1, UNSIZED_READS_MAX)));
+        self.0.shared.oversized_reads.get_or_init(semaphore);
         Self(Handle {
             shared: Arc::clone(&self.0.shared),
             account: Some((memory.clone(), kind)),
@@ -308,6 +316,8 @@ enum Mode {
     Shrinks,
     /// The read may exceed its grant.
     Unsized,
+    /// Its first message is known to exceed a grant, and may be as large as a body.
+    Oversized,
     Exact,
 }
 
@@ -321,12 +331,15 @@ async fn acquire(wanted: RangeInclusive<u64>, mode: Mode) -> Result<Grant, Reque
         });
     };
     let waiting = async {
+        let shared = &budget.0.shared;
+        let reads = match mode {
+            Mode::Shrinks | Mode::Exact => None,
+            Mode::Unsized => Some(&shared.unsized_reads),
+            Mode::Oversized => Some(shared.oversized_reads.get().unwrap_or(&shared.unsized_reads)),
+        };
         let mut permit = None;
-        if mode == Mode::Unsized {
-            permit = Arc::clone(&budget.0.shared.unsized_reads)
-                .acquire_owned()
-                .await
-                .ok();
+        if let Some(reads) = reads {
+            permit = Arc::clone(reads).acquire_owned().await.ok();
         }
         let mut grant = budget
             .grant(&wanted, if mode == Mode::Exact { held } else { 0 })
@@ -356,7 +369,7 @@ pub(crate) async fn read<T, F: Future<Output = Result<T, RouteError>>>(
         let grant = acquire(0..=wanted, mode).await?;
         match read(grant.bytes(), grant.is_strict()).await {
             Err(RouteError::Failed(error)) if grant.is_strict() && error.is(ErrorCode::PayloadTooLarge) => {
-                mode = Mode::Unsized
+                mode = Mode::Oversized
             }
             result => return Ok((result?, grant)),
         }
