@@ -57,7 +57,7 @@ pub(crate) struct BodyReader {
     read_timeout: Duration,
     units: Arc<Semaphore>,
     units_max: usize,
-    room: Room,
+    pub(crate) room: Room,
     reserve: Arc<Semaphore>,
     reserve_max: usize,
 }

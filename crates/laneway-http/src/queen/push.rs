@@ -45,6 +45,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         binary::charge_messages(&gateway.bodies, &mut received, request.items.len() as u64)?;
         (request, false)
     };
+    gateway.bodies.room.check_push(&request.items)?;
     scope::check_pushes(gateway.principal(), &request.items)?;
     let queues = request.items.iter().map(|item| &*item.queue);
     kinds::reject_message_queues(&gateway, &parts, queues).await?;

@@ -1,12 +1,13 @@
 //! The memory for request bodies. Small ones are charged as they arrive. Large ones wait in line and reserve
 //! their whole size, because several that grew side by side could all fail halfway.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
-use laneway_node::{ErrorClass, RequestError};
+use laneway_node::{ErrorClass, PushItem, RequestError};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
@@ -19,8 +20,11 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The account does not say when memory is freed, so the first body in line polls.
 const POLL: Duration = Duration::from_millis(10);
 
+/// What a push holds for each of its messages, and again for each of its lanes.
+const PUSH_ITEM_BYTES: u64 = 700;
+
 #[derive(Debug)]
-pub(super) struct Room {
+pub(crate) struct Room {
     pub(super) memory: MemoryAccount,
     process_bytes_max: u64,
     /// The KiB that large bodies may reserve. They leave half of the total to other requests.
@@ -48,10 +52,26 @@ impl Room {
         if bytes <= self.memory.total_bytes() && needed <= self.process_bytes_max {
             return Ok(());
         }
-        let message = format!(
-            "a body of {bytes} bytes needs a process with {needed} bytes of memory, and a memory_bytes_max above its own size; split it into several requests, or give the node more memory"
-        );
-        Err(RequestError::new(ErrorClass::TooLarge, "payload_too_large", message).into())
+        Err(too_large(&format!(
+            "a body of {bytes} bytes needs a process with {needed} bytes of memory, and a memory_bytes_max above its own size"
+        )))
+    }
+
+    /// Fails with 413 if a push of so many messages and lanes could not fit even alone.
+    pub(crate) fn check_push(&self, items: &[PushItem]) -> Result<(), ApiError> {
+        let messages = items.len() as u64;
+        if 2 * messages * PUSH_ITEM_BYTES <= self.process_bytes_max {
+            return Ok(());
+        }
+        let lanes: HashSet<_> = items.iter().map(|item| (&item.queue, &item.lane)).collect();
+        let needed = (messages + lanes.len() as u64) * PUSH_ITEM_BYTES;
+        if needed <= self.process_bytes_max {
+            return Ok(());
+        }
+        Err(too_large(&format!(
+            "a push of {messages} messages to {} lanes needs a process with {needed} bytes of memory",
+            lanes.len()
+        )))
     }
 
     /// The charge for a body. The largest must still fit on a small node that does little else.
@@ -126,6 +146,35 @@ impl Room {
     }
 }
 
+fn too_large(need: &str) -> ApiError {
+    let message = format!("{need}; split it into several requests, or give the node more memory");
+    RequestError::new(ErrorClass::TooLarge, "payload_too_large", message).into()
+}
+
 fn kib(bytes: u64) -> u32 {
     u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lanes_count_towards_what_a_push_needs() {
+        let config = HttpConfig {
+            process_bytes_max: Some(3 * PUSH_ITEM_BYTES),
+            ..HttpConfig::default()
+        };
+        let room = Room::new(&config, &MemoryAccount::new(1 << 20));
+        let item = |lane: &str| PushItem {
+            queue: "q".into(),
+            lane: lane.into(),
+            transaction_id: "".into(),
+            trace_id: None,
+            producer: None,
+            payload: "1".into(),
+        };
+        room.check_push(&["a", "a"].map(item)).unwrap();
+        assert_eq!(room.check_push(&["a", "b"].map(item)).unwrap_err().parts().0, 413);
+    }
 }
