@@ -25,6 +25,8 @@ class LanewayError(Exception):
 
     # Its node is down and another is up, so the first retry needs no backoff.
     _fails_over = False
+    # A proxy or the client itself has ended a long poll, which needs no warning.
+    _is_cut_poll = False
 
     def __init__(
         self, message: str, code: str = "unknown", status: int | None = None, retryable: bool = False
@@ -136,6 +138,7 @@ _FULL_CODES = {"limit_reached", "storage_full"}
 _REFUSED_CODES = {
     "connect",
     "limit_reached",
+    "misrouted",
     "no_leader",
     "overloaded",
     "rate_limited",

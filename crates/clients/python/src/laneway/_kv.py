@@ -149,11 +149,10 @@ def wait_request(namespace: str, versions: Mapping[str, int], seconds: float) ->
 
 
 async def read_changes(
-    transport: Transport, namespace: str, versions: Mapping[str, int], wait: float
+    transport: Transport, namespace: str, versions: Mapping[str, int], wait: float, is_optional: bool = False
 ) -> wire.KvChanges:
-    body, seconds = wait_request(namespace, versions, wait), wait + transport.settings.attempt_timeout
-    changes: wire.KvChanges = await transport.call(
-        "POST", WAIT_PATH, body, seconds=seconds, takes_turn=False, is_poll=wait > 0
+    changes: wire.KvChanges = await transport.long_poll(
+        "POST", lambda seconds: (WAIT_PATH, wait_request(namespace, versions, seconds)), wait, is_optional
     )
     return changes
 

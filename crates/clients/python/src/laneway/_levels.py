@@ -72,7 +72,8 @@ class JobSupport:
     async def _get(self, path: str, also_ok: int | None = None) -> Mapping[str, Any]:
         """Empty if the key may only send, or if a proxy hides the route or answers it in its own way."""
         try:
-            return dict(json.loads(await self._transport.call("GET", path, is_text=True, also_ok=also_ok)))
+            text = await self._transport.call("GET", path, is_text=True, also_ok=also_ok, is_optional=True)
+            return dict(json.loads(text))
         except LanewayError as error:
             if error.retryable or not error.status:
                 raise
@@ -96,7 +97,9 @@ async def at_level(
 
 async def has_level(transport: Transport, level: int) -> bool:
     try:
-        features: wire.FeaturesResponse = await transport.call("GET", "/api/v1/cluster/features")
+        features: wire.FeaturesResponse = await transport.call(
+            "GET", "/api/v1/cluster/features", is_optional=True
+        )
     except LanewayError as error:
         # A key may lack the permission. An invalid request then fails in its old form too.
         if error.status not in (403, 404):

@@ -17,14 +17,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from time import monotonic
 
+from ._connections import Endpoint
+from ._one_address import POLL_LATE_SECONDS, OneAddress
+
 _log = logging.getLogger("laneway")
 
-AVOID_HEADER = "x-laneway-avoid"
-# A balancer may have dropped a connection that was idle for longer, without telling either end.
-IDLE_SECONDS_MAX = 15.0
 # After this much silence, a request or a probe is late.
 LATE_SECONDS = 0.25
-_POLL_LATE_SECONDS = 1.0
 # The time between probes of a node that is down.
 _RECHECK_SECONDS_MIN = 1.0
 _RECHECK_SECONDS_MAX = 5.0
@@ -58,13 +57,21 @@ class Attempt:
 
     @property
     def late_seconds(self) -> float:
-        return _POLL_LATE_SECONDS if self.is_poll else LATE_SECONDS
+        return POLL_LATE_SECONDS if self.is_poll else LATE_SECONDS
+
+    def move(self) -> None:
+        """Stops watching it, and aborts it if it is safe to repeat."""
+        self.node.attempts.discard(self)
+        if self.abort:
+            self.is_aborted = True
+            self.abort()
 
 
 @dataclass(slots=True, eq=False)
 class Node:
     url: str
     health: Health = Health.UP
+    endpoint: Endpoint = field(default_factory=Endpoint)
     demoted_at: float = -math.inf
     attempts: set[Attempt] = field(default_factory=set)
     # An attempt whose caller was interrupted counts as waiting until the node responds.
@@ -103,11 +110,15 @@ class Nodes:
         # A random order spreads clients over the nodes.
         shuffled = random.sample(urls, len(urls))
         self.all = [Node(url, Health.UNREACHABLE if url in down else Health.UP) for url in shuffled]
-        self.can_fail_over = len(urls) > 1
+        self.one_address = OneAddress(self.all[0], probe) if len(urls) == 1 else None
         self._down, self._send_probe = down, probe
         self._timer: asyncio.TimerHandle | None = None
         self._used_at = -math.inf
         self._is_closed = False
+
+    @property
+    def can_fail_over(self) -> bool:
+        return not self.one_address or bool(self.all[0].endpoint.is_cluster)
 
     def pick(self, preferred: Node | None = None) -> Node:
         return preferred if preferred and preferred.is_up else min(self.all, key=_preference)
@@ -121,7 +132,7 @@ class Nodes:
 
     def mark_down(self, node: Node, health: Health = Health.FAILING) -> None:
         """New requests go elsewhere. Those that wait are aborted only if a probe fails too."""
-        if node.is_up and self.can_fail_over:
+        if node.is_up and not self.one_address:
             _log.debug("%s is down", node.url)
             node.recheck_seconds = _RECHECK_SECONDS_MIN
         node.health = health
@@ -130,7 +141,7 @@ class Nodes:
         self.demote(node)
 
     def begin(self, attempt: Attempt, loop: asyncio.AbstractEventLoop) -> None:
-        if self.can_fail_over and not self._is_closed:
+        if (self.can_fail_over or attempt.node.endpoint.is_cluster is None) and not self._is_closed:
             attempt.node.attempts.add(attempt)
             self._used_at = attempt.started
             if not self._timer:
@@ -153,6 +164,8 @@ class Nodes:
         if self._timer:
             self._timer.cancel()
         probes = [node.probe for node in self.all if node.probe]
+        if self.one_address:
+            probes += self.one_address.probes
         for probe in probes:
             probe.cancel()
         await asyncio.gather(*probes, return_exceptions=True)
@@ -180,9 +193,12 @@ class Nodes:
             return
         # An attempt that begins meanwhile cannot be late before this.
         due = now + LATE_SECONDS
-        for node in self.all:
-            due = min(due, self._watch(node, now))
-            self._recheck(node, now)
+        if self.one_address:
+            due = min(due, self.one_address.watch(now))
+        else:
+            for node in self.all:
+                due = min(due, self._watch(node, now))
+                self._recheck(node, now)
         self._timer = asyncio.get_running_loop().call_later(max(due - now, _TICK_SECONDS_MIN), self._tick)
 
     def _recheck(self, node: Node, now: float) -> None:
@@ -233,10 +249,7 @@ class Nodes:
             self.mark_down(node, Health.UNREACHABLE)
         node.abandoned = None
         for attempt in node.attempts.copy():
-            node.attempts.discard(attempt)
-            if attempt.abort:
-                attempt.is_aborted = True
-                attempt.abort()
+            attempt.move()
 
     def _probe(self, node: Node, interval: float) -> bool:
         """Returns false if a probe is under way, or has started within `interval`."""

@@ -45,7 +45,7 @@ class Router:
 
     def refresh_if_due(self) -> None:
         """Asks every node in the background, which also tells which node is behind which URL."""
-        if self._is_routed and self._transport.nodes.can_fail_over and monotonic() >= self._refresh_at:
+        if self._is_routed and not self._transport.nodes.one_address and monotonic() >= self._refresh_at:
             self._refresh_at = monotonic() + _REFRESH_SECONDS
             for node in self._transport.nodes.all:
                 if node.is_up and (node not in self._refreshes or self._refreshes[node].done()):
@@ -61,7 +61,9 @@ class Router:
 
     async def _ask(self, node: Node) -> None:
         try:
-            table: wire.Routing = await self._transport.request("GET", self._path, node=node)
+            table: wire.Routing = await self._transport.request(
+                "GET", self._path, node=node, is_optional=True
+            )
         except LanewayError as error:
             _log.debug("no routing from %s: %s", node.url, error)
             return

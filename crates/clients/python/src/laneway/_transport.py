@@ -9,7 +9,6 @@ import math
 import os
 import random
 import re
-import ssl
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from datetime import timedelta
@@ -21,8 +20,9 @@ import aiohttp
 from yarl import URL
 
 from . import _durations, _errors, _json
+from ._connections import AVOID_HEADER, CLUSTER_HEADER, Pool, Pools, Trust
 from ._errors import LanewayError, NotFoundError, UnavailableError
-from ._nodes import AVOID_HEADER, IDLE_SECONDS_MAX, Attempt, Health, Node, Nodes, health_of
+from ._nodes import Attempt, Health, Node, Nodes, health_of
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -125,7 +125,7 @@ class Settings:
         self.timeout, self.delivery_timeout = timeout, delivery_timeout
 
         ca_file = os.environ.get("LANEWAY_CA_FILE") if ca_file is None else ca_file
-        self.tls = ssl.create_default_context(cafile=ca_file) if ca_file else None
+        self.trust = Trust(ca_file)
 
         urls = (os.environ.get("LANEWAY_URL") or URL_DEFAULT) if urls is None else urls
         texts = urls.split(",") if isinstance(urls, str) else urls
@@ -209,7 +209,7 @@ class Transport:
     def reset(self) -> None:
         """Makes a closed transport usable again, also in another event loop."""
         self.nodes = Nodes(self.settings.urls, self.settings.urls_down, self._probe)
-        self._session: aiohttp.ClientSession | None = None
+        self._pools = Pools(self.settings.trust, self.settings.headers)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self.is_closed = False
@@ -250,8 +250,7 @@ class Transport:
             task.cancel()
         await self.nodes.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        if self._session:
-            await self._session.close()
+        await self._pools.close()
 
     async def request(
         self,
@@ -266,23 +265,27 @@ class Transport:
         also_ok: int | None = None,
         is_idempotent: bool = True,
         is_poll: bool = False,
+        is_optional: bool = False,
     ) -> Any:
         """Makes one attempt of at most `seconds`, and returns the JSON body or `None`.
 
-        If it `is_idempotent`, it fails as soon as the client leaves its node.
+        If it `is_idempotent`, it fails as soon as the client leaves its node. If the route `is_optional`,
+        a proxy may hide it, so a proxy's 404 is final.
         """
         if self.stand_in:
             self.check_usable()
             options = {"headers": headers, "seconds": seconds, "is_text": is_text, "also_ok": also_ok}
             return await self.stand_in.request(method, path, body, **options)
-        session, node = self._open(), node or self.nodes.pick()
+        self.check_usable()
+        node, pools = node or self.nodes.pick(), self._pools
+        pool = pools.acquire(node.endpoint)
         seconds = seconds or self.settings.timeout
         cancellation = _Cancellation()
         attempt = Attempt(node, cancellation.request if is_idempotent else None, is_poll)
         health: Health | None = None
         self.nodes.begin(attempt, asyncio.get_running_loop())
         try:
-            async with session.request(
+            async with pool.session.request(
                 method,
                 URL(node.url + path, encoded=True),
                 data=io.BytesIO(body) if body and len(body) > _WHOLE_BODY_BYTES_MAX else body,
@@ -294,41 +297,62 @@ class Transport:
                 status, content = response.status, await response.read()
             self._unreachable.clear()
             health = health_of(200 if status == also_ok else status, AVOID_HEADER in response.headers)
+            if 200 <= status < 300:
+                node.endpoint.on_broker_response(response.headers)
             if 200 <= status < 300 or status == also_ok:
                 return None if status == 204 else content.decode() if is_text else _json.decode(content)
-            error = _errors.of_response(status, _error_body(content))
+            error = _error_of(node, response, content, is_optional)
         except asyncio.CancelledError:
             if not attempt.is_aborted or not cancellation.withdraw():
                 raise
             error = UnavailableError(f"{node.url} went down before it responded", "timeout", None, True)
         except (aiohttp.ClientError, asyncio.TimeoutError, OSError, ValueError) as cause:
-            error = self._explain(node, cause, seconds)
+            error = self._explain(node, pool, cause, seconds)
+            if error.code != "connection":
+                # The idle connections and the cached name may lead to the same node.
+                node.endpoint.renew()
             health = Health.FAILING if error.code == "connection" else Health.UNREACHABLE
         finally:
             self.nodes.end(attempt, health)
+            pools.release(pool)
         if isinstance(error, NotFoundError) and (queue := _QUEUE_IN_PATH.search(path)):
             error = NotFoundError(f"queue {unquote(queue[1])!r}: {error}", error.code, error.status)
         if _errors.is_worth_retrying(error):
             # After a 429 the node is still up, but another may have room.
             self.nodes.demote(node)
         error._fails_over = error.status != 429 and not node.is_up and self.nodes.pick().is_up
+        is_cut = attempt.is_aborted or error.code in ("connection", "http_502", "http_504")
+        error._is_cut_poll = is_poll and is_cut and monotonic() - attempt.started >= attempt.late_seconds
         # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
         raise error
 
     async def _probe(self, node: Node) -> Health | None:
         url = URL(f"{node.url}/livez", encoded=True)
         timeout = aiohttp.ClientTimeout(total=_PROBE_SECONDS_MAX)
+        pools = self._pools
+        pool = pools.acquire(node.endpoint)
         try:
-            async with self._open().get(url, timeout=timeout, allow_redirects=False) as response:
+            async with pool.session.get(url, timeout=timeout, allow_redirects=False) as response:
                 await response.read()
         except asyncio.TimeoutError:
             return None
-        except (aiohttp.ClientError, OSError, ValueError):
+        except (aiohttp.ClientError, OSError, ValueError) as cause:
+            if isinstance(cause, aiohttp.ClientConnectorError):
+                node.endpoint.renew()
             return Health.UNREACHABLE
+        finally:
+            pools.release(pool)
+        if response.status == 200 and node.endpoint.is_cluster is None:
+            node.endpoint.on_broker_response(response.headers)
+        if self.nodes.one_address and response.headers.get(CLUSTER_HEADER) == "silent-node":
+            self.nodes.one_address.on_silent_node()
         return health_of(response.status, AVOID_HEADER in response.headers)
 
-    def _explain(self, node: Node, cause: Exception, seconds: float) -> LanewayError:
+    def _explain(self, node: Node, pool: Pool, cause: Exception, seconds: float) -> LanewayError:
         if isinstance(cause, aiohttp.ClientConnectorCertificateError):
+            self.settings.trust.reload()
+            if self.settings.trust.context is not pool.tls:
+                return UnavailableError(f"{node.url}: the CA file has changed", "connect", None, True)
             return LanewayError(f"{node.url}: {cause.certificate_error}", "certificate")
         if isinstance(cause, aiohttp.ClientConnectorError):
             return self._cannot_connect(node, cause.os_error)
@@ -363,7 +387,7 @@ class Transport:
         is_text: bool = False,
         also_ok: int | None = None,
         takes_turn: bool = True,
-        is_poll: bool = False,
+        is_optional: bool = False,
         may_abort: bool = False,
     ) -> Any:
         """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied.
@@ -387,7 +411,7 @@ class Transport:
                     is_text=is_text,
                     also_ok=also_ok,
                     is_idempotent=is_idempotent or may_abort,
-                    is_poll=is_poll,
+                    is_optional=is_optional,
                 )
             except LanewayError as error:
                 if not is_idempotent and _errors.may_have_applied(error):
@@ -398,6 +422,31 @@ class Transport:
                 if takes_turn:
                     self._calls.release()
             await retries.pause()
+
+    async def long_poll(
+        self,
+        method: str,
+        target: Callable[[float], tuple[str, object]],
+        wait: float,
+        is_optional: bool = False,
+    ) -> Any:
+        """A read whose path and body `target` makes from the seconds that it may wait.
+
+        A retry does not wait. So it succeeds also behind a proxy that ends every long request.
+        """
+        if wait > 0:
+            path, body = target(wait)
+            content = None if body is None else _json.encode(body)
+            seconds = wait + self.settings.attempt_timeout
+            try:
+                return await self.request(
+                    method, path, content, seconds=seconds, is_poll=True, is_optional=is_optional
+                )
+            except LanewayError as error:
+                if not _errors.is_worth_retrying(error):
+                    raise
+                await asyncio.sleep(backoff(1, error))
+        return await self.call(method, *target(0), takes_turn=False, is_optional=is_optional)
 
     async def _take_turn(self, deadline: float) -> None:
         self.check_usable()
@@ -423,21 +472,6 @@ class Transport:
             items += page[field]
         return items
 
-    def _open(self) -> aiohttp.ClientSession:
-        self.check_usable()
-        if not self._session:
-            self._session = aiohttp.ClientSession(
-                # One limit for all would let long polls hold up acks. Calls, waits and sends have their own.
-                connector=aiohttp.TCPConnector(
-                    limit=0, ssl=self.settings.tls or True, keepalive_timeout=IDLE_SECONDS_MAX
-                ),
-                headers=self.settings.headers,
-                cookie_jar=aiohttp.DummyCookieJar(),
-                # Neither proxy variables nor ~/.netrc apply.
-                trust_env=False,
-            )
-        return self._session
-
 
 def run_test_jobs(is_waiting: bool = False) -> None:
     if Transport.stand_in:
@@ -446,6 +480,22 @@ def run_test_jobs(is_waiting: bool = False) -> None:
 
 def closed() -> LanewayError:
     return LanewayError("the client is closed", "closed")
+
+
+def _error_of(
+    node: Node, response: aiohttp.ClientResponse, content: bytes, is_optional: bool
+) -> LanewayError:
+    status, endpoint = response.status, node.endpoint
+    error = _errors.of_response(status, _error_body(content))
+    # Every release gives its errors a code, which is text.
+    if CLUSTER_HEADER in response.headers or (isinstance(error.code, str) and error.code != f"http_{status}"):
+        endpoint.on_broker_response(response.headers, error.code)
+    elif status in (502, 503):
+        endpoint.renew()
+    elif status in (404, 405, 421) and not is_optional and endpoint.on_misrouted():
+        text = f"the response of {node.url} with status {status} is not a broker's"
+        return UnavailableError(text, "misrouted", None, True)
+    return error
 
 
 def _error_body(content: bytes) -> object:

@@ -212,7 +212,8 @@ class AsyncWorker:
 
     async def _long_poll(self, count: int) -> None:
         started = monotonic()
-        if not await self._exchange([], count, _POLL_SECONDS):
+        # A retry does not wait, so it succeeds even if every long poll is cut off.
+        if not await self._exchange([], count, 0 if self._failures else _POLL_SECONDS):
             await asyncio.sleep(started + _POLL_PAUSE - monotonic())
         self._poll = None
         self._wake.set()
@@ -344,7 +345,7 @@ class AsyncWorker:
     def _report(self, error: LanewayError) -> None:
         if not _is_transient(error):
             self._end_with(error)
-        elif monotonic() >= self._log_at:
+        elif monotonic() >= self._log_at and not error._is_cut_poll:
             self._log_at = monotonic() + _LOG_INTERVAL
             _log.warning("a request of the worker of %r failed; retrying: %s", self._source.queue, error)
 

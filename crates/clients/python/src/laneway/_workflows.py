@@ -293,9 +293,10 @@ class _Record(Generic[S]):
 
     async def _long_poll(self, left: float) -> S:
         wait = math.ceil(min(left, _WAIT_SECONDS_MAX))
-        path, seconds = f"{self._path}?waitTime={wait}", wait + self._transport.settings.attempt_timeout
         async with self._transport.long_polls:
-            poll = self._transport.call("GET", path, seconds=seconds, takes_turn=False, is_poll=True)
+            poll = self._transport.long_poll(
+                "GET", lambda seconds: (f"{self._path}?waitTime={seconds}", None), wait
+            )
             return cast(S, await _within(left, poll))
 
     async def _short_poll(self) -> S:

@@ -194,11 +194,14 @@ class Consumer:
 
     async def _receive_until_stopped(self) -> None:
         failures, has_backlog, is_gone = 0, False, False
+        has_warned = False
         while not self._is_stopped:
             try:
                 if is_gone:
                     await self._exchanges.declare(self.queue)
-                received, asked = await self._receive(has_backlog)
+                # A retry does not wait, so it succeeds even if every long poll is cut off.
+                received, asked = await self._receive(has_backlog, 0 if failures else WAIT)
+                has_warned = False
                 failures, is_gone = 0, False
                 is_stream = 1 < received < asked
                 has_backlog = received > 0 and (has_backlog or is_stream or received == asked)
@@ -209,11 +212,12 @@ class Consumer:
             except LanewayError as error:
                 self._responded_at = -math.inf
                 failures, is_gone = failures + 1, is_gone or isinstance(error, NotFoundError)
-                if failures == 1:
+                if not has_warned and not error._is_cut_poll:
+                    has_warned = True
                     _log.warning("cannot receive from %r, and will keep trying: %s", self.queue.name, error)
                 await asyncio.sleep(backoff(failures, error))
 
-    async def _receive(self, has_backlog: bool) -> tuple[int, int]:
+    async def _receive(self, has_backlog: bool, wait: int) -> tuple[int, int]:
         """Returns how many messages it got, and how many it asked for."""
         async with self._window.turn:
             await self._window.until(lambda: self._window.room or self._is_stopped)
@@ -226,7 +230,7 @@ class Consumer:
                 return len(messages), count
         started = monotonic()
         # A long poll reserves no room, because an idle queue would keep it from the others.
-        _, messages = await self._source.exchange([], count, lease, WAIT, False)
+        _, messages = await self._source.exchange([], count, lease, wait, False)
         # If the process was paused meanwhile, these leases may have ended already.
         self._responded_at = monotonic() if monotonic() - started < lease / 2 else -math.inf
         if self.queue.is_exclusive:

@@ -43,6 +43,7 @@ _PORT_DEFAULT = 6632
 _OPERATIONS_MAX = 256
 # A new connection asks the next node too after this long. Airflow allows a new process a second to send.
 _CHECK_STAGGER_SECONDS = 0.1
+_MISROUTED_PAUSE = 0.5
 # A queue's name may have 80 characters, and its dead-letter queue needs a suffix.
 _NAME_MAX = 75
 _ID = re.compile("[0-9a-fA-F-]{32,36}")
@@ -234,6 +235,9 @@ class Session:
         try:
             await self.transport.request("GET", "/v1/routing", node=node)
         except UnavailableError as error:
+            if error.code == "misrouted" and node.endpoint.is_cluster is None:
+                # It soon shows whether a proxy was reloading, or the URL is wrong.
+                return await self._check(node, _MISROUTED_PAUSE)
             # It is a broker, and the requests that follow are retried through its election.
             if error.code != "no_leader":
                 raise

@@ -13,15 +13,16 @@ import math
 import signal
 import socket
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from time import monotonic
-from typing import Any
+from typing import Any, cast
 
 from yarl import URL
 
+from .._connections import AVOID_HEADER, IDLE_SECONDS_MAX
 from .._errors import UnavailableError
-from .._nodes import AVOID_HEADER, IDLE_SECONDS_MAX, LATE_SECONDS, Attempt, Health, Node, health_of
+from .._nodes import LATE_SECONDS, Attempt, Health, Node, health_of
 from .._signals import is_from_signal_handler
 from .._transport import Settings, Transport
 
@@ -36,6 +37,13 @@ class _Connection:
     http: HTTPConnection
     sock: socket.socket | None = None
     used_at: float = 0.0
+    opened_at: float = field(default_factory=monotonic)
+
+    @property
+    def is_stale(self) -> bool:
+        return (
+            self.opened_at <= self.node.endpoint.renewed_at or monotonic() - self.used_at > IDLE_SECONDS_MAX
+        )
 
     def abort(self) -> None:
         if self.sock:
@@ -68,9 +76,7 @@ class ShortcutTransport(Transport):
             return None
         node, kept = self.nodes.pick(), None
         try:
-            if connection and (
-                connection.node is not node or monotonic() - connection.used_at > IDLE_SECONDS_MAX
-            ):
+            if connection and (connection.node is not node or connection.is_stale):
                 connection.http.close()
                 connection = None
             if not connection and monotonic() < self._connect_at[node]:
@@ -121,6 +127,7 @@ class ShortcutTransport(Transport):
             if response.status not in (200, 201):
                 text = f"{node.url} responded with status {response.status}"
                 raise UnavailableError(text, "connection", None, True)
+            node.endpoint.on_broker_response(cast("Mapping[str, str]", response.headers))
             return json.loads(content)
         except (HTTPException, OSError, ValueError) as error:
             # A program's alarm may raise `TimeoutError` too.
@@ -142,6 +149,6 @@ class ShortcutTransport(Transport):
         host = url.raw_host or ""
         # Connecting cannot be aborted, so a node that is slow at it is left to the event loop.
         if url.scheme == "https":
-            tls = self.settings.tls
+            tls = self.settings.trust.context
             return _Connection(node, HTTPSConnection(host, url.port, timeout=LATE_SECONDS, context=tls))
         return _Connection(node, HTTPConnection(host, url.port, timeout=LATE_SECONDS))

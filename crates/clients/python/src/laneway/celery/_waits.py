@@ -157,7 +157,9 @@ class Waits:
     async def _call(self, versions: Mapping[str, int], wait: float) -> wire.KvChanges:
         if monotonic() >= self._polls_until:
             try:
-                return await read_changes(self._session.transport, self._session.namespace, versions, wait)
+                return await read_changes(
+                    self._session.transport, self._session.namespace, versions, wait, is_optional=True
+                )
             except LanewayError as error:
                 # An older node lacks the route, and a newer one refuses it below its feature level.
                 if error.status not in (404, 405, 409):

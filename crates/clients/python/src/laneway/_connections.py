@@ -1,0 +1,132 @@
+"""The connections to one address. A balancer or a DNS name can lead each new one to another node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import os
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from time import monotonic
+
+import aiohttp
+
+AVOID_HEADER = "x-laneway-avoid"
+CLUSTER_HEADER = "x-laneway-cluster"
+# A balancer may have dropped a connection that was idle for longer, without telling either end.
+IDLE_SECONDS_MAX = 15.0
+
+# These limit the handshakes while requests fail, and while a node only asks to be avoided, as for a low disk.
+_RENEWAL_SECONDS = 0.5
+_ADVISED_RENEWAL_SECONDS = 10.0
+# An address at which no broker has responded yet counts as wrong after this time.
+_MISROUTED_SECONDS_MAX = 10.0
+
+
+class Trust:
+    """The CA file. Without one, `context` is `None` and the system's CAs apply."""
+
+    def __init__(self, path: str | os.PathLike[str] | None) -> None:
+        # A pipe can be read only once.
+        self._path = Path(os.fsdecode(path)).absolute() if path and os.path.isfile(path) else None
+        self._pem = self._path.read_bytes() if self._path else b""
+        self.context = ssl.create_default_context(cafile=path) if path else None
+
+    def reload(self) -> None:
+        # A file that is being replaced may be missing or incomplete.
+        with contextlib.suppress(OSError):
+            if self._path and (pem := self._path.read_bytes()) != self._pem:
+                self.context = ssl.create_default_context(cafile=self._path)
+                self._pem = pem
+
+
+class Endpoint:
+    """What responses have shown of one address. Any thread may use it."""
+
+    def __init__(self) -> None:
+        # `None` until a broker has responded.
+        self.is_cluster: bool | None = None
+        # Since when only something other than a broker has responded.
+        self.misrouted_since: float | None = None
+        # A connection is not reused once this has changed.
+        self.renewed_at = -math.inf
+
+    def renew(self, interval: float = _RENEWAL_SECONDS) -> None:
+        """Later requests resolve the name and connect again. Those in flight go on."""
+        if monotonic() - self.renewed_at >= interval:
+            self.renewed_at = monotonic()
+
+    def on_broker_response(self, headers: Mapping[str, str], code: str = "") -> None:
+        self.is_cluster = CLUSTER_HEADER in headers
+        self.misrouted_since = None
+        if code in ("standby", "superseded") or (code == "storage_full" and self.is_cluster):
+            self.renew()
+        # A node that closes its own connections spares those to the better nodes.
+        elif AVOID_HEADER in headers and headers.get("connection") != "close":
+            self.renew(_ADVISED_RENEWAL_SECONDS)
+
+    def on_misrouted(self) -> bool:
+        """Returns whether a retry may reach a broker."""
+        self.renew()
+        since = self.misrouted_since or monotonic()
+        self.misrouted_since = since
+        return self.is_cluster is not None or monotonic() - since < _MISROUTED_SECONDS_MAX
+
+
+@dataclass(slots=True, eq=False)
+class Pool:
+    session: aiohttp.ClientSession
+    tls: ssl.SSLContext | None
+    renewed_at: float
+    # Its requests, and one more until it is replaced.
+    users: int = 1
+
+
+class Pools:
+    """An aiohttp session for each address. One that was replaced closes with its last request."""
+
+    def __init__(self, trust: Trust, headers: Mapping[str, str]) -> None:
+        self._trust, self._headers = trust, headers
+        self._current: dict[Endpoint, Pool] = {}
+        self._open: set[Pool] = set()
+        self._closing: set[asyncio.Task[None]] = set()
+
+    def acquire(self, endpoint: Endpoint) -> Pool:
+        pool = self._current.get(endpoint)
+        if not pool or pool.renewed_at != endpoint.renewed_at or pool.tls is not self._trust.context:
+            if pool:
+                self.release(pool)
+            self._trust.reload()
+            pool = Pool(self._new_session(), self._trust.context, endpoint.renewed_at)
+            self._current[endpoint] = pool
+            self._open.add(pool)
+        pool.users += 1
+        return pool
+
+    def release(self, pool: Pool) -> None:
+        pool.users -= 1
+        if not pool.users and pool in self._open:
+            self._open.remove(pool)
+            task = asyncio.create_task(pool.session.close())
+            self._closing.add(task)
+            task.add_done_callback(self._closing.discard)
+
+    async def close(self) -> None:
+        while self._open:
+            await self._open.pop().session.close()
+        await asyncio.gather(*self._closing, return_exceptions=True)
+
+    def _new_session(self) -> aiohttp.ClientSession:
+        return aiohttp.ClientSession(
+            # One limit for all would let long polls hold up acks. Calls, waits and sends have their own.
+            connector=aiohttp.TCPConnector(
+                limit=0, ssl=self._trust.context or True, keepalive_timeout=IDLE_SECONDS_MAX
+            ),
+            headers=self._headers,
+            cookie_jar=aiohttp.DummyCookieJar(),
+            # Neither proxy variables nor ~/.netrc apply.
+            trust_env=False,
+        )

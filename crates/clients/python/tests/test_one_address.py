@@ -1,0 +1,135 @@
+"""A client whose only address is that of a proxy."""
+
+import json
+import os
+import re
+import socket
+import ssl
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from celery_rig import Site
+from conftest import WAIT, Queue, Request, wait_until
+from test_failover import AVOID, PATIENT, Node
+
+import laneway
+
+CLUSTER = "x-laneway-cluster"
+PAGES = [b"404 page not found", b'{"error": "Not Found"}', b'{"error": {"code": 404}}']
+
+
+@pytest.fixture
+def proxy(url):
+    with Node(url) as node:
+        yield node
+        node.thawed.set()
+
+
+def refusal(status, code):
+    return status, json.dumps({"error": "refused", "code": code}).encode()
+
+
+def reload(proxy):
+    pages = iter(PAGES)
+    proxy.respond = lambda request: (404, page) if (page := next(pages, None)) else request.forward()
+
+
+def test_a_late_send_is_repeated_only_while_a_node_is_silent(proxy, name):
+    proxy.response_headers = {CLUSTER: "1"}
+    proxy.freeze(spared=["/livez"])
+    with laneway.Client(proxy.url, **PATIENT) as client:
+        sent = client.lane_queue(name).submit(1)
+        wait_until(lambda: len(proxy.seen("/livez")) >= 3)
+        assert len(proxy.sends()) == 1
+        proxy.respond = Request.forward
+        proxy.response_headers = {CLUSTER: "silent-node"}
+        sent.result(WAIT)
+
+
+@pytest.mark.parametrize(
+    ("response", "headers"),
+    [(refusal(507, "storage_full"), {CLUSTER: "1"}), (refusal(503, "no_leader"), AVOID), ((503, b""), {})],
+)
+def test_a_node_that_cannot_serve_loses_its_connection(proxy, proxied, name, response, headers):
+    proxy.response_headers = headers
+    proxy.respond = lambda request: response if proxy.connections == 1 else request.forward()
+    proxied.lane_queue(name).send(1)
+    assert len(proxy.sends()) == 2
+
+
+def test_the_name_is_resolved_again_at_a_fenced_cluster(url, proxy, name, monkeypatch):
+    resolve = socket.getaddrinfo
+
+    def moving(host, port, *args, **options):
+        if host == "localhost" and proxy.sends():
+            port = int(url.rpartition(":")[2])
+        return resolve("127.0.0.1", port, *args, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", moving)
+    proxy.respond = lambda _: refusal(503, "superseded")
+    with laneway.Client(f"localhost:{proxy.server_port}") as client:
+        client.lane_queue(name).send(1)
+    assert len(proxy.sends()) == 1
+
+
+@pytest.mark.usefixtures("short_polls")
+def test_only_a_404_of_the_broker_is_final(proxy, proxied, name):
+    reload(proxy)
+    assert proxied.kv(name).incr("sum", 1, forever=True).value == 1
+    with pytest.raises(laneway.NotFoundError):
+        proxied.message_queue(name).send(1)
+    queue = Queue(proxied, "standard", name)
+    queue.fill([7])
+    reload(proxy)
+    assert queue.take(1)[0].data == 7
+
+
+def test_an_address_that_never_led_to_a_broker_ends_a_worker(proxy, proxied, name, monkeypatch):
+    monkeypatch.setattr("laneway._connections._MISROUTED_SECONDS_MAX", 0.1)
+    proxy.respond = lambda _: (404, b"")
+    with pytest.raises(laneway.NotFoundError):
+        proxied.message_queue(name).work(print)
+
+
+def test_celery_sends_and_stores_while_a_proxy_reloads(proxy, tmp_path):
+    with Site(proxy.url, tmp_path) as site:
+        reload(proxy)
+        result = site.task("echo").delay(1)
+        reload(proxy)
+        site.app.backend.mark_as_done(result.id, "done")
+        assert result.get(WAIT) == "done"
+
+
+def test_waits_end_behind_a_proxy_that_ends_every_long_poll(proxy, proxied, name):
+    def is_long(request):
+        return bool(re.search('(waitTime=|"waitMs":)[1-9]', request.path + request.body.decode()))
+
+    proxy.respond = lambda request: (504, b"") if is_long(request) else request.forward()
+    with ThreadPoolExecutor() as pool:
+        changes = pool.submit(proxied.kv(name).wait, {"k": 0})
+        wait_until(lambda: sum(map(is_long, proxy.requests)) >= 2)
+        proxied.kv(name).put("k", 7, forever=True)
+        assert changes.result()["k"].value == 7
+    handle = proxied.message_queue(name).job(name="never")(lambda job: 1).send()
+    handle.cancel()
+    with pytest.raises(laneway.JobError):
+        handle.result(WAIT)
+
+
+def test_the_ca_file_is_read_again(url, tmp_path, name):
+    for folder in ("old", "new"):
+        command = [os.environ.get("LANEWAY_BINARY") or "laneway", "init", tmp_path / folder]
+        subprocess.run(command, check=True, capture_output=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "new/node-1/tls.crt", tmp_path / "new/node-1/tls.key")
+    proxy, ca_file = Node(url), tmp_path / "old/ca.crt"
+    proxy.socket = tls.wrap_socket(proxy.socket, server_side=True)
+    with proxy, laneway.Client(proxy.url.replace("http", "https"), ca_file=ca_file) as client:
+        old = ca_file.read_text()
+        ca_file.write_text("half a file")
+        with pytest.raises(laneway.LanewayError) as raised:
+            client.lane_queue(name).send(1)
+        assert raised.value.code == "certificate"
+        ca_file.write_text(old + (tmp_path / "new/ca.crt").read_text())
+        client.lane_queue(name).send(1)
