@@ -1,7 +1,8 @@
-/** The connections to one node, and the probe of its health. */
+/** The connections to one address. A balancer or a DNS name can lead each new one to another node. */
 
 import type { Socket } from 'node:net';
 
+import type { CaFile } from './ca-file.js';
 import { Exchange, type Response } from './exchange.js';
 import { Pool, buildConnector } from './undici.js';
 
@@ -10,6 +11,13 @@ const RESPONSE_BYTES_MAX = 256 << 20;
 const IDLE_MS_MAX = 4_000;
 const PROBE_INTERVAL_MS = 250;
 const PROBE_TIMEOUT_MS = 2_000;
+/** These limit the handshakes while requests fail, and while a node only asks to be avoided, as for a low disk. */
+const RENEWAL_MS = 500;
+const ADVISED_RENEWAL_MS = 10_000;
+/** What a proxy without a route responds. */
+const MISROUTED_STATUSES = [404, 405, 421];
+/** An address at which no broker has responded yet counts as wrong after this time. */
+const MISROUTED_MS_MAX = 10_000;
 
 /** An `unhealthy` node responds, but another would serve better. The connection to an `unreachable` one has failed. */
 export type Health = 'up' | 'unhealthy' | 'unreachable' | 'silent';
@@ -19,22 +27,88 @@ export interface Probe {
   readonly ms: number;
 }
 
+interface Pools {
+  readonly requests: Pool;
+  readonly probes: Pool;
+  readonly ca: Buffer | undefined;
+}
+
 export class Endpoint {
   readonly origin: string;
   readonly basePath: string;
-  readonly pool: Pool;
   /** Why its latest request could not connect. */
   connectFailure: string | undefined;
-  readonly #probePool: Pool;
+  /** Unknown until a broker has responded. */
+  isCluster: boolean | undefined;
+  readonly #ca: CaFile | undefined;
+  readonly #connectTimeoutMs: number;
+  #pools: Pools;
+  /** Replaced pools whose requests have yet to end. */
+  readonly #draining = new Set<Pool>();
   readonly #connecting = new Set<Socket>();
+  #renewedAt = -Infinity;
+  /** Since when only something other than a broker has responded. */
+  #misroutedSince: number | undefined;
   #probe: Promise<Probe> | undefined;
   #nextProbeAt = 0;
 
-  constructor({ origin, pathname }: URL, ca: Buffer | undefined, connectTimeoutMs: number) {
+  constructor({ origin, pathname }: URL, ca: CaFile | undefined, connectTimeoutMs: number) {
     this.origin = origin;
     this.basePath = pathname.replace(/\/+$/, '');
-    this.pool = this.#createPool({ ca, timeout: connectTimeoutMs }, false);
-    this.#probePool = this.#createPool({ ca, timeout: PROBE_TIMEOUT_MS }, true);
+    this.#ca = ca;
+    this.#connectTimeoutMs = connectTimeoutMs;
+    this.#pools = this.#createPools(ca?.pem);
+  }
+
+  get pool(): Pool {
+    return this.#pools.requests;
+  }
+
+  /** The certificates that `pool` trusts. */
+  get trusted(): Buffer | undefined {
+    return this.#pools.ca;
+  }
+
+  /** Later requests resolve the name and connect again, with the current CA file. Those in flight go on. */
+  renew(intervalMs = RENEWAL_MS): void {
+    if (this.pool.destroyed || performance.now() - this.#renewedAt < intervalMs) return;
+    this.#renewedAt = performance.now();
+    for (const pool of [this.#pools.requests, this.#pools.probes]) {
+      this.#draining.add(pool);
+      pool.close(() => this.#draining.delete(pool));
+    }
+    this.#pools = this.#createPools(this.#ca?.reload());
+  }
+
+  reloadCa(): void {
+    if (this.#ca?.reload() !== this.trusted) this.renew(0);
+  }
+
+  /** Learns where the address leads. Returns whether the request has not reached a broker, and a retry may. */
+  observe({ status, text, cluster, asksToAvoid, closes }: Response, isOptional: boolean): boolean {
+    const code = status < 300 ? '' : brokerCode(text);
+    if (code !== undefined || cluster !== undefined) {
+      this.isCluster = cluster !== undefined;
+      this.#misroutedSince = undefined;
+      if (code === 'standby' || code === 'superseded' || (status === 507 && this.isCluster)) this.renew();
+      // A node that closes its own connections spares those to the better nodes.
+      else if (asksToAvoid && !closes) this.renew(ADVISED_RENEWAL_MS);
+    } else if (status === 502 || status === 503) {
+      this.renew();
+    } else if (MISROUTED_STATUSES.includes(status) && !isOptional) {
+      this.renew();
+      this.#misroutedSince ??= performance.now();
+      return this.isCluster !== undefined || performance.now() - this.#misroutedSince < MISROUTED_MS_MAX;
+    }
+    return false;
+  }
+
+  /** Sends one probe. It is abandoned after a timeout. */
+  startProbe(pool: Pool): Exchange {
+    const exchange = new Exchange(pool, { method: 'GET', path: `${this.basePath}/livez` });
+    const timer = setTimeout(exchange.abandon, PROBE_TIMEOUT_MS).unref();
+    void exchange.response.catch(() => this.reloadCa()).then(() => clearTimeout(timer));
+    return exchange;
   }
 
   /** Callers share a probe that is in flight or recent. It never throws. */
@@ -48,7 +122,7 @@ export class Endpoint {
   }
 
   async close(): Promise<void> {
-    await Promise.all([this.pool.destroy(), this.#probePool.destroy()]);
+    await Promise.all([this.pool, this.#pools.probes, ...this.#draining].map((pool) => pool.destroy()));
     this.#dropConnects();
   }
 
@@ -59,12 +133,15 @@ export class Endpoint {
   async #sendProbe(): Promise<Probe> {
     const startedAt = performance.now();
     this.#nextProbeAt = Infinity;
-    const exchange = new Exchange(this.#probePool, { method: 'GET', path: `${this.basePath}/livez` });
-    const timer = setTimeout(exchange.abandon, PROBE_TIMEOUT_MS).unref();
+    const exchange = this.startProbe(this.#pools.probes);
     const health = await exchange.response.then(healthOf, () => (exchange.isAborted ? 'silent' : 'unreachable'));
-    clearTimeout(timer);
     this.#nextProbeAt = startedAt + PROBE_INTERVAL_MS;
     return { health, ms: performance.now() - startedAt };
+  }
+
+  #createPools(ca: Buffer | undefined): Pools {
+    const requests = this.#createPool({ ca, timeout: this.#connectTimeoutMs }, false);
+    return { ca, requests, probes: this.#createPool({ ca, timeout: PROBE_TIMEOUT_MS }, true) };
   }
 
   #createPool(options: buildConnector.BuildOptions, isBackground: boolean): Pool {
@@ -93,4 +170,15 @@ export class Endpoint {
 
 export function healthOf({ status, asksToAvoid }: Response): Health {
   return asksToAvoid || (status >= 502 && status <= 504) || status === 507 ? 'unhealthy' : 'up';
+}
+
+/** Every release gives its errors a code, which is text. */
+function brokerCode(text: string): string | undefined {
+  try {
+    const { error, code } = JSON.parse(text) as { error?: string | { code?: unknown }; code?: unknown };
+    const found = typeof error === 'string' ? code : error?.code;
+    return typeof found === 'string' ? found : undefined;
+  } catch {
+    return undefined;
+  }
 }

@@ -8,6 +8,10 @@ export interface Response {
   readonly isText: boolean;
   /** The node knows that another would serve better. */
   readonly asksToAvoid: boolean;
+  /** It also closes this connection. */
+  readonly closes: boolean;
+  /** Set if the node has peers. In a probe it is `silent-node` if one has just stopped responding. */
+  readonly cluster: string | undefined;
 }
 
 const decoder = new TextDecoder();
@@ -25,6 +29,8 @@ export class Exchange {
       let status = 0;
       let isText = false;
       let asksToAvoid = false;
+      let closes = false;
+      let cluster: string | undefined;
       this.#reject = reject;
       dispatcher.dispatch(options, {
         onConnect: (abort) => {
@@ -35,13 +41,16 @@ export class Exchange {
           status = statusCode;
           isText = header(headers, 'content-type')?.startsWith('text/plain') ?? false;
           asksToAvoid = header(headers, 'x-laneway-avoid') !== undefined;
+          closes = asksToAvoid && header(headers, 'connection') === 'close';
+          cluster = header(headers, 'x-laneway-cluster');
           return true;
         },
         onData(chunk) {
           chunks.push(chunk);
           return true;
         },
-        onComplete: () => resolve({ status, isText, asksToAvoid, text: decoder.decode(Buffer.concat(chunks)) }),
+        onComplete: () =>
+          resolve({ status, isText, asksToAvoid, closes, cluster, text: decoder.decode(Buffer.concat(chunks)) }),
         onError: reject,
       });
     });

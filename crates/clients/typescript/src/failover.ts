@@ -4,11 +4,11 @@ import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promi
 
 import type { Endpoint, Health, Probe } from './endpoint.js';
 import type { Exchange } from './exchange.js';
+import { LONG_POLL_LATE_MS, OneAddress } from './one-address.js';
 
 const TICK_MS = 50;
 /** A response or a probe is late after this time. */
 const LATE_MS = 250;
-const LONG_POLL_LATE_MS = 1_000;
 /** A silent node gets this many times as long as another node's probe took. */
 const PROBE_TIME_FACTOR = 3;
 const RECHECK_FIRST_MS = 1_000;
@@ -84,6 +84,7 @@ class Node {
 /** A node is named by the index of its URL. One timer watches all requests, and keeps no process alive. */
 export class Failover {
   readonly #nodes: Node[];
+  readonly #oneAddress: OneAddress | undefined;
   #current: number;
   #usedAt = 0;
   #timer: NodeJS.Timeout | undefined;
@@ -91,6 +92,8 @@ export class Failover {
   constructor(endpoints: readonly Endpoint[]) {
     this.#nodes = endpoints.map((endpoint) => new Node(endpoint));
     this.#current = Math.floor(Math.random() * endpoints.length);
+    const { endpoint, requests } = this.#node(0);
+    if (endpoints.length === 1) this.#oneAddress = new OneAddress(endpoint, requests);
   }
 
   isUp(index: number): boolean {
@@ -119,7 +122,6 @@ export class Failover {
   }
 
   watch(index: number, request: InFlight): void {
-    if (this.#nodes.length === 1) return;
     this.#node(index).requests.add(request);
     this.#usedAt = request.startedAt;
     this.#timer ??= setInterval(() => this.#tick(), TICK_MS).unref();
@@ -141,9 +143,11 @@ export class Failover {
 
   #tick(): void {
     const now = performance.now();
+    this.#oneAddress?.tick(now);
     for (const node of this.#nodes) {
       if (node.requests.size > 0) this.#usedAt = now;
       else node.endpoint.dropUnusedConnects();
+      if (this.#oneAddress) break;
       if (!node.isUp && now >= node.recheckAt) void node.recheck();
       if (!node.isSuspect(now)) continue;
       node.checkedAt = Infinity;

@@ -103,10 +103,10 @@ export class Kv<T = unknown> {
     const end = performance.now() + timeoutMs;
     for (;;) {
       const deadline = Math.min(end, performance.now() + LONG_POLL_MS) + transport.deliveryTimeoutMs;
-      const { rows, missing } = await transport.retry({ deadline, repeatable: true, isRead: true }, (node) => {
-        const waitMs = Math.max(0, Math.min(Math.ceil(end - performance.now()), LONG_POLL_MS));
-        return transport.attempt('POST /api/v1/kv/wait', { body: { ns: this.namespace, keys, waitMs }, waitMs, node });
-      });
+      const leftMs = Math.max(0, Math.min(Math.ceil(end - performance.now()), LONG_POLL_MS));
+      const { rows, missing } = await transport.longPoll(deadline, leftMs, (node, waitMs) =>
+        transport.attempt('POST /api/v1/kv/wait', { body: { ns: this.namespace, keys, waitMs }, waitMs, node }),
+      );
       const changed = new Map<string, Entry<T> | undefined>(missing.map((key) => [key, undefined]));
       for (const row of rows) changed.set(row.key, toEntry(row));
       if (changed.size > 0 || performance.now() >= end) return changed;

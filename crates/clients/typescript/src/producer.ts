@@ -202,7 +202,7 @@ export class Producer {
         requestId ??= (sticky?.keyPrefix(picked) ?? '') + randomUUID();
         try {
           const results = await this.#sink.store(messages, requestId, picked);
-          finishAttempt(messages, results, outcomeUnknown, this.#transport.nodeCount > 1);
+          finishAttempt(messages, results, outcomeUnknown, this.#transport.canFailOver);
         } catch (error) {
           this.#router?.noteFailure();
           sticky?.noteFailure();

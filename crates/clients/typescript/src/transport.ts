@@ -1,9 +1,8 @@
 /** HTTP requests to the nodes of one cluster, with failover. */
 
-import { X509Certificate } from 'node:crypto';
-import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
+import { CaFile } from './ca-file.js';
 import type { Codec } from './codec.js';
 import { Endpoint, healthOf } from './endpoint.js';
 import {
@@ -29,6 +28,8 @@ const STORAGE_FULL_MS = 2_000;
 const CALLS_MAX = 128;
 /** These failures precede the request, so it was not applied. */
 const CONNECT_FAILURE = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
+/** A client works without these, so a proxy may hide them. */
+const OPTIONAL_ROUTES = new Set<keyof Routes>(['GET /health', 'GET /v1/routing', 'GET /api/v1/cluster/features']);
 const NO_BROKER_REMEDY = 'start a broker with `laneway dev`, or set LANEWAY_URL to the address of one';
 const TLS_FAILURE = /CERT|^UNABLE_TO_|^ERR_SSL_WRONG_VERSION/;
 
@@ -114,7 +115,7 @@ export class Transport {
       if (!/^[!-~]+$/.test(token)) throw invalid('the token must consist of visible ASCII characters');
       this.#headers.authorization = `Bearer ${token}`;
     }
-    const ca = caFile ? readCertificates(caFile) : undefined;
+    const ca = caFile ? new CaFile(caFile) : undefined;
     this.#attemptMs = urls.length > 1 ? Math.min(timeoutMs, Math.ceil(deliveryTimeoutMs / 3)) : timeoutMs;
     this.#nodes = urls.map((text) => new Endpoint(parseUrl(text, ca !== undefined), ca, this.#attemptMs));
     this.#failover = new Failover(this.#nodes);
@@ -126,6 +127,11 @@ export class Transport {
 
   get nodeCount(): number {
     return this.#nodes.length;
+  }
+
+  /** Whether a retry may reach another node. */
+  get canFailOver(): boolean {
+    return this.#nodes.length > 1 || this.#nodes[0]?.isCluster === true;
   }
 
   /** Names each address and the remedy, if the latest request to every node could not connect. */
@@ -186,7 +192,14 @@ export class Transport {
     const node = request.node ?? this.pick();
     const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
-      const { status, text, isText } = await this.#fetch(node, route, request, limitMs);
+      const response = await this.#fetch(node, route, request, limitMs);
+      const { status, text, isText } = response;
+      const endpoint = this.#nodes[node] as Endpoint;
+      if (!testMode.redirect && endpoint.observe(response, OPTIONAL_ROUTES.has(route)))
+        throw new UnavailableError(`the response of ${endpoint.origin} with status ${status} is not a broker's`, {
+          code: 'misrouted',
+          status,
+        });
       const isUnready = request.allowsUnready && status === 503;
       const body =
         request.allowsText && isText && status === 200 ? text : parseResponse(isUnready ? 200 : status, text, codec);
@@ -222,11 +235,14 @@ export class Transport {
           this.warn(this.outage);
         }
         const now = performance.now();
-        const isFull = error.code === 'storage_full' && this.#nodes.length > 1;
+        const isFull = error.code === 'storage_full' && this.canFailOver;
         // The error of one item comes in a successful response.
         if (isFull && error.status === undefined) this.#failover.note(node, 'unhealthy');
         const leftMs = isFull ? (fullUntil ??= now + STORAGE_FULL_MS) - now : Infinity;
-        const delayMs = this.hasLeft(node) ? 0 : Math.min(backoffMs(backoffs++), leftMs);
+        const delayMs =
+          this.hasLeft(node) || (error.code === 'node_down' && this.nodeCount === 1)
+            ? 0
+            : Math.min(backoffMs(backoffs++), leftMs);
         const transient = isFull ? leftMs > 0 : error instanceof UnavailableError && untrusted < this.#nodes.length;
         // A read that the client itself has cut short is owed a whole attempt.
         const isLate = now + delayMs >= deadline && !(retry.isRead && error.code === 'node_down' && delayMs === 0);
@@ -236,6 +252,14 @@ export class Transport {
         if (delayMs > 0) await sleep(delayMs);
       }
     }
+  }
+
+  /** Retries a read that may wait. A retry does not, so it succeeds also behind a proxy that ends every long request. */
+  longPoll<T>(deadline: number, wait: number, attempt: (node: number, wait: number) => Promise<T>): Promise<T> {
+    let attempts = 0;
+    return this.retry({ deadline, repeatable: true, isRead: true }, (node) =>
+      attempt(node, attempts++ === 0 ? wait : 0),
+    );
   }
 
   /** An `attempt` that first waits for one of the `connections`, up to the deadline. */
@@ -285,6 +309,7 @@ export class Transport {
     const node = this.#nodes[index] as Endpoint;
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
     const { origin, basePath, pool } = testMode.redirect ?? node;
+    const { trusted } = node;
     // A spread would make a new shape for each request.
     const headers = Object.assign({}, this.#headers, request.headers);
     if (testMode.redirect) delete headers.authorization;
@@ -314,6 +339,13 @@ export class Transport {
     } catch (cause) {
       const system = (cause as NodeJS.ErrnoException).code ?? '';
       const [code, what] = classify(cause as SystemError, exchange);
+      if (code === 'certificate') {
+        node.reloadCa();
+        if (node.trusted !== trusted)
+          throw new UnavailableError(`${origin}: the CA file has changed`, { code: 'connect', cause });
+      }
+      // The idle connections may lead to the same node.
+      if (code === 'timeout' && !request.signal?.aborted) node.renew();
       if (!exchange.isAbandoned && !request.signal?.aborted)
         failover?.note(index, code === 'timeout' ? 'silent' : 'unreachable');
       const detail = code === 'timeout' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
@@ -411,16 +443,4 @@ export function parseUrl(text: string, hasCa: boolean): URL {
   }
   if (hasCa && url.protocol !== 'https:') throw invalid(`a CA file needs an https:// URL, not ${url.origin}`);
   return url;
-}
-
-function readCertificates(path: string): Buffer {
-  try {
-    // PEM is ASCII. This drops byte order marks, also those within joined files, and reads UTF-16.
-    const pem = Buffer.from(readFileSync(path).filter((byte) => byte > 0 && byte < 0x80));
-    // Node.js would ignore an invalid file, and then distrust every node.
-    new X509Certificate(pem);
-    return pem;
-  } catch (error) {
-    throw invalid(`cannot read PEM certificates from ${path}: ${textOf(error)}`);
-  }
 }

@@ -16,6 +16,7 @@ import {
 } from './errors.js';
 import type { Log } from './logger.js';
 import type { Delivery, Handler } from './message.js';
+import { LONG_POLL_LATE_MS } from './one-address.js';
 import { isTooLarge } from './split.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
@@ -240,8 +241,10 @@ export class QueueWorker<R> implements Worker {
       this.#settler.apply(acks, []);
       this.#lastReceive = 'short';
       this.#receiveAt = performance.now() + backoffMs(this.#receiveFailures++);
+      // A proxy or the client itself may end a long poll. If more is wrong, the next receive shows it.
+      const isCut = poll && error instanceof UnavailableError && performance.now() - requestedAt >= LONG_POLL_LATE_MS;
       // The settler sends the acks again, and splits them.
-      const isHandled = poll?.signal.aborted || (acks.length > 0 && isTooLarge(error));
+      const isHandled = isCut || poll?.signal.aborted || (acks.length > 0 && isTooLarge(error));
       if (!isHandled && !this.#noteError(error)) this.#fail(error);
     }
     if (poll) this.#poll = undefined;

@@ -138,6 +138,8 @@ describe('failover', { concurrency: true }, () => {
       const proxy = await startProxy(t, (request) => (isReceive(request) && receives++ === 0 ? 'lose' : undefined));
       const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), kind, 1);
       await send('lost');
+      // From its first response on, the client knows that there is no other node.
+      proxy.requests.length = 0;
       const seen = [];
       await drain(queue, ({ data }) => seen.push(data), { leaseSeconds: 600 });
       assert.deepEqual(seen, ['lost']);

@@ -70,9 +70,9 @@ export class Statuses {
   #longPoll<R extends Route>(route: R, id: string, end: number): Promise<Status<R>> {
     const transport = this.#transport;
     const deadline = Math.min(end, performance.now() + LONG_POLL_SECONDS * 1000 + transport.deliveryTimeoutMs);
-    return transport.retry({ deadline, repeatable: true, isRead: true }, (node) => {
-      const waitTime = Math.max(0, Math.min(Math.floor((end - performance.now()) / 1000), LONG_POLL_SECONDS));
-      return transport.attempt<Route>(route, { parameter: id, query: { waitTime }, waitMs: waitTime * 1000, node });
-    }) as Promise<Status<R>>;
+    const seconds = Math.max(0, Math.min(Math.floor((end - performance.now()) / 1000), LONG_POLL_SECONDS));
+    return transport.longPoll(deadline, seconds, (node, waitTime) =>
+      transport.attempt<Route>(route, { parameter: id, query: { waitTime }, waitMs: waitTime * 1000, node }),
+    ) as Promise<Status<R>>;
   }
 }

@@ -1,0 +1,77 @@
+// A client whose only address is that of a proxy.
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { appendFileSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+
+import { connect, isSend, startProxy, until } from './support.mjs';
+
+const isProbe = ({ path }) => path === '/livez';
+
+test('a late send is repeated only while a node is silent', async (t) => {
+  let cluster = '1';
+  const proxy = await startProxy(t, (request) => {
+    if (isProbe(request)) return { status: 200, body: {}, headers: { 'x-laneway-cluster': cluster } };
+    return cluster === '1' ? 'hang' : undefined;
+  });
+  const sent = connect(t, { urls: proxy.url, timeoutMs: 300_000 }).laneQueue('late').send(1);
+  await until(() => proxy.requests.filter(isProbe).length >= 3);
+  assert.equal(proxy.requests.filter(isSend).length, 1);
+  cluster = 'silent-node';
+  await sent;
+});
+
+test('a node that cannot serve loses its connection', async (t) => {
+  for (const refusal of [
+    { status: 503, body: { error: 'fenced', code: 'superseded' } },
+    { status: 507, body: { error: 'full', code: 'storage_full' }, headers: { 'x-laneway-cluster': '1' } },
+    { status: 503, body: { error: 'cut off', code: 'no_leader' }, headers: { 'x-laneway-avoid': 'no-quorum' } },
+    { status: 503, body: 'no backend' },
+  ]) {
+    let connections = 0;
+    const proxy = await startProxy(t, () => (connections === 1 ? refusal : undefined));
+    proxy.server.on('connection', () => connections++);
+    await connect(t, { urls: proxy.url }).laneQueue('moved').send(1);
+  }
+});
+
+test('only a 404 of the broker is final', async (t) => {
+  const pages = ['page not found', { error: 'Not Found' }, { error: { code: 404 } }];
+  const proxy = await startProxy(t, () => pages.length > 0 && { status: 404, body: pages.pop() });
+  const client = connect(t, { urls: proxy.url });
+  assert.equal((await client.kv('reload').incr('sum', 1, { forever: true })).value, 1);
+  await assert.rejects(client.messageQueue('missing').send(1), { code: 'queue_not_found' });
+});
+
+test('waits end behind a proxy that ends every long poll', async (t) => {
+  const isLong = ({ path, body }) => /(waitTime=|"waitMs":)[1-9]/.test(path + body);
+  const proxy = await startProxy(t, (request) => isLong(request) && { status: 504, body: 'timeout' });
+  const client = connect(t, { urls: proxy.url });
+  const changes = client.kv('cut').wait({ k: 0 });
+  await until(() => proxy.requests.filter(isLong).length >= 2);
+  await client.kv('cut').put('k', 7, { forever: true });
+  assert.equal((await changes).get('k').value, 7);
+
+  const handle = await client
+    .messageQueue('cut')
+    .job('never', () => 1)
+    .send();
+  await handle.cancel();
+  await assert.rejects(handle.result(), { state: 'cancelled' });
+});
+
+test('the CA file is read again', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'laneway-ca-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  for (const name of ['old', 'new'])
+    execFileSync(process.env.LANEWAY_BINARY || 'laneway', ['init', join(folder, name)], { stdio: 'pipe' });
+  const read = (name) => readFileSync(join(folder, 'new', name));
+  const proxy = await startProxy(t, undefined, { cert: read('node-1/tls.crt'), key: read('node-1/tls.key') });
+  const caFile = join(folder, 'old/ca.crt');
+  const queue = connect(t, { urls: proxy.url, caFile }).laneQueue('rotated');
+  await assert.rejects(queue.send(1), { code: 'certificate' });
+  appendFileSync(caFile, read('ca.crt'));
+  await queue.send(1);
+});
