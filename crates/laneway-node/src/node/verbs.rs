@@ -176,6 +176,7 @@ verbs! {
         174: backup::archive::ReadReport => archive,
         180: lanes::spans::TraceDeadLetters => replicas,
         190: messages::subscriptions::status::ReadStatuses => messages,
+        197: messages::jobs::records::ReadLargeJob => replicas,
         198: messages::jobs::sleep::SleepJobs => replicas,
         199: messages::jobs::find::FindUnique => replicas,
         200: crate::quotas::measure::Measure => replicas,

@@ -35,9 +35,16 @@ const ATTEMPT_BYTES: usize = 256;
 /// A value may be packed or replaced between finding and reading it.
 const READS_MAX: usize = 3;
 
-/// Room for one job.
+/// A result with a larger frame takes a second read, so that other reads reserve little. No result is this
+/// large below feature level 7.
+const SMALL_FRAME_BYTES_MAX: u32 = 80 << 10;
+
+/// Room for one job with any result.
+pub(crate) const LARGE_RECORD_BYTES: u64 = RECORD_BYTES + RESULT_BYTES_MAX as u64;
+
+/// Room for one job with a small result, or for one workflow.
 pub(crate) const RECORD_BYTES: u64 =
-    (JOB_BYTES + RESULT_BYTES_MAX + PROGRESS_BYTES_MAX + ARGUMENT_BYTES_MAX) as u64;
+    (JOB_BYTES + SMALL_RESULT_BYTES_MAX + PROGRESS_BYTES_MAX + ARGUMENT_BYTES_MAX) as u64;
 
 pub(crate) type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
@@ -121,6 +128,10 @@ impl Leader<'_> {
     }
 }
 
+fn has_large_result(job: &JobView) -> bool {
+    job.record.value_bytes[1] > SMALL_FRAME_BYTES_MAX
+}
+
 /// `None` if a value is gone.
 fn read_values<E>(
     jobs: &[JobView],
@@ -167,7 +178,7 @@ fn read_values<E>(
     Ok(Some(all))
 }
 
-/// A linearizable read of a job of this project.
+/// A linearizable read of a job of this project. It leaves out a large result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadJob(pub(crate) String, pub(crate) JobId);
 
@@ -176,12 +187,23 @@ impl AtLeader for ReadJob {
     type Answer = Option<JobStatus>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        self.read(replicas, group, false).await
+    }
+}
+
+impl ReadJob {
+    async fn read(
+        self,
+        replicas: &Replicas,
+        group: PartitionId,
+        is_large: bool,
+    ) -> Result<Option<JobStatus>, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
-        let mut found = leader.read_job(self.1).await;
+        let mut found = leader.read_job(self.1, is_large).await;
         for _ in 1..READS_MAX {
             if found.as_ref().is_err_and(|error| error.is(ErrorCode::Retry)) {
-                found = leader.read_job(self.1).await;
+                found = leader.read_job(self.1, is_large).await;
             }
         }
         Ok(found?.filter(|status| *status.job.record.project == *self.0))
@@ -189,11 +211,14 @@ impl AtLeader for ReadJob {
 }
 
 impl Leader<'_> {
-    async fn read_job(&self, id: JobId) -> Result<Option<JobStatus>, RequestError> {
+    async fn read_job(&self, id: JobId, is_large: bool) -> Result<Option<JobStatus>, RequestError> {
         let found = self.query(move |tables, now| {
             let mut found = tables.locate_job(id, now.wall);
             if let Some(Located::Record(job)) = &mut found {
                 job.wait = tables.job_wait(job, now);
+                if !is_large && has_large_result(job) {
+                    job.record.result = None;
+                }
             }
             found
         });
@@ -218,6 +243,19 @@ impl AtLeader for ReadFullJob {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         Ok(self.0.run(replicas, group).await?.map(Into::into))
+    }
+}
+
+/// Also reads a large result. Needs feature level 7.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadLargeJob(ReadJob);
+
+impl AtLeader for ReadLargeJob {
+    const WRITES: bool = false;
+    type Answer = Option<FullJob>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        Ok(self.0.read(replicas, group, true).await?.map(Into::into))
     }
 }
 
@@ -277,8 +315,16 @@ impl Messages {
     ) -> Response<'a, JobStatus> {
         let read = move || -> Response<'a, (JobStatus, bool)> {
             Box::pin(async move {
-                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
-                let status = self.read_job(project, id).await?;
+                let mut grant = budget::reserve_exactly(RECORD_BYTES).await?;
+                let mut status = self.read_job(project, id).await?;
+                if has_large_result(&status.job) {
+                    drop(grant);
+                    grant = budget::reserve_exactly(LARGE_RECORD_BYTES).await?;
+                    let read = ReadLargeJob(ReadJob(project.to_owned(), id));
+                    let found = Box::pin(self.router.at_slot(id.slot(), read)).await?;
+                    status = found.ok_or_else(job_not_found)?.into();
+                    self.open_values(&mut status)?;
+                }
                 let has_ended = status.job.record.end.is_some();
                 grant.keep(if has_ended { status.bytes() } else { 0 });
                 Ok((status, has_ended))

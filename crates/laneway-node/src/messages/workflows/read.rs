@@ -10,16 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::jobs::errors::{failed, step_not_found, workflow_not_found};
-use crate::messages::jobs::records::{FullJob, JobStatus, RECORD_BYTES, Response};
+use crate::messages::jobs::records::{FullJob, JobStatus, LARGE_RECORD_BYTES, RECORD_BYTES, Response};
 use crate::messages::leader::Leader;
 use crate::messages::{Messages, Page, PageRequest, validate};
 use crate::routing::AtLeader;
 
 /// Records that one page looks at in a partition.
 pub(super) const SCAN_MAX: usize = 2_048;
-
-/// Room for one workflow.
-const WORKFLOW_BYTES: u64 = 72 << 10;
 
 /// A page ends with the item that reaches this size.
 pub(super) const PAGE_BYTES_MAX: u64 = 4 << 20;
@@ -68,7 +65,7 @@ impl Messages {
     ) -> Response<'a, WorkflowStatus> {
         let read = move || -> Response<'a, (WorkflowStatus, bool)> {
             Box::pin(async move {
-                let grant = budget::reserve_exactly(WORKFLOW_BYTES).await?;
+                let grant = budget::reserve_exactly(RECORD_BYTES).await?;
                 let status = self.read_workflow(project, id).await?;
                 let has_ended = status.workflow.state != WorkflowState::Running;
                 grant.keep(if has_ended { status.bytes() } else { 0 });
@@ -90,7 +87,7 @@ impl Messages {
         Box::pin(async move {
             let from = validate::page(page).map_err(failed)?.unwrap_or(0);
             self.require_records().await?;
-            let grant = budget::reserve(RECORD_BYTES..=PAGE_BYTES_MAX).await?;
+            let grant = budget::reserve(LARGE_RECORD_BYTES..=PAGE_BYTES_MAX).await?;
             let read = ReadStep {
                 project: project.to_owned(),
                 id,
