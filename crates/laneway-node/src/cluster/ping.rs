@@ -28,6 +28,9 @@ const TRIGGERED_INTERVAL: Duration = Duration::from_millis(20);
 /// process keeps its connections, while its host name may lead to a replacement.
 const UNANSWERED_MAX: u32 = 7;
 
+/// A quicker response is not late, however short the election timeout is.
+const LATE_MIN: Duration = Duration::from_millis(200);
+
 /// As the body of a ping, it asks whether the peer serves all partitions. In the first byte of the response,
 /// it says yes. Releases before 0.7 never ask, and ignore the question.
 const SERVES_ALL: u8 = 0x80;
@@ -38,6 +41,8 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     cluster.placement.mark_alive(peer);
     let clock = &cluster.replicas.clock;
     let mut unanswered = 0;
+    let late_after = LATE_MIN.max(cluster.router.quorum_lost_after / 6);
+    let mut was_late = false;
     let mut recovery = JoinSet::new();
     loop {
         let asked = clock.monotonic_us();
@@ -59,6 +64,12 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         };
+        // One late response may only be the end of an outage.
+        let is_late = sent.elapsed() > late_after;
+        if is_late && was_late {
+            cluster.withdrawal.record_late_pings();
+        }
+        was_late = is_late;
         clock.heard(peer, pong.wall_us, asked);
         cluster.router.liveness.heard(peer, pong.health);
         cluster.withdrawal.record(peer, sent, pong.serves_all);

@@ -43,7 +43,9 @@ impl Cluster {
                 problems.extend(self.catch_up.lack_of(group));
             }
         }
-        if !serves_any {
+        // An overloaded cluster loses its leaders on all nodes at once, and a balancer would have none left.
+        let is_excused = self.partitions_when_ready.get().is_some() && self.withdrawal.is_cluster_slow();
+        if !serves_any && !is_excused {
             let refusals = router.refusals().map(|refusals| format!("; {refusals}"));
             problems.push(format!(
                 "this node reaches no leader with a quorum{}",

@@ -27,9 +27,13 @@ const ASK_AFTER: Duration = Duration::from_millis(500);
 /// A shorter wait for the disk is no fault, however short the election timeout is.
 const STALL_MIN: Duration = Duration::from_millis(600);
 
+/// How long the cluster counts as slow after pings were late.
+const SLOW_FOR: Duration = Duration::from_secs(10);
+
 #[derive(Debug, Default)]
 pub(crate) struct Withdrawal {
     fault: Mutex<Option<Fault>>,
+    slow_until: Mutex<Option<Instant>>,
     /// Why the node is withdrawn, if it is.
     pub(crate) cause: watch::Sender<Option<Avoid>>,
     /// Whether there is a cause. Every request reads this.
@@ -45,6 +49,15 @@ struct Fault {
 }
 
 impl Withdrawal {
+    pub(super) fn record_late_pings(&self) {
+        *self.slow_until.lock() = Some(Instant::now() + SLOW_FOR);
+    }
+
+    /// Whether peers respond, but late. Silence and elections are then no sign of one node's fault.
+    pub(super) fn is_cluster_slow(&self) -> bool {
+        *self.slow_until.lock() > Some(Instant::now())
+    }
+
     /// Whether a ping that is sent `now` should ask if the peer serves.
     pub(super) fn should_ask(&self, now: Instant) -> bool {
         self.fault
@@ -107,6 +120,7 @@ impl Cluster {
     pub(super) fn serves_all(&self) -> bool {
         let has_fault = self.withdrawal.fault.lock().is_some();
         !has_fault
+            && !self.withdrawal.is_cluster_slow()
             && matches!(self.health(), Health::Healthy | Health::NoArchive)
             && self.own_problems(Duration::ZERO).is_empty()
     }
@@ -118,7 +132,7 @@ impl Cluster {
         let mut had_fault = true;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let fault = self.fault();
+            let fault = self.fault().filter(|_| !withdrawal.is_cluster_slow());
             let serving = withdrawal.observe(fault);
             let has_substitute = serving
                 .iter()

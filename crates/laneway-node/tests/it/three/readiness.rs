@@ -105,13 +105,6 @@ async fn slow_cluster_keeps_its_nodes_and_its_leaders() {
             assert!(!cluster.nodes.iter().flatten().any(Node::is_withdrawn));
         }
     };
-    // Round trips grow to 800 ms, at which every node takes its peers for silent between two pings.
-    for one_way in [100, 200, 300, 400, 400, 400, 0] {
-        cluster.set_extra_latency(Duration::from_millis(one_way));
-        stays_in_service(1_000).await;
-    }
-    assert_eq!(terms(cluster.node(0)).await, before);
-
     cluster.stall_disks(&[0, 1, 2]);
     tokio::join!(push_to_lane(cluster.node(0), 1), async {
         stays_in_service(4_000).await;
@@ -119,6 +112,19 @@ async fn slow_cluster_keeps_its_nodes_and_its_leaders() {
     });
     stays_in_service(1_000).await;
     assert_eq!(terms(cluster.node(0)).await, before);
+
+    // Round trips grow to 800 ms, at which every node takes its peers for silent between two pings.
+    for one_way in [100, 200, 300, 400, 400] {
+        cluster.set_extra_latency(Duration::from_millis(one_way));
+        stays_in_service(1_000).await;
+    }
+    assert_eq!(terms(cluster.node(0)).await, before);
+
+    // At 1.4 s, heartbeats time out and no leader lasts.
+    cluster.set_extra_latency(Duration::from_millis(700));
+    stays_in_service(8_000).await;
+    cluster.set_extra_latency(Duration::ZERO);
+    cluster.ready().await;
     cluster.stop().await;
 }
 
