@@ -66,6 +66,8 @@ pub(crate) struct Shared {
     pub(crate) node: Node,
     pub(crate) config: HttpConfig,
     pub(crate) bodies: BodyReader,
+    /// The backups that may be streamed at a time.
+    pub(crate) backups: Arc<tokio::sync::Semaphore>,
     pub(crate) pacer: Pacer,
     pub(crate) sends: Shedder,
     pub(crate) responses: ResponseBudget,
@@ -94,6 +96,7 @@ impl Gateway {
         Self {
             shared: Arc::new(Shared {
                 bodies: BodyReader::new(&config, node.memory()),
+                backups: Arc::new(tokio::sync::Semaphore::new(backups_max(&node))),
                 pacer: Pacer::default(),
                 sends: Shedder::new(Instant::now()),
                 hints: LaneHints::default(),
@@ -183,4 +186,10 @@ impl Gateway {
         }
         Ok((parts, received))
     }
+}
+
+/// A backup buffers about 12 MiB, so one for each 64 MiB takes a fifth of the account.
+fn backups_max(node: &Node) -> usize {
+    let count = u16::try_from(node.memory().total_bytes() >> 26).unwrap_or(u16::MAX);
+    count.max(2).into()
 }

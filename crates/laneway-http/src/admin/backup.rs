@@ -1,6 +1,7 @@
 //! `GET /admin/v1/backup`: streams a backup of the whole cluster.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use http_body::Frame;
 use laneway_node::RequestError;
 use laneway_node::backup::Backup;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -20,13 +22,20 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
     let query = Query::parse(request.uri().query().unwrap_or_default())?;
     let id = query.integer("id", 0..=u32::MAX.into())?;
     let id = id.and_then(|id| u32::try_from(id).ok());
+    let turn = Arc::clone(&gateway.backups).acquire_owned().await;
     let backup = gateway.node.backup_as(id, gateway.requires_credentials());
-    let body = Body::new(BackupBody(backup.await?));
+    let body = Body::new(BackupBody {
+        backup: backup.await?,
+        _turn: turn.expect("the semaphore is never closed"),
+    });
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
 }
 
 /// An error aborts the connection, so that the client cannot take the response for complete.
-struct BackupBody(Backup);
+struct BackupBody {
+    backup: Backup,
+    _turn: OwnedSemaphorePermit,
+}
 
 impl http_body::Body for BackupBody {
     type Data = Bytes;
@@ -36,6 +45,6 @@ impl http_body::Body for BackupBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, RequestError>>> {
-        self.0.poll_chunk(context).map_ok(Frame::data)
+        self.backup.poll_chunk(context).map_ok(Frame::data)
     }
 }
