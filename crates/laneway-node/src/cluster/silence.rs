@@ -20,6 +20,9 @@ impl Cluster {
         let Some(peers) = &self.router.peers else {
             return false;
         };
+        if self.withdrawal.is_cluster_slow() {
+            return false;
+        }
         let liveness = &self.router.liveness;
         peers.nodes().any(|node| {
             // A process that has ended holds no requests.
