@@ -218,10 +218,12 @@ export interface components {
       operations: components['schemas']['ClusterOperation'][];
     };
     ClusterOverview: {
+      archive?: components['schemas']['ArchiveStatus'] | null;
       attention: components['schemas']['QueueSummaries'];
       backlog: number;
       busiest: components['schemas']['QueueSummary'][];
       deadLetters: number;
+      downNodes?: number[];
       fullNodes?: components['schemas']['FullNode'][];
       fullQueues?: components['schemas']['QueueSummary'][];
       inFlight: number;
@@ -700,6 +702,7 @@ export interface components {
       reason?: components['schemas']['JobFailure'] | null;
       result?: unknown;
       sentAt: string;
+      sleeping?: boolean;
       startedAt?: string | null;
       state: components['schemas']['JobState'];
       step?: string | null;
@@ -749,6 +752,10 @@ export interface components {
       jobs: components['schemas']['Job'][];
       missingPartitions?: string[];
       nextCursor?: string | null;
+    };
+    JobSleep: {
+      delay: number;
+      receipt: string;
     };
     /** @enum {string} */
     JobState: 'waiting' | 'ready' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped';
@@ -1481,6 +1488,7 @@ export interface components {
       delay: number;
       encryptionEnabled?: boolean;
       expiresAfter?: number | null;
+      fairGroups?: boolean;
       id: string;
       jobs?: components['schemas']['JobCounts'] | null;
       limits?: components['schemas']['QueueLimits'] | null;
@@ -1623,6 +1631,7 @@ export interface components {
       delay?: number | null;
       encryptionEnabled?: boolean | null;
       expiresAfter?: number | null;
+      fairGroups?: boolean | null;
       limits?: components['schemas']['QueueLimits'] | null;
       maxMessageBytes?: number | null;
       name?: string | null;
@@ -1768,8 +1777,11 @@ export interface components {
       id: string;
       maxAttempts?: number | null;
       progress?: unknown;
+      signal?: unknown;
+      sleeps?: number | null;
       step?: string | null;
       unstarted?: number | null;
+      woken?: boolean;
       workflow?: string | null;
     };
     ReceivedMessage: {
@@ -2050,6 +2062,9 @@ export interface components {
       error?: components['schemas']['ErrorDetail'] | null;
       ok: boolean;
       receipt: string;
+    };
+    SleepRequest: {
+      receipts: components['schemas']['JobSleep'][];
     };
     /** @enum {string} */
     SplitState: 'pending' | 'running' | 'done';
@@ -2741,6 +2756,9 @@ export interface components {
       | 'maxInFlight'
       | 'keyRate'
       | 'keyMaxInFlight';
+    WakeRequest: {
+      signal?: unknown;
+    };
     /** @enum {string} */
     When: 'succeeded' | 'failed' | 'ended';
     WorkerFigures: {
@@ -2753,6 +2771,7 @@ export interface components {
       mayPrefetch: boolean;
       needsBackoff: boolean;
       onePerGroup?: boolean;
+      unorderedGroups?: boolean;
     };
     WorkerMetrics: {
       bucketMinutes: number;
@@ -3864,6 +3883,14 @@ export interface components {
         };
         response: components['schemas']['Job'];
       };
+      /** Give a job a value, and end its sleep */
+      'POST /v1/jobs/{id}/wake': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['WakeRequest'];
+        response: undefined;
+      };
       /** List API keys */
       'GET /v1/keys': {
         query: {
@@ -4208,10 +4235,14 @@ export interface components {
         body: components['schemas']['NackRequest'];
         response: components['schemas']['SettleResponse'];
       };
-      /** Delete all messages of a queue */
+      /** Delete all messages of a queue, or those that wait */
       'POST /v1/queues/{id}/purge': {
         path: {
           id: string;
+        };
+        query: {
+          onlyWaiting?: boolean;
+          includeDelayed?: boolean;
         };
         response: components['schemas']['PurgeResponse'];
       };
@@ -4264,6 +4295,14 @@ export interface components {
           id: string;
         };
         body: components['schemas']['ReceiptsRequest'];
+        response: components['schemas']['SettleResponse'];
+      };
+      /** Put running jobs to sleep, without using an attempt */
+      'POST /v1/queues/{id}/sleep': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['SleepRequest'];
         response: components['schemas']['SettleResponse'];
       };
       /** Confirm that the last attempts of jobs start to run */
@@ -4325,6 +4364,17 @@ export interface components {
           subscription: string;
         };
         response: components['schemas']['SubscriptionRetry'];
+      };
+      /** Get the job that holds a unique key */
+      'GET /v1/queues/{id}/unique-job': {
+        path: {
+          id: string;
+        };
+        query: {
+          uniqueKey?: string;
+          groupId?: string;
+        };
+        response: components['schemas']['Job'];
       };
       /** Change visibility timeouts, and report the progress of jobs */
       'POST /v1/queues/{id}/visibility': {
@@ -4675,6 +4725,7 @@ export type JobFailure = components['schemas']['JobFailure'];
 export type JobNameStats = components['schemas']['JobNameStats'];
 export type JobNames = components['schemas']['JobNames'];
 export type JobPage = components['schemas']['JobPage'];
+export type JobSleep = components['schemas']['JobSleep'];
 export type JobState = components['schemas']['JobState'];
 export type JobWait = components['schemas']['JobWait'];
 export type KeyDetails = components['schemas']['KeyDetails'];
@@ -4849,6 +4900,7 @@ export type SendResponse = components['schemas']['SendResponse'];
 export type SendResult = components['schemas']['SendResult'];
 export type SettleResponse = components['schemas']['SettleResponse'];
 export type SettleResult = components['schemas']['SettleResult'];
+export type SleepRequest = components['schemas']['SleepRequest'];
 export type SplitState = components['schemas']['SplitState'];
 export type Spread = components['schemas']['Spread'];
 export type StandbyState = components['schemas']['StandbyState'];
@@ -4934,6 +4986,7 @@ export type UnattendedBacklog = components['schemas']['UnattendedBacklog'];
 export type VisibilityChange = components['schemas']['VisibilityChange'];
 export type VisibilityRequest = components['schemas']['VisibilityRequest'];
 export type WaitingFor = components['schemas']['WaitingFor'];
+export type WakeRequest = components['schemas']['WakeRequest'];
 export type When = components['schemas']['When'];
 export type WorkerFigures = components['schemas']['WorkerFigures'];
 export type WorkerHints = components['schemas']['WorkerHints'];

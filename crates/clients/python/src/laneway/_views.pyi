@@ -65,7 +65,7 @@ class _Job(Dict[Any]):
         /,
     ) -> str | Any: ...
     @overload
-    def __getitem__(self, key: Literal["argumentsTruncated", "hasDeadLetter"], /) -> bool: ...
+    def __getitem__(self, key: Literal["argumentsTruncated", "hasDeadLetter", "sleeping"], /) -> bool: ...
     @overload
     def __getitem__(self, key: Literal["attempts"], /) -> int: ...
     @overload
@@ -100,6 +100,7 @@ class _Queue(Dict[Any]):
             "deadLetterOnExpiry",
             "deadLetterOnRetention",
             "encryptionEnabled",
+            "fairGroups",
             "paused",
         ],
         /,

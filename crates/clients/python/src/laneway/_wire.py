@@ -506,6 +506,11 @@ class JobAttempt(TypedDict):
 JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted"]
 
 
+class JobSleep(TypedDict):
+    delay: int
+    receipt: str
+
+
 JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
 
 
@@ -1237,8 +1242,11 @@ class ReceivedJob(TypedDict):
     id: str
     maxAttempts: NotRequired[int | None]
     progress: NotRequired[Any]
+    signal: NotRequired[Any]
+    sleeps: NotRequired[int | None]
     step: NotRequired[str | None]
     unstarted: NotRequired[int | None]
+    woken: NotRequired[bool]
     workflow: NotRequired[str | None]
 
 
@@ -1463,6 +1471,10 @@ class SettleResult(TypedDict):
     error: NotRequired[ErrorDetail | None]
     ok: bool
     receipt: str
+
+
+class SleepRequest(TypedDict):
+    receipts: list[JobSleep]
 
 
 SplitState: TypeAlias = Literal["pending", "running", "done"]
@@ -2035,6 +2047,10 @@ WaitingFor: TypeAlias = Literal[
 ]
 
 
+class WakeRequest(TypedDict):
+    signal: NotRequired[Any]
+
+
 When: TypeAlias = Literal["succeeded", "failed", "ended"]
 
 
@@ -2049,6 +2065,7 @@ class WorkerHints(TypedDict):
     mayPrefetch: bool
     needsBackoff: bool
     onePerGroup: NotRequired[bool]
+    unorderedGroups: NotRequired[bool]
 
 
 class WorkerPoint(TypedDict):
@@ -2363,6 +2380,7 @@ class Job(TypedDict):
     reason: NotRequired[JobFailure | None]
     result: NotRequired[Any]
     sentAt: str
+    sleeping: NotRequired[bool]
     startedAt: NotRequired[str | None]
     state: JobState
     step: NotRequired[str | None]
@@ -2664,6 +2682,7 @@ class QueueRequest(TypedDict):
     delay: NotRequired[int | None]
     encryptionEnabled: NotRequired[bool | None]
     expiresAfter: NotRequired[int | None]
+    fairGroups: NotRequired[bool | None]
     limits: NotRequired[QueueLimits | None]
     maxMessageBytes: NotRequired[int | None]
     name: NotRequired[str | None]
@@ -3047,10 +3066,12 @@ class WorkflowRequest(TypedDict):
 
 
 class ClusterOverview(TypedDict):
+    archive: NotRequired[ArchiveStatus | None]
     attention: QueueSummaries
     backlog: int
     busiest: list[QueueSummary]
     deadLetters: int
+    downNodes: NotRequired[list[int]]
     fullNodes: NotRequired[list[FullNode]]
     fullQueues: NotRequired[list[QueueSummary]]
     inFlight: int
@@ -3138,6 +3159,7 @@ class Queue(TypedDict):
     delay: int
     encryptionEnabled: NotRequired[bool]
     expiresAfter: NotRequired[int | None]
+    fairGroups: NotRequired[bool]
     id: str
     jobs: NotRequired[JobCounts | None]
     limits: NotRequired[QueueLimits | None]

@@ -1099,6 +1099,11 @@ def post_v1_jobs_id_cancel(id: str) -> Request[Job]:
     return Request("POST", "/v1/jobs/{id}/cancel", [id], {})
 
 
+def post_v1_jobs_id_wake(id: str, *, body: WakeRequest) -> Request[None]:
+    """Give a job a value, and end its sleep"""
+    return Request("POST", "/v1/jobs/{id}/wake", [id], {}, body)
+
+
 def get_v1_keys(*, limit: int | None = None, cursor: str | None = None) -> Request[KeyPage]:
     """List API keys"""
     return Request("GET", "/v1/keys", [], {"limit": limit, "cursor": cursor})
@@ -1548,9 +1553,16 @@ def post_v1_queues_id_nack(id: str, *, body: NackRequest) -> Request[SettleRespo
     return Request("POST", "/v1/queues/{id}/nack", [id], {}, body)
 
 
-def post_v1_queues_id_purge(id: str) -> Request[PurgeResponse]:
-    """Delete all messages of a queue"""
-    return Request("POST", "/v1/queues/{id}/purge", [id], {})
+def post_v1_queues_id_purge(
+    id: str, *, only_waiting: bool | None = None, include_delayed: bool | None = None
+) -> Request[PurgeResponse]:
+    """Delete all messages of a queue, or those that wait"""
+    return Request(
+        "POST",
+        "/v1/queues/{id}/purge",
+        [id],
+        {"onlyWaiting": only_waiting, "includeDelayed": include_delayed},
+    )
 
 
 def post_v1_queues_id_receive(id: str, *, body: ReceiveRequest) -> Request[ReceiveResponse]:
@@ -1583,6 +1595,11 @@ def post_v1_queues_id_redrives_redrive_cancel(id: str, redrive: str) -> Request[
 def post_v1_queues_id_release(id: str, *, body: ReceiptsRequest) -> Request[SettleResponse]:
     """Return messages without counting the receive"""
     return Request("POST", "/v1/queues/{id}/release", [id], {}, body)
+
+
+def post_v1_queues_id_sleep(id: str, *, body: SleepRequest) -> Request[SettleResponse]:
+    """Put running jobs to sleep, without using an attempt"""
+    return Request("POST", "/v1/queues/{id}/sleep", [id], {}, body)
 
 
 def post_v1_queues_id_start(id: str, *, body: ReceiptsRequest) -> Request[SettleResponse]:
@@ -1624,6 +1641,13 @@ def post_v1_queues_id_subscriptions_subscription_retry(
 ) -> Request[SubscriptionRetry]:
     """End a failing subscription's pause and the backoff of its messages"""
     return Request("POST", "/v1/queues/{id}/subscriptions/{subscription}/retry", [id, subscription], {})
+
+
+def get_v1_queues_id_unique_job(
+    id: str, *, unique_key: str | None = None, group_id: str | None = None
+) -> Request[Job]:
+    """Get the job that holds a unique key"""
+    return Request("GET", "/v1/queues/{id}/unique-job", [id], {"uniqueKey": unique_key, "groupId": group_id})
 
 
 def post_v1_queues_id_visibility(id: str, *, body: VisibilityRequest) -> Request[SettleResponse]:
