@@ -279,7 +279,7 @@ def test_a_task_in_the_outbox_is_ready(project):
 
 @pytest.mark.parametrize("queue", ["default", "bare"])
 def test_a_task_of_any_module_has_one_outcome_with_or_without_a_dead_letter_queue(project, queue):
-    small, large = (project.enqueue("report", size, using={"queue_name": queue}) for size in (1, 70_000))
+    small, large = (project.enqueue("report", size, using={"queue_name": queue}) for size in (1, 1 << 20))
     assert project.finished(small)[:3] == ["SUCCESSFUL", "x", 1]
     assert project.finished(large)[:2] == ["FAILED", None]
     assert "payload_too_large" in project.client.job(large).status()["error"]

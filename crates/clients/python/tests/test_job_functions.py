@@ -181,14 +181,14 @@ def test_what_no_retry_can_fix_is_dead_lettered_at_once(client, queue):
     def bad(job, kind: str):
         if kind == "progress":
             job.progress("x" * 4096)
-        return {"large": "x" * 65535, "fits": "x" * 65534, "object": object(), "nan": float("nan")}[kind]
+        return {"large": "x" * 1048575, "fits": "x" * 1048574, "object": object(), "nan": float("nan")}[kind]
 
     expected = {"large": "payload_too_large", "progress": "payload_too_large", "object": "not JSON"}
     handles = {bad.send(kind): text for kind, text in {**expected, "nan": "not JSON"}.items()}
     for body in [{"kind": 1}, {}, {"kind": "a", "more": 1}, []]:
         handles[client.job(queue.send(body, attributes={"job": "bad"}, keep=60).job_id)] = "invalid arguments"
     with working(queue):
-        assert len(bad.send("fits").result(WAIT)) == 65534
+        assert len(bad.send("fits").result(WAIT)) == 1048574
         for handle, text in handles.items():
             error = error_of(handle)
             assert (error.reason, handle.status()["attempts"]) == ("deadLettered", 1)

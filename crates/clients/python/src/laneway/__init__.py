@@ -21,6 +21,7 @@ from ._errors import (
     Postpone,
     RetryAfter,
     SignatureError,
+    Sleep,
     TransactionError,
     UnavailableError,
 )
@@ -95,6 +96,7 @@ __all__ = [
     "Schedule",
     "Sent",
     "SignatureError",
+    "Sleep",
     "Timer",
     "Timers",
     "Topic",

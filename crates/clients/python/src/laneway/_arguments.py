@@ -20,7 +20,7 @@ from ._errors import DeadLetter
 _log = logging.getLogger("laneway")
 
 # The broker's limits.
-_RESULT_BYTES_MAX = 64 << 10
+_RESULT_BYTES_MAX = 1 << 20
 _PROGRESS_BYTES_MAX = 4 << 10
 
 _BINARY = (bytes, bytearray, memoryview)

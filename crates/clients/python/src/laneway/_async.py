@@ -23,6 +23,7 @@ from . import (
     _tracing,
     _workflows,
 )
+from ._batches import AsyncBatchHandler, Batched
 from ._dispatcher import StartHandler, check_handler
 from ._errors import LanewayError, NotFoundError
 from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
@@ -51,7 +52,7 @@ from ._sources import LaneSource, MessageSource, Source
 from ._timers import AsyncTimers
 from ._topics import AsyncTopic
 from ._transaction import AsyncTransaction
-from ._transport import Settings, Transport, escape
+from ._transport import Settings, Transport, escape, new_id
 from ._worker import AsyncHandler, AsyncWorker, WorkerOptions, start_as_task
 from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, JobState, WorkflowOptions
 
@@ -106,6 +107,8 @@ class MessageQueueSettings(TypedDict, total=False):
     """Moves expired messages to `dead_letter_queue`."""
     dead_letter_on_retention: bool
     """Moves those that pass `retention` there, and still drops those whose `ttl` ends."""
+    fair_groups: bool
+    """Lets a standard queue take a `group` without a limit. Groups take turns."""
     encryption_enabled: bool
     """Encrypts the bodies that are sent from now on. The nodes need an encryption key."""
 
@@ -308,8 +311,10 @@ class AsyncClient:
         check_handler(handler)
         return start_as_task(_middleware.around_async_handler(self._middleware, handler))
 
-    def _worker(self, source: Source, start: StartHandler, options: WorkerOptions) -> AsyncWorker:
-        return AsyncWorker(source, start, self._transport.settings.timeout, self._workers, **options)
+    def _worker(
+        self, source: Source, start: StartHandler, options: WorkerOptions, handler: object = None
+    ) -> AsyncWorker:
+        return AsyncWorker(source, start, self._transport.settings.timeout, self._workers, handler, **options)
 
 
 class AsyncLaneQueue(BaseLaneQueue):
@@ -324,7 +329,9 @@ class AsyncLaneQueue(BaseLaneQueue):
         async def send(attributes: Mapping[str, str] | None) -> Sent:
             return await (await self._submit(data, options, attributes))
 
-        return await _middleware.send_async(self._client._middleware, self.name, data, None, send)
+        sent = await _middleware.send_async(self._client._middleware, self.name, data, None, send)
+        await self._transport.run_test_jobs()
+        return sent
 
     async def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> asyncio.Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
@@ -355,7 +362,7 @@ class AsyncLaneQueue(BaseLaneQueue):
     ) -> AsyncWorker:
         """A worker in the consumer group `group`. `start` applies only if that group is new."""
         source = LaneSource(self._transport, self.name, group, start)
-        return self._client._worker(source, self._client._start_handler(handler), options)
+        return self._client._worker(source, self._client._start_handler(handler), options, handler)
 
     def handler(
         self, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
@@ -364,6 +371,52 @@ class AsyncLaneQueue(BaseLaneQueue):
         return _handlers.declare(
             self._client, self.name, lambda via: LaneSource(via, self.name, group, start), options, group
         )
+
+    def batch_handler(
+        self,
+        *,
+        group: str,
+        start: Start = "oldest",
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> Callable[[F], F]:
+        """Like `handler`, for lists of messages. `laneway.MessageQueue.batch_handler` has the rules."""
+        return _handlers.in_batches(self.handler(group=group, start=start, **options), size, wait)
+
+    async def work_batches(
+        self,
+        handler: AsyncBatchHandler,
+        *,
+        group: str,
+        start: Start = "oldest",
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> None:
+        """Like `work`, with the batches of `batch_handler`."""
+        await self.work(Batched(handler, size, wait), group=group, start=start, **options)
+
+    def batch_worker(
+        self,
+        handler: AsyncBatchHandler,
+        *,
+        group: str,
+        start: Start = "oldest",
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> AsyncWorker:
+        """Like `worker`, with the batches of `batch_handler`."""
+        return self.worker(Batched(handler, size, wait), group=group, start=start, **options)
+
+    async def pause(self) -> None:
+        """Stops deliveries to all workers. Sends go on, and so do the messages that workers already hold."""
+        await self._transport.call("PATCH", f"{self._path()}/controls", {"paused": True})
+
+    async def resume(self) -> None:
+        """Ends a pause."""
+        await self._transport.call("PATCH", f"{self._path()}/controls", {"paused": False})
 
     async def create(self, **settings: Unpack[LaneQueueSettings]) -> None:
         """Creates the queue, or changes the given settings of an existing one."""
@@ -494,7 +547,7 @@ class AsyncMessageQueue(BaseMessageQueue):
     def worker(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> AsyncWorker:
         """A worker that the caller runs and stops."""
         return self._client._worker(
-            MessageSource(self._transport, self.name), self._client._start_handler(handler), options
+            MessageSource(self._transport, self.name), self._client._start_handler(handler), options, handler
         )
 
     @overload
@@ -540,6 +593,63 @@ class AsyncMessageQueue(BaseMessageQueue):
         """Declares a handler of plain messages for the worker command, whose flags these options replace."""
         return _handlers.declare(self._client, self.name, lambda via: MessageSource(via, self.name), options)
 
+    def batch_handler(
+        self, *, size: int, wait: float | timedelta = 1, **options: Unpack[WorkerOptions]
+    ) -> Callable[[F], F]:
+        """Like `handler`, for lists of messages. `laneway.MessageQueue.batch_handler` has the rules."""
+        return _handlers.in_batches(self.handler(**options), size, wait)
+
+    async def work_batches(
+        self,
+        handler: AsyncBatchHandler,
+        *,
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> None:
+        """Like `work`, with the batches of `batch_handler`."""
+        await self.work(Batched(handler, size, wait), **options)
+
+    def batch_worker(
+        self,
+        handler: AsyncBatchHandler,
+        *,
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> AsyncWorker:
+        """Like `worker`, with the batches of `batch_handler`."""
+        return self.worker(Batched(handler, size, wait), **options)
+
+    async def pause(self) -> None:
+        """Stops deliveries to all workers. Sends go on, and so do the messages that workers already hold."""
+        await self._transport.call("PATCH", self._path, {"paused": True})
+
+    async def resume(self) -> None:
+        """Ends a pause."""
+        await self._transport.call("PATCH", self._path, {"paused": False})
+
+    async def purge_waiting(self, *, include_delayed: bool = False) -> int:
+        """Deletes the messages that wait for a worker, and returns how many. Those in flight go on.
+
+        Those that wait for a time, a retry, a wake or a step stay, unless you `include_delayed`.
+        """
+        path = f"{self._path}/purge?onlyWaiting=true{'&includeDelayed=true' if include_delayed else ''}"
+        return int(
+            (await self._transport.call("POST", path, {}, headers={"Idempotency-Key": new_id()}))["purged"]
+        )
+
+    async def find_job(self, unique_key: str, *, group: str | None = None) -> AsyncJobHandle[Any] | None:
+        """The job that holds this unique key among those of `group`. `None` once the key is free."""
+        query = urlencode(_json.given(uniqueKey=unique_key, groupId=group))
+        try:
+            job = await self._transport.call("GET", f"{self._path}/unique-job?{query}")
+        except NotFoundError as error:
+            if error.code != "job_not_found":
+                raise
+            return None
+        return self._client.job(job["id"])
+
     async def work_jobs(self, **options: Unpack[WorkerOptions]) -> None:
         """Runs this queue's jobs until SIGTERM or SIGINT.
 
@@ -579,6 +689,8 @@ class AsyncMessageQueue(BaseMessageQueue):
             body["deadLetterOnExpiry"] = settings["dead_letter_on_expiry"]
         if "dead_letter_on_retention" in settings:
             body["deadLetterOnRetention"] = settings["dead_letter_on_retention"]
+        if "fair_groups" in settings:
+            body["fairGroups"] = settings["fair_groups"]
         if "encryption_enabled" in settings:
             body["encryptionEnabled"] = settings["encryption_enabled"]
         if "max_receives" in settings and "dead_letter_queue" not in settings:

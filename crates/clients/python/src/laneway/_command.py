@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from . import _handlers, _reload
 from ._async import AsyncClient
+from ._batches import NO_JOBS, Batched
 from ._discovery import UsageError, find_jobs, imported_jobs
 from ._errors import LanewayError
 from ._handlers import DeclaredHandler
@@ -117,6 +118,8 @@ def _choose(args: argparse.Namespace) -> tuple[Queues, list[DeclaredHandler]]:
     # Each message would reach only one of them, and a plain handler would acknowledge jobs that never ran.
     taken: set[tuple[str, str | None]] = {(name, None) for name in queues}
     for handler in handlers:
+        if isinstance(handler.function, Batched) and handler.group is None and handler.queue in queues:
+            raise UsageError(f"{NO_JOBS}, so give those of {handler.queue!r} another queue")
         if (handler.queue, handler.group) in taken:
             raise UsageError(
                 f"a handler of {handler.queue!r} would share its messages with another handler or with jobs"

@@ -14,7 +14,7 @@ from functools import partial
 from time import monotonic
 
 from . import _retries, _sentry
-from ._errors import DeadLetter, Postpone, RetryAfter
+from ._errors import DeadLetter, Postpone, RetryAfter, Sleep
 from ._failures import ErrorDetails, details_of
 from ._leases import Batch
 from ._message import Message
@@ -43,6 +43,7 @@ _RETRY_SECONDS_DEFAULT = 1.0
 _RETRY_SECONDS_MAX = 60.0
 _ERROR_CHARS_MAX = 1024
 
+UNCOMMITTED = "the handler returned without committing its transaction"
 _NO_GENERATOR = "a handler must not be a generator, which would never run"
 
 
@@ -104,8 +105,14 @@ class Dispatcher:
 
     def wanted(self) -> int:
         """How many messages to receive now."""
-        if self._held_in_delay >= _DELAYED_MAX:
-            return 0
+        return 0 if self._held_in_delay >= _DELAYED_MAX else self._room()
+
+    def resize(self, concurrency: int) -> None:
+        self._concurrency = concurrency
+        self._has_room.set()
+        self._dispatch()
+
+    def _room(self) -> int:
         idle = max(0, self._concurrency - len(self.running) - len(self._ready))
         if self._prefetch:
             per_handler, capacity = self._prefetch + 1, self._concurrency + self._prefetch
@@ -148,7 +155,11 @@ class Dispatcher:
         batch.lost.set()
         if batch in self._delayed:
             self._end_delay(batch)
-        elif isinstance(task := self.running.get(batch), asyncio.Task):
+        else:
+            self._cancel(batch)
+
+    def _cancel(self, batch: Batch) -> None:
+        if isinstance(task := self.running.get(batch), asyncio.Task):
             task.cancel()
 
     def stop(self) -> None:
@@ -157,6 +168,9 @@ class Dispatcher:
         for batch in list(self._delayed):
             self._end_delay(batch)
         self._dispatch()
+
+    def close(self) -> None:
+        """Ends its own tasks, which may wait for a handler that hangs."""
 
     def _dispatch(self) -> None:
         while self._ready and (self._is_stopping or len(self.running) < self._concurrency):
@@ -188,17 +202,20 @@ class Dispatcher:
             _call_unless_done(future, min(left, timeout), partial(self._time_out, batch, finished, timeout))
             return
         future.remove_done_callback(finished)
-        # Otherwise asyncio logs that its exception was never retrieved.
-        future.add_done_callback(lambda done: done.cancelled() or done.exception())
         if not batch.lost.is_set():
             # The handler sees a lost lease, while the worker keeps the batch in order to fail it.
             batch.lost.set()
             batch.lost = threading.Event()
+        outcome: asyncio.Future[None] = future.get_loop().create_future()
+        outcome.set_exception(self._abandon(future, timeout))
+        finished(outcome)
+
+    def _abandon(self, future: asyncio.Future[None], timeout: float) -> TimeoutError:
+        # Otherwise asyncio logs that its exception was never retrieved.
+        future.add_done_callback(lambda done: done.cancelled() or done.exception())
         if isinstance(future, asyncio.Task):
             future.cancel()
-        outcome: asyncio.Future[None] = future.get_loop().create_future()
-        outcome.set_exception(TimeoutError(f"the handler timed out after {timeout:g} s"))
-        finished(outcome)
+        return TimeoutError(f"the handler timed out after {timeout:g} s")
 
     def _release_stale(self, handled_before: int) -> None:
         self._review = None
@@ -217,8 +234,8 @@ class Dispatcher:
         self._mean_seconds += weight * (monotonic() - started - self._mean_seconds)
         message = batch.messages[0]
         error = asyncio.CancelledError() if future.cancelled() else future.exception()
-        if error is None and message._awaits_commit:
-            error = RuntimeError("the handler returned without committing its transaction")
+        if error is None:
+            error = RuntimeError(UNCOMMITTED) if message._awaits_commit else message._failure
         if batch.lost.is_set() and not message._is_in_transaction:
             if message._is_interrupted and message._attempts_max == 1 and not message._confirm_start:
                 # Releasing it would run it a second time.
@@ -229,14 +246,17 @@ class Dispatcher:
             if error:
                 _log.error("the handler of %r failed after its transaction", message, exc_info=error)
             self._settle_first(batch, Settlement(message, "ack"))
-            if batch.messages:
-                # Finishing a batch before starting another frees its lane sooner.
-                self._ready.appendleft(batch)
-            else:
-                self._close(batch)
+            self._continue(batch)
         else:
             self._fail(batch, fail(message, error, self._backoff(message)))
         self._dispatch()
+
+    def _continue(self, batch: Batch) -> None:
+        if batch.messages:
+            # Finishing a batch before starting another frees its lane sooner.
+            self._ready.appendleft(batch)
+        else:
+            self._close(batch)
 
     def _backoff(self, message: Message) -> float | None:
         """`None` if the queue's own backoff applies."""
@@ -249,7 +269,7 @@ class Dispatcher:
         return max(first, min(doubled, _RETRY_SECONDS_MAX)) * random.uniform(0.5, 1)
 
     def _fail(self, batch: Batch, failure: Settlement) -> None:
-        broker_delays = failure.verb == "nack" and self._source.delays_retries
+        broker_delays = failure.verb in ("nack", "sleep") and self._source.delays_retries
         if failure.delay and not broker_delays and not self._is_stopping:
             timer = asyncio.get_running_loop().call_later(failure.delay, self._end_delay, batch)
             self._delayed[batch] = timer, failure
@@ -310,7 +330,7 @@ def fail(message: Message, error: BaseException, backoff: float | None) -> Settl
 def _log_failure(failure: Settlement, error: BaseException) -> None:
     """Error trackers report the level ERROR, which a named job reaches only with its last attempt."""
     message = failure.message
-    if failure.verb == "release" or (isinstance(error, Failed) and error.is_logged):
+    if failure.verb in ("release", "sleep") or (isinstance(error, Failed) and error.is_logged):
         return
     is_unplanned = not isinstance(error, (RetryAfter, Failed))
     if not message._started:
@@ -339,6 +359,10 @@ def _settlement_of(message: Message, error: BaseException, backoff: float | None
         return Settlement(message, error.verb, error.text, delay, error.details)
     if isinstance(error, Postpone):
         return Settlement(message, "release", delay=error.delay)
+    if isinstance(error, Sleep) and message._job:
+        return Settlement(message, "sleep", delay=error.delay)
+    if isinstance(error, Sleep):
+        return Settlement(message, "nack", "cannot sleep: only a job of a standard queue can", backoff)
     if isinstance(error, RetryAfter):
         return Settlement(message, "nack", _describe(error), error.delay)
     if isinstance(error, DeadLetter):

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
 RETRY_DELAY_MAX = 12 * 3600
 _POSTPONE_MAX = 3600
+_SLEEP_MAX = 366 * 24 * 3600
 
 NEEDS_UPGRADE = "needs release 0.5 of the broker: upgrade the cluster, and finalize the upgrade"
 
@@ -114,6 +115,19 @@ class Postpone(Exception):
         self.delay = delay.total_seconds() if isinstance(delay, timedelta) else delay
         if not 0 <= self.delay <= _POSTPONE_MAX:
             raise ValueError(f"the delay must be 0 to {_POSTPONE_MAX} seconds")
+        super().__init__(self.delay)
+
+
+class Sleep(Exception):
+    """The broker keeps the job for `delay`, up to 366 days, or until its handle's `wake`.
+
+    Its function then runs again from the start, without using an attempt. In a FIFO queue the job fails.
+    """
+
+    def __init__(self, delay: float | timedelta) -> None:
+        self.delay = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        if not 0 <= self.delay <= _SLEEP_MAX:
+            raise ValueError(f"the delay must be 0 to {_SLEEP_MAX} seconds")
         super().__init__(self.delay)
 
 

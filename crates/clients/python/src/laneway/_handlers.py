@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ._batches import Batched
 from ._dispatcher import check_handler
 from ._middleware import around_async_handler, around_handler
 from ._send import check_names
@@ -36,9 +38,9 @@ class DeclaredHandler:
         source, options = self.source(via._transport), defaults | self.options
         if self.client._is_async:
             start = start_as_task(around_async_handler(self.client._middleware, self.function))
-            return via._worker(source, start, options), lambda: None
+            return via._worker(source, start, options, self.function), lambda: None
         pool = HandlerPool(around_handler(self.client._middleware, self.function))
-        return via._worker(source, pool.start, options), pool.close
+        return via._worker(source, pool.start, options, self.function), pool.close
 
 
 declared: list[DeclaredHandler] = []
@@ -59,3 +61,11 @@ def declare(
         return function
 
     return register
+
+
+def in_batches(register: Callable[[Batched], object], size: int, wait: float | timedelta) -> Callable[[F], F]:
+    def decorate(function: F) -> F:
+        register(Batched(function, size, wait))
+        return function
+
+    return decorate

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import graphlib
+import inspect
 import json
 import re
 import threading
@@ -13,10 +14,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from time import monotonic
-from typing import Any
+from typing import Any, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
-from . import _django
+from . import _django, _handlers
+from ._batches import Batched
 from ._dispatcher import fail
 from ._errors import InvalidRequestError, LanewayError, NotFoundError
 from ._inline_jobs import UNFINISHED, Job, SentMessage, Step, Workflow, now
@@ -56,6 +58,34 @@ class _Direct(Transport):
     stand_in = None
 
 
+class _BatchHandlers:
+    """Runs a queue's batch handlers, one for each consumer group, like a job."""
+
+    def __init__(self, queue: str) -> None:
+        found = [
+            each for each in _handlers.declared if each.queue == queue and isinstance(each.function, Batched)
+        ]
+        self._is_async = bool(found) and found[-1].client._is_async
+        self.functions = {
+            each.group: each.function for each in found if each.client._is_async == self._is_async
+        }
+
+    def _set_limits(self, message: Message) -> None:
+        """They declare none."""
+
+    def _handle(self, message: Message, report: object) -> Any:
+        results = [function(message) for function in self.functions.values()]
+
+        async def finish() -> None:
+            for result in filter(inspect.isawaitable, results):
+                await result
+
+        return finish() if self._is_async else None
+
+
+_Runnable: TypeAlias = "Declared[...] | _BatchHandlers"
+
+
 @dataclass
 class _Run:
     """The attempts that one send of a test leads to."""
@@ -88,6 +118,8 @@ class InMemoryBroker:
             "POST /api/v1/transaction": self._commit,
             "GET /v1/jobs/([^/]+)": lambda query, id: self._read(self._job(id), query),
             "POST /v1/jobs/([^/]+)/cancel": self._cancel_job,
+            "POST /v1/jobs/([^/]+)/wake": self._wake,
+            "GET /v1/queues/([^/]+)/unique-job": self._find_job,
             "POST /v1/workflows": self._start,
             "GET /v1/workflows/([^/]+)": lambda query, id: self._read(self._workflow(id), query),
             "POST /v1/workflows/([^/]+)/cancel": self._cancel_workflow,
@@ -182,6 +214,8 @@ class InMemoryBroker:
             running = sum(each.state == "running" for each in self.sent)
             if running <= (_run.get() is not None):
                 why = "no imported function handles it" if self._runs_jobs else "record() runs nothing"
+                if any(job.is_asleep and record in (job, job.workflow) for job in self._jobs.values()):
+                    why = "a job sleeps until the test wakes it"
                 raise LanewayError(f"the wait for {status['id']} would never end: {why}", "test_mode")
         return status
 
@@ -191,6 +225,22 @@ class InMemoryBroker:
             raise LanewayError("the job has succeeded", "job_ended", 409)
         if job.sent.state in UNFINISHED:
             self._end(job, "cancelled")
+        return job.status()
+
+    def _wake(self, request: Any, id: str) -> object:
+        job = self._job(id)
+        if job.sent.state not in UNFINISHED:
+            raise LanewayError(f"the job has ended as {job.sent.state}", "job_ended", 409)
+        job.signal, job.has_unseen_wake = request["signal"], True
+        if job.is_asleep:
+            job.is_asleep, job.sent.state = False, "ready"
+            self._ready.append(job)
+        return {}
+
+    def _find_job(self, query: dict[str, str], queue: str) -> object:
+        job = self._keyed.get((queue, None, "uniqueKey", query.get("uniqueKey")))
+        if not job or job.sent.state not in UNFINISHED or job.sent.lane != query.get("groupId"):
+            raise NotFoundError("no job holds this key", "job_not_found", 404)
         return job.status()
 
     def _cancel_workflow(self, _: object, id: str) -> object:
@@ -253,7 +303,7 @@ class InMemoryBroker:
                     await (handle() if function._is_async else _django.in_test_thread(handle))
 
     @contextmanager
-    def _running(self, is_waiting: bool) -> Iterator[Iterator[tuple[Job, Declared[...], Message]]]:
+    def _running(self, is_waiting: bool) -> Iterator[Iterator[tuple[Job, _Runnable, Message]]]:
         """Only the test's own send raises a job's error, so that a job that sent it does not fail too."""
         if outer := _run.get():
             yield self._attempts(outer) if is_waiting else iter(())
@@ -266,26 +316,29 @@ class InMemoryBroker:
         if run.error and self._raises:
             raise run.error
 
-    def _attempts(self, run: _Run) -> Iterator[tuple[Job, Declared[...], Message]]:
+    def _attempts(self, run: _Run) -> Iterator[tuple[Job, _Runnable, Message]]:
         while self._runs_jobs and (attempt := self._take()):
             run.attempts += 1
             if run.attempts > _ATTEMPTS_MAX:
                 raise RuntimeError(f"one send has led to {_ATTEMPTS_MAX} attempts; inline() skips all delays")
             yield attempt
 
-    def _take(self) -> tuple[Job, Declared[...], Message] | None:
+    def _take(self) -> tuple[Job, _Runnable, Message] | None:
         with self._lock:
             while self._ready:
                 job = self._ready.popleft()
                 sent = job.sent
-                functions = [
+                functions: list[_Runnable] = [
                     each
                     for each in with_handlers.values()
                     if (each.queue, each.name) == (sent.queue, sent.name)
                 ]
+                if sent.name is None and (handlers := _BatchHandlers(sent.queue)).functions:
+                    functions = [handlers]
                 if sent.state != "ready" or not functions:
                     continue
                 sent.state, sent.attempts, job.started_at = "running", sent.attempts + 1, now()
+                job.has_unseen_wake = False
                 message = Message(
                     body=job.body,
                     id=sent.id,
@@ -305,6 +358,8 @@ class InMemoryBroker:
     def _attempt(self, job: Job, message: Message) -> Iterator[None]:
         try:
             yield
+            if message._failure is not None:
+                raise message._failure
         except Exception as error:
             self._fail(job, message, error)
         else:
@@ -318,11 +373,16 @@ class InMemoryBroker:
         with self._lock:
             if job.sent.state != "running":
                 return
-            if failure.verb == "release":
+            if failure.verb in ("release", "sleep"):
                 job.sent.attempts -= 1
             else:
                 job.sent.error, job.error = error, failure.error
-            if failure.verb == "dead-letter" or job.sent.attempts >= (message._last_attempt or JOB_ATTEMPTS):
+            job.sleeps += failure.verb == "sleep"
+            if failure.verb == "sleep" and not job.has_unseen_wake:
+                job.sent.state, job.is_asleep, job.signal = "waiting", True, None
+            elif failure.verb == "dead-letter" or job.sent.attempts >= (
+                message._last_attempt or JOB_ATTEMPTS
+            ):
                 self._end(job, "failed")
                 if run := _run.get():
                     run.error = run.error or error

@@ -47,6 +47,10 @@ class Job:
     workflow: Workflow | None = None
     step: str | None = None
     progress: Any = None
+    sleeps: int = 0
+    is_asleep: bool = False
+    signal: Any = None
+    has_unseen_wake: bool = False
     error: str | None = None
     sent_at: str = field(default_factory=now)
     started_at: str | None = None
@@ -54,6 +58,7 @@ class Job:
 
     def end(self, state: str) -> None:
         self.sent.state, self.ended_at = state, now()
+        self.is_asleep = False
 
     def context(self) -> dict[str, Any]:
         """What a delivery says of it."""
@@ -62,6 +67,8 @@ class Job:
             "workflow": self.workflow and self.workflow.id,
             "step": self.step,
             "progress": self.progress,
+            "sleeps": self.sleeps,
+            "signal": self.signal,
             "maxAttempts": self.sent.options.get("maxAttempts"),
         }
 
@@ -73,6 +80,7 @@ class Job:
             "name": sent.name,
             "arguments": self.body,
             "state": sent.state,
+            "sleeping": self.is_asleep,
             "attempts": sent.attempts,
             "result": sent.result,
             "error": self.error,

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, c
 from . import _durations, _middleware, _retries, _workflows
 from ._arguments import Signature, encode_progress
 from ._dispatcher import Failed, check_handler, check_result
-from ._errors import DeadLetter, JobCancelled, Postpone, RetryAfter
+from ._errors import DeadLetter, JobCancelled, Postpone, RetryAfter, Sleep
 from ._message import Message
 from ._retries import Backoff
 from ._send import MessageSendOptions, check_names
@@ -80,6 +80,8 @@ class BaseJob(Generic[C]):
         progress: Any = None,
         results: Mapping[str, Iterable[Any]] | None = None,
         attributes: Mapping[str, str] | None = None,
+        sleeps: int = 0,
+        signal: Any = None,
     ) -> None:
         self.id: str | None = None
         """The same in every attempt. `None` only in a `Job` that a test has made."""
@@ -93,6 +95,10 @@ class BaseJob(Generic[C]):
         self.attributes = attributes or {}
         self.last_progress = progress
         """The latest progress as a JSON value, which at first is that of an earlier attempt."""
+        self.sleeps = sleeps
+        """How often it has raised `Sleep`."""
+        self.signal = signal
+        """The JSON value that it was woken with, or `None`. It stays until the job sleeps again."""
         self.added: dict[str, dict[str, JobCall]] = {}
         """In a test, what `add` was given, by step and key."""
         self._results = results or {}
@@ -115,6 +121,7 @@ class BaseJob(Generic[C]):
             message.queue,
             message._last_attempt,
         )
+        job.sleeps, job.signal = record.get("sleeps") or 0, record.get("signal")
         job._client, job._message, job._report = client, message, report
         return job
 
@@ -297,7 +304,7 @@ class Declared(Generic[P]):
     def _sorting_errors(self, message: Message) -> Iterator[None]:
         try:
             yield
-        except (DeadLetter, Postpone, RetryAfter):
+        except (DeadLetter, Postpone, RetryAfter, Sleep):
             raise
         except Exception as error:
             retry_on, give_up_on = (

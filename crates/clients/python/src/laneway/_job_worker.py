@@ -33,7 +33,13 @@ _PROGRESS_SECONDS = 1.0
 # Keeps a job from being delivered between its last failure and its cancellation.
 _CANCEL_SECONDS = 10
 _CANCEL_AGAIN_SECONDS = 60
-_OUTCOMES = {"ack": "succeeded", "nack": "failed", "dead-letter": "dead-lettered", "release": "released"}
+_OUTCOMES = {
+    "ack": "succeeded",
+    "nack": "failed",
+    "dead-letter": "dead-lettered",
+    "release": "released",
+    "sleep": "sleeping",
+}
 _PLAIN = re.compile(r"[\w.-]+", re.ASCII)
 _FRAME = re.compile(r'^  File "(.+)", line (\d+)', re.MULTILINE)
 

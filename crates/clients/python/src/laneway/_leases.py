@@ -25,7 +25,7 @@ _INTERVAL_MAX = 10.0
 
 @dataclass(slots=True, eq=False)
 class Batch:
-    """The messages of one lane from one receive. A message without a lane is a batch of its own."""
+    """The messages of one lane from one receive. A message without an order is a batch of its own."""
 
     lane: str | None
     # Those without an outcome, in order. The first may be running.
@@ -54,9 +54,10 @@ class Lease:
         self.batches: dict[Message, Batch] = {}
         lanes: dict[str | None, Batch] = {}
         for message in messages:
-            if message.lane is None or message.lane not in lanes:
-                lanes[message.lane] = Batch(message.lane)
-            batch = self.batches[message] = lanes[message.lane]
+            lane = None if source.hints.get("unorderedGroups") else message.lane
+            if lane is None or lane not in lanes:
+                lanes[lane] = Batch(lane)
+            batch = self.batches[message] = lanes[lane]
             batch.messages.append(message)
             message._lost = batch.lost
         # No renewal has succeeded for the length of the lease.

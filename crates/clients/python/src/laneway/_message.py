@@ -34,6 +34,11 @@ class Sent:
 class Message:
     """One delivery of a message. To test a handler, make one with `Message(data)`."""
 
+    failure: BaseException | None = None
+    """For tests: the error that `fail` was given."""
+    # The worker reads this copy, because a handler may keep a `failure` of its own on the message.
+    _failure: BaseException | None = None
+
     # Only a worker of named jobs sets these: the broker's record, the result as JSON, when the attempt
     # began, and the job's own limits.
     _job: Mapping[str, Any] | None = None
@@ -114,6 +119,13 @@ class Message:
     def lease_lost(self) -> bool:
         """Whether the handler should give up: its result is ignored, and the message is delivered again."""
         return self._lost.is_set()
+
+    def fail(self, error: BaseException | str) -> None:
+        """Fails this message once the handler returns, as if `error` had been raised for it alone.
+
+        The later messages of its lane or FIFO group then come again without using an attempt, so skip them.
+        """
+        self.failure = self._failure = error if isinstance(error, BaseException) else RuntimeError(error)
 
     def wait_for_lease_loss(self, seconds: float | timedelta) -> bool:
         """Blocks for `seconds`, or until the lease is lost, and returns `lease_lost`. Not for asyncio."""

@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from ._batches import Batched
 from ._dispatcher import check_handler, check_result
 from ._message import Message
 
@@ -96,7 +97,7 @@ def around_handler(chain: Chain, handler: Callable[[Message], object]) -> Callab
         results = run(chain, _with_headers(message), lambda: handler(message))
         return results[-1] if results else None
 
-    return handle
+    return handler if isinstance(handler, Batched) else handle
 
 
 def around_async_handler(
@@ -111,7 +112,7 @@ def around_async_handler(
     def handle(message: Message) -> Awaitable[object] | None:
         return run_async(chain, _with_headers(message), lambda: last(message)) if chain else handler(message)
 
-    return handle
+    return handler if isinstance(handler, Batched) else handle
 
 
 def _with_headers(message: Message) -> Message:

@@ -43,8 +43,8 @@ _log = logging.getLogger("laneway")
 _EXIT_SECONDS_MAX = 5.0
 # How long a job is held back if no child can take it.
 _PAUSE_SECONDS = 1.0
-# A result of 64 KiB fits, however it is escaped.
-_LINE_BYTES_MAX = 1 << 20
+# A result of 1 MiB fits, however it is escaped.
+_LINE_BYTES_MAX = 8 << 20
 _PR_SET_PDEATHSIG = 1
 # Read before the modules are imported. They may change it, and do so again in each child.
 _START_FOLDER = os.getcwd()

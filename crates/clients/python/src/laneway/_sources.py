@@ -21,7 +21,7 @@ from ._transport import Transport, escape, in_halves, new_id
 if TYPE_CHECKING:
     from . import _wire as wire
 
-Verb = Literal["ack", "release", "nack", "dead-letter"]
+Verb = Literal["ack", "release", "nack", "dead-letter", "sleep"]
 # For each item of a request, why it was rejected.
 Rejections = Sequence[LanewayError | None]
 
@@ -96,8 +96,8 @@ class Source(Protocol):
         """Extends the lease of messages of one receive, in a request of at most `seconds`."""
 
 
-def _identity(concurrency: int, **lanes: str) -> dict[str, str]:
-    fields = {"id": secrets.token_hex(8), "host": socket.gethostname(), "pid": os.getpid()}
+def _identity(id: str, concurrency: int, **lanes: str) -> dict[str, str]:
+    fields = {"id": id, "host": socket.gethostname(), "pid": os.getpid()}
     value = urlencode({**fields, "concurrency": concurrency, **lanes}, errors="replace")
     return {"x-laneway-worker": value}
 
@@ -118,10 +118,11 @@ class LaneSource:
         self._pop = f"/api/v1/pop/queue/{escape(queue)}?consumerGroup={escape(group)}&subscriptionMode={mode}"
         self._headers = _WANT_HINTS
         self._receives = Receives()
+        self._id = secrets.token_hex(8)
 
     def identify(self, concurrency: int) -> None:
         # A renewal names only a lease.
-        self._headers = _WANT_HINTS | _identity(concurrency, queue=self.queue, group=self._group)
+        self._headers = _WANT_HINTS | _identity(self._id, concurrency, queue=self.queue, group=self._group)
 
     def is_retried_at_once(self) -> bool:
         return self.queue in self._transport.settings.retried_at_once
@@ -244,9 +245,10 @@ class MessageSource:
         self._path = f"/v1/queues/{escape(queue)}"
         self._headers = _WANT_HINTS
         self._receives = Receives()
+        self._id = secrets.token_hex(8)
 
     def identify(self, concurrency: int) -> None:
-        self._headers = _WANT_HINTS | _identity(concurrency)
+        self._headers = _WANT_HINTS | _identity(self._id, concurrency)
 
     def is_retried_at_once(self) -> bool:
         return False
@@ -254,6 +256,8 @@ class MessageSource:
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
     ) -> tuple[Rejections, list[Message]]:
+        if settlements and settlements[0].verb == "sleep":
+            return await self._sleep(settlements), []
         if settlements and (not count or settlements[0].verb != "ack"):
             return await self._settle(settlements[0].verb, [_entry(each) for each in settlements]), []
         body: wire.ReceiveRequest = {"maxMessages": count, "visibilityTimeout": lease}
@@ -283,6 +287,15 @@ class MessageSource:
         ]
         return await in_halves(changes, lambda part: self._settle("visibility", part, seconds))
 
+    async def _sleep(self, settlements: Sequence[Settlement]) -> Rejections:
+        try:
+            return await self._settle("sleep", [_entry(each) for each in settlements])
+        except LanewayError as error:
+            # A broker before 0.7 lacks the route, which must not end the worker.
+            if error.status != 404:
+                raise
+            return [LanewayError("it needs release 0.7 of the broker", error.code)] * len(settlements)
+
     async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
         return await self._post(verb, _json.encode({"receipts": entries}), seconds)
 
@@ -307,6 +320,8 @@ class MessageSource:
 
 
 def _entry(settlement: Settlement) -> str | wire.Nack:
+    if settlement.verb == "sleep":
+        return {"receipt": settlement.message._receipt, "delay": math.ceil(settlement.delay or 0)}
     if settlement.error is None:
         return settlement.message._receipt
     nack: wire.Nack = {"receipt": settlement.message._receipt, "error": settlement.error}

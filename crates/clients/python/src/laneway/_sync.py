@@ -22,6 +22,7 @@ from ._async import (
     MessageQueueSettings,
     Start,
 )
+from ._batches import Batched, BatchHandler
 from ._errors import LanewayError
 from ._job_functions import Declared, JobOptions, RetryOptions
 from ._job_worker import JobRunner
@@ -37,7 +38,7 @@ from ._sync_state import Kv, Lock, Schedule, Timers, Topic
 from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler, run_here
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed, run_test_jobs
-from ._worker import WorkerOptions
+from ._worker import WorkerOptions, check_concurrency
 from ._workflows import JobState, WorkflowOptions
 
 if TYPE_CHECKING:
@@ -386,8 +387,10 @@ class Worker:
     back when the handlers stall. Without prefetch, one receive fills the idle handlers of a FIFO queue with
     one message of each group.
 
-    One worker runs the messages of a standard queue's group one at a time, so a limit per key above 1 takes
-    several workers. In a lane queue, the worker itself holds the lane during a `RetryAfter` or its own
+    One worker runs the messages of a standard queue's group one at a time, unless the queue has
+    `fair_groups`. So a limit per key above 1 takes that setting or several workers.
+
+    In a lane queue, the worker itself holds the lane during a `RetryAfter` or its own
     backoff, even after the last attempt, so stopping the worker ends that delay.
 
     A job's last failure is logged at ERROR. So is every failure if the worker does not know which attempt is
@@ -407,7 +410,7 @@ class Worker:
         self._thread, backend = client._backend()
         check_blocking_handler(handler)
         pool = HandlerPool(_middleware.around_handler(client._middleware, handler))
-        self._worker = backend._worker(source(backend._transport), pool.start, options)
+        self._worker = backend._worker(source(backend._transport), pool.start, options, handler)
         self._end_threads = pool.close
 
     def run(self) -> None:
@@ -422,6 +425,12 @@ class Worker:
         # The loop is closed if the client is, and then the worker has stopped.
         with contextlib.suppress(RuntimeError):
             self._thread.loop.call_soon_threadsafe(self._worker.stop)
+
+    def set_concurrency(self, concurrency: int) -> None:
+        """Changes how many handlers run at once. Lowering it interrupts none. For any thread."""
+        check_concurrency(concurrency)
+        with contextlib.suppress(RuntimeError):
+            self._thread.loop.call_soon_threadsafe(self._worker.set_concurrency, concurrency)
 
     def _work(self) -> None:
         with stop_on_signals(self.stop):
@@ -489,13 +498,15 @@ class LaneQueue(BaseLaneQueue):
         async def send(client: AsyncClient, attributes: Mapping[str, str] | None) -> Sent:
             return await (await client.lane_queue(self.name)._submit(data, options, attributes))
 
-        return _middleware.send(
+        sent = _middleware.send(
             self._client._middleware,
             self.name,
             data,
             None,
             lambda each: self._client._run(lambda via: send(via, each)),
         )
+        run_test_jobs()
+        return sent
 
     def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full.
@@ -554,6 +565,52 @@ class LaneQueue(BaseLaneQueue):
         return _handlers.declare(
             self._client, self.name, lambda via: LaneSource(via, self.name, group, start), options, group
         )
+
+    def batch_handler(
+        self,
+        *,
+        group: str,
+        start: Start = "oldest",
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> Callable[[F], F]:
+        """Like `handler`, for lists of messages. `laneway.MessageQueue.batch_handler` has the rules."""
+        return _handlers.in_batches(self.handler(group=group, start=start, **options), size, wait)
+
+    def work_batches(
+        self,
+        handler: BatchHandler,
+        *,
+        group: str,
+        start: Start = "oldest",
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> None:
+        """Like `work`, with the batches of `batch_handler`."""
+        self.work(Batched(handler, size, wait), group=group, start=start, **options)
+
+    def batch_worker(
+        self,
+        handler: BatchHandler,
+        *,
+        group: str,
+        start: Start = "oldest",
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> Worker:
+        """Like `worker`, with the batches of `batch_handler`."""
+        return self.worker(Batched(handler, size, wait), group=group, start=start, **options)
+
+    def pause(self) -> None:
+        """Stops deliveries to all workers. Sends go on, and so do the messages that workers already hold."""
+        self._client._run(lambda client: client.lane_queue(self.name).pause())
+
+    def resume(self) -> None:
+        """Ends a pause."""
+        self._client._run(lambda client: client.lane_queue(self.name).resume())
 
     def create(self, **settings: Unpack[LaneQueueSettings]) -> None:
         """Creates the queue, or changes the given settings of an existing one.
@@ -614,7 +671,7 @@ class MessageQueue(BaseMessageQueue):
 
         `laneway.LaneQueue.send` says which values a payload can hold. The main options are these:
 
-        * `group` is the FIFO group, or the key of a standard queue's limits per key.
+        * `group` is the FIFO group, or the key of a standard queue's turns and limits per key.
         * `dedup_id` makes a repeated send store nothing, and `attributes` travel beside the payload.
         * `delay`, of up to 366 days, or `deliver_at` postpones the first delivery.
         * `priority` is from 0, the default, to 9, which is delivered first.
@@ -753,6 +810,67 @@ class MessageQueue(BaseMessageQueue):
         """Declares a handler of plain messages for the worker command, whose flags these options replace."""
         return _handlers.declare(self._client, self.name, lambda via: MessageSource(via, self.name), options)
 
+    def batch_handler(
+        self, *, size: int, wait: float | timedelta = 1, **options: Unpack[WorkerOptions]
+    ) -> Callable[[F], F]:
+        """Like `handler`, for a function that gets a list of up to `size` messages, from 1 to 10,000.
+
+        A smaller batch starts `wait` seconds after its first message arrived, which is at most an hour.
+        Returning acknowledges every message on which the function did not call `fail`.
+
+        After an exception or a timeout, the function gets each half of the batch, until only single messages
+        fail. So it should apply all of a batch or nothing. `Postpone` applies to the whole batch instead.
+
+        `concurrency` and `timeout` count calls. Middleware does not wrap them, and named jobs are refused.
+        """
+        return _handlers.in_batches(self.handler(**options), size, wait)
+
+    def work_batches(
+        self,
+        handler: BatchHandler,
+        *,
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> None:
+        """Like `work`, with the batches of `batch_handler`."""
+        self.work(Batched(handler, size, wait), **options)
+
+    def batch_worker(
+        self,
+        handler: BatchHandler,
+        *,
+        size: int,
+        wait: float | timedelta = 1,
+        **options: Unpack[WorkerOptions],
+    ) -> Worker:
+        """Like `worker`, with the batches of `batch_handler`."""
+        return self.worker(Batched(handler, size, wait), **options)
+
+    def pause(self) -> None:
+        """Stops deliveries to all workers. Sends go on, and so do the messages that workers already hold."""
+        self._client._run(lambda client: client.message_queue(self.name).pause())
+
+    def resume(self) -> None:
+        """Ends a pause."""
+        self._client._run(lambda client: client.message_queue(self.name).resume())
+
+    def purge_waiting(self, *, include_delayed: bool = False) -> int:
+        """Deletes the messages that wait for a worker, and returns how many. Those in flight go on.
+
+        Those that wait for a time, a retry, a wake or a step stay, unless you `include_delayed`.
+        """
+        return self._client._run(
+            lambda client: client.message_queue(self.name).purge_waiting(include_delayed=include_delayed)
+        )
+
+    def find_job(self, unique_key: str, *, group: str | None = None) -> JobHandle[Any] | None:
+        """The job that holds this unique key among those of `group`. `None` once the key is free."""
+        found = self._client._run(
+            lambda client: client.message_queue(self.name).find_job(unique_key, group=group)
+        )
+        return self._client.job(found.id) if found else None
+
     def work_jobs(self, **options: Unpack[WorkerOptions]) -> None:
         """Runs this queue's jobs until SIGTERM or SIGINT.
 
@@ -780,6 +898,7 @@ class MessageQueue(BaseMessageQueue):
         * `retention` is how long a message is kept. The default is 4 days.
         * `content_based_deduplication` makes the payload's hash the default `dedup_id` in a FIFO queue.
         * `limits` takes `laneway.Limits`.
+        * `fair_groups` lets a standard queue take a `group` without a limit. Groups take turns.
         * `encryption_enabled` encrypts the bodies that are sent from now on.
 
         If jobs are declared for it, a new queue keeps them for 14 days, and then makes them dead letters.

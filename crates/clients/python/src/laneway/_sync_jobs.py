@@ -57,6 +57,14 @@ class JobHandle(Generic[R]):
         """Also stops it if it is running. False if it has already succeeded."""
         return self._client._run(lambda client: client.job(self.id).cancel())
 
+    def wake(self, signal: object = None) -> None:
+        """Ends the job's sleep, or else its next one, and gives it up to 4 KiB of JSON as `job.signal`.
+
+        Raises an error with the code `job_ended` if the job has ended.
+        """
+        self._client._run(lambda client: client.job(self.id).wake(signal))
+        run_test_jobs()
+
     def __repr__(self) -> str:
         return f"JobHandle(id={self.id!r})"
 

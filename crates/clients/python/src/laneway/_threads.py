@@ -15,6 +15,7 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from . import _django, _tracing, _uwsgi
+from ._batches import Batched
 from ._dispatcher import check_handler, check_result
 from ._greenlets import own_running_loop
 from ._message import Message
@@ -173,7 +174,7 @@ def run_async_job(message: Message, job: Callable[[], Awaitable[T]]) -> T:
 
 def check_blocking_handler(handler: Handler) -> None:
     check_handler(handler)
-    if inspect.iscoroutinefunction(handler):
+    if inspect.iscoroutinefunction(handler.function if isinstance(handler, Batched) else handler):
         raise TypeError(_NOT_ASYNC)
 
 

@@ -13,6 +13,7 @@ from time import monotonic
 from typing import TypedDict
 
 from . import _django, _durations, _tracing
+from ._batches import BatchDispatcher, Batched
 from ._dispatcher import Dispatcher, Failed, StartHandler, check_handler, check_result, fail
 from ._errors import RETRY_DELAY_MAX, LanewayError
 from ._leases import Lease
@@ -38,6 +39,8 @@ _POLL_PAUSE = 0.1
 _INTERRUPT_SECONDS = 1.0
 _LOG_INTERVAL = 10.0
 _SHORT_ERROR_CHARS = 100
+# The results of one request. The broker takes 16 MiB.
+_RESULTS_BYTES_MAX = 8 << 20
 
 
 class WorkerOptions(TypedDict, total=False):
@@ -56,6 +59,11 @@ class WorkerOptions(TypedDict, total=False):
     """Seconds after which a handler is cancelled and its message fails, unless it has begun to commit."""
     shutdown_timeout: float | timedelta
     """Seconds that running handlers have to finish after a stop. Default 25."""
+
+
+def check_concurrency(concurrency: int) -> None:
+    if not isinstance(concurrency, int) or concurrency < 1:
+        raise ValueError("concurrency must be an integer of at least 1")
 
 
 def start_as_task(handler: AsyncHandler) -> StartHandler:
@@ -86,6 +94,7 @@ class AsyncWorker:
         start: StartHandler,
         request_timeout: float,
         running: set[AsyncWorker],
+        handler: object = None,
         *,
         concurrency: int = 1,
         prefetch: int | None = None,
@@ -98,8 +107,7 @@ class AsyncWorker:
         retry_delay = None if retry_delay is None else _durations.seconds(retry_delay)
         timeout = None if timeout is None else _durations.seconds(timeout)
         shutdown_timeout = _durations.seconds(shutdown_timeout)
-        if not isinstance(concurrency, int) or concurrency < 1:
-            raise ValueError("concurrency must be an integer of at least 1")
+        check_concurrency(concurrency)
         if prefetch is not None and (not isinstance(prefetch, int) or not 0 <= prefetch <= _PREFETCH_MAX):
             raise ValueError(f"prefetch must be an integer from 0 to {_PREFETCH_MAX}")
         if not isinstance(lease_seconds, int) or not 1 <= lease_seconds <= LEASE_SECONDS_MAX:
@@ -120,8 +128,9 @@ class AsyncWorker:
         self._batch_limit = BatchLimit(source.batch_max)
         self._poll: asyncio.Task[None] | None = None
         self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._dispatcher = Dispatcher(
-            source, start, concurrency, prefetch, retry_delay, timeout, self._enqueue, self._wake
+        arguments = source, start, concurrency, prefetch, retry_delay, timeout, self._enqueue, self._wake
+        self._dispatcher = (
+            BatchDispatcher(handler, *arguments) if isinstance(handler, Batched) else Dispatcher(*arguments)
         )
         self._has_run = self._are_handlers_done = False
         self._error: Exception | None = None
@@ -155,6 +164,12 @@ class AsyncWorker:
         self._stopping.set()
         self._dispatcher.stop()
 
+    def set_concurrency(self, concurrency: int) -> None:
+        """Changes how many handlers run at once. Lowering it interrupts none."""
+        check_concurrency(concurrency)
+        self._source.identify(concurrency)
+        self._dispatcher.resize(concurrency)
+
     async def _wait_for_handlers(self, seconds: float) -> None:
         if self._dispatcher.running:
             await asyncio.wait(self._dispatcher.running.values(), timeout=seconds)
@@ -162,8 +177,9 @@ class AsyncWorker:
     async def _shut_down(self, pump: asyncio.Task[None]) -> None:
         self.stop()
         try:
-            for batch in list(self._dispatcher.running):
+            for batch in {handler: batch for batch, handler in self._dispatcher.running.items()}.values():
                 _log.warning("interrupting the handler of %r to shut down", batch.messages[0])
+            for batch in list(self._dispatcher.running):
                 batch.messages[0]._is_interrupted = not batch.lost.is_set()
                 self._dispatcher.interrupt(batch)
             await self._wait_for_handlers(_INTERRUPT_SECONDS)
@@ -179,6 +195,7 @@ class AsyncWorker:
                 _log.warning("%d message(s) return only when their leases end", len(self._leases))
             for message, lease in self._leases.items():
                 lease.remove(message)
+            self._dispatcher.close()
             tasks = [task for task in (pump, self._poll, self._overdue.sender) if task]
             for task in tasks:
                 task.cancel()
@@ -224,10 +241,12 @@ class AsyncWorker:
         source, verb = self._source, self._outbox[0].verb
         # A lane's settlements keep their order: only its first unsettled message can be dead-lettered.
         passed_over: set[str] = set()
+        room = _RESULTS_BYTES_MAX
         for settlement in self._outbox:
             lane = settlement.message.lane
             fits = len(taken) < self._batch_limit.count and (source.mixes_verbs or settlement.verb == verb)
-            if fits and lane not in passed_over:
+            if fits and room > 0 and lane not in passed_over:
+                room -= len(settlement.message._result)
                 taken.append(settlement)
             else:
                 rest.append(settlement)
@@ -314,6 +333,9 @@ class AsyncWorker:
 
     def _on_decided(self, settlement: Settlement, rejection: LanewayError | None) -> None:
         message = settlement.message
+        if rejection and (text := _refusal(settlement, rejection)):
+            self._enqueue(fail(message, Failed("dead-letter", text), self._dispatcher._backoff(message)))
+            return
         if rejection and settlement.verb != "release":
             _log.warning("the %s of %r was rejected: %s", settlement.verb, message, rejection)
             batch = self._leases[message].batches[message]
@@ -352,6 +374,15 @@ class AsyncWorker:
     def _end_with(self, error: Exception) -> None:
         self._error = self._error or error
         self.stop()
+
+
+def _refusal(settlement: Settlement, rejection: LanewayError) -> str | None:
+    """The error of a job that stays in flight because its sleep or result was refused."""
+    if settlement.verb == "sleep" and rejection.code != "receipt_expired":
+        return f"cannot sleep: {rejection}"
+    if settlement.has_result and rejection.code == "payload_too_large":
+        return f"payload_too_large: {rejection}"
+    return None
 
 
 def _is_transient(error: LanewayError) -> bool:

@@ -340,6 +340,15 @@ class AsyncJobHandle(_Record["views.Job"], Generic[R]):
             raise error
         return self._convert(job["result"]) if self._convert else cast(R, job["result"])
 
+    async def wake(self, signal: object = None) -> None:
+        """Ends the job's sleep, or else its next one, and gives it up to 4 KiB of JSON as `job.signal`.
+
+        Raises an error with the code `job_ended` if the job has ended.
+        """
+        headers = {"Idempotency-Key": new_id()}
+        await self._transport.call("POST", f"{self._path}/wake", {"signal": signal}, headers=headers)
+        await self._transport.run_test_jobs()
+
     async def _wait_for_relay(self, timeout: float | timedelta | None) -> float:
         """Returns the time that is left. A row that was rolled back ends in `NotFoundError`."""
         seconds, started = math.inf if timeout is None else _durations.seconds(timeout), monotonic()

@@ -51,11 +51,13 @@ _NODE_ADDRESS = re.compile(r"^node \d+: http://(127\.0\.0\.1:\d+)", re.MULTILINE
 def inline(*, raise_errors: bool = True) -> Iterator[list[SentMessage]]:
     """Runs each job and workflow in its sender, before the send returns, and yields all that was sent.
 
-    It applies to every client of the process. Delays are skipped, and plain messages are only listed. With
-    `raise_errors`, the send raises the error of a job's last attempt.
+    It applies to every client of the process. With `raise_errors`, the send raises the error of a job's last
+    attempt.
 
     * Retries happen without their backoff. Delays, timeouts and the broker's limits do not apply. A job that
       another job sends runs after that one.
+    * A plain message goes to its queue's `batch_handler` as a batch of one, and is otherwise only listed.
+    * A job that sleeps waits until the test wakes it.
     * Other calls, such as those for KV, fail at once unless the test also has `laneway_broker`.
     """
     broker = InMemoryBroker(Transport.stand_in, runs_jobs=True, raises=raise_errors)

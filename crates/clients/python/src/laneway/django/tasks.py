@@ -25,7 +25,7 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import autodiscover_modules
 
 from .._arguments import check_storable
-from .._errors import DeadLetter, InvalidRequestError, LanewayError, NotFoundError, Postpone
+from .._errors import DeadLetter, InvalidRequestError, LanewayError, NotFoundError, Postpone, Sleep
 from .._failures import format_error
 from .._job_functions import OTHER_TASKS, unknown_job
 from .._sync_jobs import Job, JobFunction
@@ -46,7 +46,7 @@ class Backend(BaseTaskBackend):
     The worker imports each application's `tasks.py` at its start, and any other module when one of its tasks
     arrives. With empty `QUEUES`, it serves only the queues of the tasks imported at its start.
 
-    A task whose delivery was lost before it started keeps its attempt. A result above 64 KiB fails the task.
+    A task whose delivery was lost before it started keeps its attempt. A result above 1 MiB fails the task.
     In a queue without a dead-letter queue, the worker cancels a task after its last attempt, which needs a
     key that may send. The task is then `FAILED`, and keeps only its error's text.
 
@@ -196,7 +196,7 @@ def _run(job: Job, args: list[Any], kwargs: dict[str, Any]) -> Any:
         context = [TaskContext(task_result=result)] if task.takes_context else []
         value = normalize_json(task.call(*context, *args, **kwargs))
         check_storable(value)
-    except Postpone:
+    except (Postpone, Sleep):
         raise
     except Exception as error:
         if isinstance(error, DeadLetter) or job.attempt >= (job.max_attempts or math.inf):
