@@ -120,6 +120,20 @@ export class Postpone extends Error {
   }
 }
 
+/**
+ * Thrown by a job: the broker keeps it for `delayMs`, up to 366 days and rounded up to seconds, or until its handle's `wake`.
+ * Its handler then runs again from the start, without using an attempt. In a FIFO queue the job fails.
+ */
+export class Sleep extends Error {
+  override readonly name = 'Sleep';
+  readonly delayMs: number;
+
+  constructor(delayMs: number) {
+    super(`sleeps for ${delayMs} ms`);
+    this.delayMs = checkInteger('delayMs', Math.ceil(delayMs), 0, 366 * 86_400_000);
+  }
+}
+
 /** Thrown by a handler: dead-letter the message now, with this reason. */
 export class DeadLetter extends Error {
   override readonly name = 'DeadLetter';

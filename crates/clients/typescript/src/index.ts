@@ -17,6 +17,7 @@ export {
   Postpone,
   RetryAfter,
   SignatureError,
+  Sleep,
   TransactionError,
   UnavailableError,
 } from './errors.js';
@@ -34,18 +35,18 @@ export type { Bounds, Entry, Expect, Expiry, Kv, ListOptions, Written } from './
 export type { LaneQueue, LaneQueueSettings, LaneSendOptions, LaneWorkOptions } from './lane-queue.js';
 export type { HoldOptions, Lock, Permit } from './lock.js';
 export type { Logger } from './logger.js';
-export type { Handler, Message } from './message.js';
+export type { BatchHandler, BatchMessage, Handler, Message } from './message.js';
 export type { MessageQueue, MessageQueueSettings, MessageSendOptions } from './message-queue.js';
 export type { Middleware, Operation } from './middleware.js';
 export { type JobOutboxStatement, type OutboxOptions, type OutboxStatement, outboxInsert } from './outbox.js';
 export type { Sent } from './producer.js';
-export type { FailedMessage, Failure, WorkOptions } from './queue.js';
+export type { BatchOptions, FailedMessage, Failure, WorkOptions } from './queue.js';
 export type { Backoff, RetryOptions } from './retries.js';
 export type { Schedule, ScheduleSettings } from './schedule.js';
 export type { ScheduleOptions, Timer, Timers } from './timers.js';
 export type { PublishOptions, SubscribeOptions, Topic } from './topic.js';
 export type { Transaction } from './transaction.js';
 export { verifyWebhook } from './webhook.js';
-export type { Worker } from './worker.js';
+export type { AdjustableWorker, Worker } from './worker.js';
 
 if (sharedCopy()) module.exports = sharedCopy();

@@ -10,6 +10,7 @@ import { aroundSend } from './middleware.js';
 import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
 import { Router } from './routing.js';
+import { testMode } from './testing/switches.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
 import type { PushItem } from './wire.js';
@@ -86,7 +87,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
   async send(data: T | RawJson, options: LaneSendOptions = {}): Promise<Sent> {
     const item = pushItem(this.name, options);
     const body = this.transport.codec.encode(data);
-    return aroundSend(this.context, { queue: this.name, body, attributes: undefined }, (headers) =>
+    const sent = await aroundSend(this.context, { queue: this.name, body, attributes: undefined }, (headers) =>
       this.#producer.send({
         json: withPayload(headers ? { ...item, headers } : item, body),
         lane: item.partition,
@@ -94,6 +95,8 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
         traceparent: activeTraceparent(),
       }),
     );
+    if (testMode.standIn) await testMode.standIn.runBatchHandlers(sent.id);
+    return sent;
   }
 
   /** Creates the queue, or changes the given settings of an existing one. */

@@ -1,5 +1,7 @@
 /** A queue of independent messages, which are deleted when they are acknowledged. */
 
+import { randomUUID } from 'node:crypto';
+
 import type { Codec } from './codec.js';
 import { command } from './command/registry.js';
 import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
@@ -8,6 +10,7 @@ import type { JobResult } from './job/as-json.js';
 import type { Job } from './job/context.js';
 import { RETENTION_SECONDS_MAX, createWithDefaults } from './job/defaults.js';
 import { JobDefinition, type JobOptions } from './job/definition.js';
+import { JobHandle } from './job/handles.js';
 import { JobQueue, isForbidden } from './job/queue.js';
 import { DECLARE_OPTIONS, type DeclareOptions, JobSender, type Send, type StandardSchema } from './job/sender.js';
 import { createJobWorker } from './job/worker.js';
@@ -20,10 +23,11 @@ import { type Retries, encodeRetries } from './retries.js';
 import { Router } from './routing.js';
 import { type MessageSendOptions, checkJobId } from './send-options.js';
 import { Sticky } from './sticky.js';
+import { testMode } from './testing/switches.js';
 import { withTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
 import type { QueueRequest, SendMessage, SendResult } from './wire.js';
-import type { Worker } from './worker.js';
+import type { AdjustableWorker } from './worker.js';
 import { MessageSource } from './worker/message-source.js';
 import { WANT_HINTS } from './worker/source.js';
 
@@ -57,6 +61,8 @@ export interface MessageQueueSettings {
   deadLetterOnExpiry?: boolean;
   /** Moves those that pass `retentionMs` there, and still drops those whose `ttlMs` ends. */
   deadLetterOnRetention?: boolean;
+  /** Lets a standard queue take a `group` without a limit. Groups take turns. */
+  fairGroups?: boolean;
   /** Encrypts the bodies that are sent from now on. The nodes need an encryption key. */
   encryptionEnabled?: boolean;
 }
@@ -92,10 +98,12 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     const lane = message.uniqueKey ?? message.groupId ?? undefined;
     const repeatable = (options.dedupId ?? options.jobId) !== undefined;
     const outbound = { queue: this.name, body: message.body, attributes: options.attributes };
-    return aroundSend(this.context, outbound, (attributes) => {
+    const sent = await aroundSend(this.context, outbound, (attributes) => {
       if (this.context.middleware.length > 0) message.attributes = withTraceparent(attributes);
       return this.#producer.send({ json: toJson(message), retries, lane, repeatable });
     });
+    if (testMode.standIn) await testMode.standIn.runBatchHandlers(sent.id);
+    return sent;
   }
 
   /**
@@ -145,7 +153,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   }
 
   /** Like `workJobs`, for an application that handles signals itself. */
-  jobWorker(options: WorkOptions = {}): Worker {
+  jobWorker(options: WorkOptions = {}): AdjustableWorker {
     if (command.queues) throw invalid('laneway-worker runs the jobs, so a module that it loads must not do that');
     return createJobWorker(this.#jobs, options);
   }
@@ -158,6 +166,32 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       return true;
     } catch (error) {
       if (error instanceof NotFoundError && error.code === 'message_not_found') return false;
+      throw error;
+    }
+  }
+
+  /**
+   * Deletes the messages that wait for a worker, and returns how many. Those in flight go on. Those that wait for a time,
+   * a retry, a wake or a step stay, unless you set `includeDelayed`.
+   */
+  async purgeWaiting(options: { includeDelayed?: boolean } = {}): Promise<number> {
+    checkOptions('purgeWaiting', options, ['includeDelayed']);
+    const query = { onlyWaiting: true, includeDelayed: options.includeDelayed };
+    const request = { parameter: this.name, query, body: '{}', headers: { 'idempotency-key': randomUUID() } };
+    return (await this.transport.call('POST /v1/queues/{id}/purge', request)).purged;
+  }
+
+  /** The job that holds this unique key among those of `group`. There is none once the key is free. */
+  async findJob<R = unknown>(uniqueKey: string, options: { group?: string } = {}): Promise<JobHandle<R> | undefined> {
+    checkOptions('findJob', options, ['group']);
+    const request = {
+      parameter: this.name,
+      query: { uniqueKey: checkName('a unique key', uniqueKey), groupId: options.group },
+    };
+    try {
+      return new JobHandle(this.transport, (await this.transport.call('GET /v1/queues/{id}/unique-job', request)).id);
+    } catch (error) {
+      if (error instanceof NotFoundError && error.code === 'job_not_found') return undefined;
       throw error;
     }
   }
@@ -195,6 +229,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       'deadLetterOnExpiry',
       'deadLetterOnRetention',
       'encryptionEnabled',
+      'fairGroups',
     ]);
     const { fifo, deadLetterQueue, maxReceives, retryDelayMs, retentionMs, contentBasedDeduplication } = settings;
     if (maxReceives !== undefined && !deadLetterQueue) throw invalid('maxReceives needs a deadLetterQueue');
@@ -222,6 +257,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       deadLetterOnExpiry,
       deadLetterOnRetention: settings.deadLetterOnRetention,
       encryptionEnabled,
+      fairGroups: settings.fairGroups,
     };
     // The broker checks these settings as those of a new queue first.
     if (body.deadLetterOnRetention) body.redrive ??= existing?.redrive ?? undefined;

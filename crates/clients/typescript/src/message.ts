@@ -25,6 +25,24 @@ export interface Message<T = unknown> {
 /** Returning acknowledges the message, and throwing fails it. */
 export type Handler<T = unknown> = (message: Message<T>) => unknown;
 
+/** A message of a batch. */
+export interface BatchMessage<T = unknown> extends Message<T> {
+  /**
+   * Fails this message once the handler returns, as if `error` had been thrown for it alone. The later messages of its
+   * lane or FIFO group then come again without using an attempt, so skip them.
+   */
+  fail(error: unknown): void;
+}
+
+/**
+ * Returning acknowledges every message on which it did not call `fail`. After an error or a timeout it gets each half of
+ * the batch, until only single messages fail. So it should apply all of a batch or nothing. `Postpone` applies to the
+ * whole batch instead.
+ *
+ * `concurrency` and `timeoutMs` count its calls. Middleware does not wrap it, and named jobs are refused.
+ */
+export type BatchHandler<T = unknown> = (messages: BatchMessage<T>[]) => unknown;
+
 type Fields = Omit<Message, 'body' | 'signal'> & { body: string | (() => string); job?: ReceivedJob | undefined };
 
 /** `R` is what the broker needs to settle the delivery. */
@@ -67,6 +85,8 @@ export class Delivery<R> implements Message {
   transaction: 'committing' | 'committed' | undefined;
   /** The commit of that transaction, which is missing until the handler starts it. */
   commit: 'missing' | Promise<void> | undefined;
+  /** What a batch handler has passed to `fail`. */
+  failed: { readonly thrown: unknown } | undefined;
   readonly #receipt: R;
   readonly #body: Fields['body'];
   // Created on demand, because it costs more than the rest of a delivery.
@@ -94,6 +114,11 @@ export class Delivery<R> implements Message {
 
   get signal(): AbortSignal {
     return (this.#controller ??= new AbortController()).signal;
+  }
+
+  /** For another call of a batch handler. It keeps only a transaction's outcome. */
+  copy(): Delivery<R> {
+    return Object.assign(new Delivery({ ...this, body: this.#body }, this.#receipt), { transaction: this.transaction });
   }
 
   throwIfCancelled(): void {

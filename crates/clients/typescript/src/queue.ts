@@ -8,13 +8,15 @@ import { command } from './command/registry.js';
 import { LanewayError, checkInteger, checkName, checkOptions, invalid } from './errors.js';
 import type { Log } from './logger.js';
 import { findMessage } from './lookup.js';
-import type { Delivery, Handler, Message } from './message.js';
+import type { BatchHandler, Delivery, Handler, Message } from './message.js';
 import { type Middleware, around } from './middleware.js';
 import type { QueueKind } from './routing.js';
 import type { SendBuffer } from './send-buffer.js';
+import { batchHandlers } from './testing/switches.js';
 import type { Transport } from './transport.js';
 import type { FoundMessage, Letter } from './wire.js';
-import { type Observer, QueueWorker, type Worker } from './worker.js';
+import { type AdjustableWorker, type Observer, QueueWorker, type Worker } from './worker.js';
+import type { Batching } from './worker/batcher.js';
 import type { Source } from './worker/source.js';
 
 const PAGE_SIZE = 100;
@@ -39,8 +41,8 @@ export interface WorkOptions {
    *
    * The maximum is 10,000.
    *
-   * One worker runs the messages of a standard queue's group one at a time, so a limit per key above 1 takes
-   * several workers.
+   * One worker runs the messages of a standard queue's group one at a time, unless the queue has `fairGroups`. So a
+   * limit per key above 1 takes that setting or several workers.
    */
   concurrency?: number;
   /**
@@ -72,6 +74,13 @@ export interface WorkOptions {
   timeoutMs?: number;
   /** How long a worker that stops waits for running handlers before it cancels them. The default is 25,000. */
   shutdownTimeoutMs?: number;
+}
+
+export interface BatchOptions {
+  /** The most messages in one call of the handler, from 1 to 10,000. */
+  size: number;
+  /** A smaller batch starts this long after its first message arrived. The default is 1,000, and the maximum an hour. */
+  waitMs?: number;
 }
 
 /** A dead letter. */
@@ -163,7 +172,7 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
    * assert.deepEqual(totals, [20]);
    * ```
    */
-  worker(handler: Handler<T>, ...[options]: Options): Worker {
+  worker(handler: Handler<T>, ...[options]: Options): AdjustableWorker {
     checkHandler(handler);
     const source = (leaseSeconds: number, concurrency: number): Source<unknown> =>
       this.source(leaseSeconds, concurrency, options);
@@ -189,6 +198,47 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
     const { group } = (options ?? {}) as { group?: string };
     command.handlers?.push({ context: this.#context, queue: this.name, group, worker });
     return handler;
+  }
+
+  /** Like `work`, for a handler that gets many messages at once. */
+  async workBatches(handler: BatchHandler<T>, options: Options[0] & BatchOptions): Promise<void> {
+    await runUntilSignal(this.batchWorker(handler, options), this.#context.warn);
+  }
+
+  /** Like `worker`, for a handler that gets many messages at once. */
+  batchWorker(handler: BatchHandler<T>, options: Options[0] & BatchOptions): AdjustableWorker {
+    checkHandler(handler);
+    const { size, waitMs = 1_000, ...others }: WorkOptions & BatchOptions = { ...options };
+    checkInteger('size', size, 1, 10_000);
+    checkInteger('waitMs', waitMs, 0, 3_600_000);
+    const source = (leaseSeconds: number, concurrency: number): Source<unknown> =>
+      this.source(leaseSeconds, concurrency, others);
+    return createWorker(this.#context, source, { handler: handler as BatchHandler, size, waitMs }, others);
+  }
+
+  /** Like `handler`, for one that gets many messages at once. */
+  batchHandler(handler: BatchHandler<T>, options: Options[0] & BatchOptions): BatchHandler<T> {
+    const worker = (flags: WorkOptions): Worker => this.batchWorker(handler, { ...flags, ...options });
+    worker({});
+    const { group } = options as { group?: string };
+    command.handlers?.push({ context: this.#context, queue: this.name, group, worker, takesBatches: true });
+    batchHandlers.set(this.name, new Map(batchHandlers.get(this.name)).set(group, handler as BatchHandler));
+    return handler;
+  }
+
+  /** Stops deliveries to all workers. Sends go on, and so do the messages that workers already hold. */
+  pause(): Promise<void> {
+    return this.#setPaused(true);
+  }
+
+  /** Ends a pause. */
+  resume(): Promise<void> {
+    return this.#setPaused(false);
+  }
+
+  async #setPaused(paused: boolean): Promise<void> {
+    const route = this.#kind === 'lane' ? 'PATCH /api/v1/resources/queues/{queue}/controls' : 'PATCH /v1/queues/{id}';
+    await this.transport.call(route, { parameter: this.name, body: { paused } });
   }
 
   /** Like the client's `findMessage`, in this queue and its dead letters. */
@@ -274,10 +324,10 @@ export function checkHandler(handler: unknown, what = 'the handler'): void {
 export function createWorker(
   context: Context,
   createSource: (leaseSeconds: number, concurrency: number) => Source<unknown>,
-  handler: Handler,
+  handler: Handler | Batching,
   options: WorkOptions | undefined,
   observe?: Observer,
-): Worker {
+): AdjustableWorker {
   const { transport, log, workers } = context;
   const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
   const prefetch = options?.prefetch === undefined ? undefined : checkInteger('prefetch', options.prefetch, 0, 10_000);
@@ -304,6 +354,7 @@ export function createWorker(
       return running;
     },
     stop: () => worker.stop(),
+    setConcurrency: (handlers) => worker.setConcurrency(checkInteger('concurrency', handlers, 1, 10_000)),
   };
 }
 

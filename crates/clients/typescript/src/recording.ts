@@ -8,7 +8,7 @@ import type { JobHandle } from './job/handles.js';
 import { toJson } from './json.js';
 import type { LaneQueue } from './lane-queue.js';
 import type { MessageQueue, MessageSendOptions } from './message-queue.js';
-import { Delivery, type Message } from './message.js';
+import { type BatchMessage, Delivery, type Message } from './message.js';
 import type { Middleware } from './middleware.js';
 import { Transaction } from './transaction.js';
 import type { Transport } from './transport.js';
@@ -39,6 +39,17 @@ export function testMessage<T>(data: T, fields: Partial<Omit<Message, 'data'>> =
     signal,
     ...fields,
   };
+}
+
+/** Messages to call a batch handler with. Each keeps what its `fail` was given as `failure`. */
+export function testBatch<T>(values: readonly T[]): (BatchMessage<T> & { failure?: unknown })[] {
+  return values.map((data) => {
+    const message: BatchMessage<T> = {
+      ...testMessage(data),
+      fail: (failure) => void Object.assign(message, { failure }),
+    };
+    return message;
+  });
 }
 
 /**

@@ -15,7 +15,7 @@ import { redirect } from './testing/modes.js';
 import { request } from './undici.js';
 
 export { type TestJob, type TestJobFields, testJob } from './job/testing.js';
-export { type Commit, recordTransactions, testMessage } from './recording.js';
+export { type Commit, recordTransactions, testBatch, testMessage } from './recording.js';
 export type { DevControls, FaultEvent } from './testing/dev.js';
 export { type InlineOptions, type TestMode, inline, record, redirect } from './testing/modes.js';
 export type { SentMessage } from './testing/store.js';

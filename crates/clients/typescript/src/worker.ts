@@ -11,6 +11,7 @@ import {
   LanewayError,
   Postpone,
   RetryAfter,
+  Sleep,
   UnavailableError,
   textOf,
 } from './errors.js';
@@ -20,7 +21,10 @@ import { LONG_POLL_LATE_MS } from './one-address.js';
 import { isTooLarge } from './split.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
+import { Batcher, type BatcherHost, type Batching } from './worker/batcher.js';
+import { awaitCommit, withTimeout } from './worker/calls.js';
 import { detailsOf, originalOf } from './worker/details.js';
+import { reidentify } from './worker/identity.js';
 import { Leases, TICK_MS } from './worker/leases.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
@@ -41,6 +45,7 @@ const FLUSH_MS = 10_000;
 const WARN_INTERVAL_MS = 10_000;
 const RETRY_DELAY_MS_MAX = 60_000;
 const ERROR_CHARS_MAX = 1_024;
+const NO_SLEEP = 'cannot sleep: only a job of a standard queue can';
 const RELEASE: Ending = { action: 'release' };
 
 /** Consumes one queue. It does not handle signals. */
@@ -49,6 +54,12 @@ export interface Worker {
   run(): Promise<void>;
   /** Stops receiving, lets running handlers finish, and returns the other messages without using an attempt. */
   stop(): void;
+}
+
+/** What a queue's `worker`, `batchWorker` and `jobWorker` return. */
+export interface AdjustableWorker extends Worker {
+  /** Changes how many handlers run at once, from 1 to 10,000. Lowering it interrupts none. */
+  setConcurrency(concurrency: number): void;
 }
 
 /**
@@ -75,7 +86,7 @@ export interface WorkerSettings {
 export class QueueWorker<R> implements Worker {
   readonly #transport: Transport;
   readonly #source: Source<R>;
-  readonly #handler: Handler;
+  readonly #handler: Handler | Batcher<R>;
   readonly #settings: WorkerSettings;
   readonly #prefetch: Prefetch;
   readonly #settler: Settler<R>;
@@ -111,12 +122,13 @@ export class QueueWorker<R> implements Worker {
   /** The asynchronous context of the caller of `run`. */
   #scope!: AsyncResource;
 
-  constructor(transport: Transport, source: Source<R>, handler: Handler, settings: WorkerSettings) {
+  constructor(transport: Transport, source: Source<R>, handler: Handler | Batching, settings: WorkerSettings) {
     this.#transport = transport;
     this.#source = source;
-    this.#handler = handler;
+    this.#handler = typeof handler === 'function' ? handler : new Batcher(handler, this.#batcherHost());
     this.#settings = settings;
-    this.#prefetch = new Prefetch(settings.concurrency, source.receiveMax, settings.prefetch);
+    const batchSize = typeof handler === 'function' ? undefined : handler.size;
+    this.#prefetch = new Prefetch(settings.concurrency, source.receiveMax, settings.prefetch, batchSize);
     const lost = (batch: Batch<R>): void => this.#cancel(batch, 'lease_lost', 'the lease has ended');
     const failed = (error: unknown): boolean => this.#noteError(error);
     this.#leases = new Leases(transport, source, { lost, failed });
@@ -154,6 +166,12 @@ export class QueueWorker<R> implements Worker {
     this.#schedule();
   }
 
+  setConcurrency(concurrency: number): void {
+    this.#prefetch.concurrency = concurrency;
+    reidentify(this.#source.identity, concurrency);
+    this.#schedule();
+  }
+
   /** Runs `pump` once the handlers of this turn are done, so that their acks travel together. */
   #schedule(): void {
     if (this.#scheduled) return;
@@ -166,6 +184,7 @@ export class QueueWorker<R> implements Worker {
 
   #pump(): void {
     this.#turnAt = performance.now();
+    this.#startHandlers();
     for (let limit = this.#nextReceive(); limit > 0; limit = this.#nextReceive()) void this.#receive(limit);
     this.#settler.flush();
     if (this.#stoppedAt !== undefined && this.#leases.size + this.#requested.length + this.#running.size === 0)
@@ -253,7 +272,7 @@ export class QueueWorker<R> implements Worker {
   }
 
   #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number): void {
-    const batches = toBatches(deliveries);
+    const batches = toBatches(deliveries, !hints?.unorderedGroups);
     this.#hints = hints;
     this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined, hints?.mayPrefetch ?? false);
     this.#prefetch.noteReceiveTime(performance.now() - requestedAt);
@@ -264,17 +283,41 @@ export class QueueWorker<R> implements Worker {
       if (this.#stoppedAt !== undefined) this.#giveBack(batch);
     }
     this.#turnAt = performance.now();
-    for (let batch = this.#claim(); batch; batch = this.#claim()) void this.#occupySlot(batch);
+    this.#startHandlers();
     this.#watchForStall();
+  }
+
+  #startHandlers(): void {
+    const handler = this.#handler;
+    if (handler instanceof Batcher) return handler.startDue(this.#prefetch.concurrency);
+    for (let batch = this.#claimSlot(); batch; batch = this.#claimSlot()) void this.#occupySlot(handler, batch);
+  }
+
+  #batcherHost(): BatcherHost<R> {
+    return {
+      ready: this.#ready,
+      claim: () => this.#claim(),
+      mustStop: (batch) => this.#mustStop(batch, performance.now()),
+      call: async (deliveries, handle) => {
+        if (performance.now() - this.#turnAt > TURN_MS_MAX) await nextTurn();
+        await this.#call(deliveries, handle);
+        for (const delivery of deliveries) if (delivery.commit) await awaitCommit(delivery);
+      },
+      conclude: (batch, failed) =>
+        this.#conclude(batch, failed && this.#endingOf(batch, batch.current as Delivery<R>, failed.thrown)),
+      leave: (batch) => this.#leave(batch),
+      warn: (text) => this.#warn(text),
+      wake: () => this.#schedule(),
+    };
   }
 
   /** When quick jobs are followed by slow ones, the waiting messages go back, so that idle workers can have them. */
   #watchForStall(): void {
-    if (this.#stallTimer || this.#ready.size === 0 || this.#settings.prefetch !== undefined) return;
+    if (this.#stallTimer || this.#ready.size === 0 || !this.#prefetch.adapts) return;
     const handled = this.#handled;
     this.#stallTimer = setTimeout(() => {
       this.#stallTimer = undefined;
-      if (this.#handled === handled && this.#running.size >= this.#settings.concurrency) {
+      if (this.#handled === handled && this.#running.size >= this.#prefetch.concurrency) {
         this.#prefetch.reset();
         for (const batch of this.#ready) this.#giveBack(batch);
         this.#schedule();
@@ -283,9 +326,12 @@ export class QueueWorker<R> implements Worker {
     }, this.#prefetch.stallMs);
   }
 
+  #claimSlot(): Batch<R> | undefined {
+    return this.#running.size < this.#prefetch.concurrency ? this.#claim() : undefined;
+  }
+
   /** Moves the next batch that can start from `ready` to `running`. */
   #claim(): Batch<R> | undefined {
-    if (this.#running.size >= this.#settings.concurrency) return undefined;
     for (const batch of this.#ready) {
       if (batch.lane !== undefined) {
         if (this.#runningLanes.has(batch.lane)) continue;
@@ -298,32 +344,48 @@ export class QueueWorker<R> implements Worker {
     return undefined;
   }
 
-  async #occupySlot(first: Batch<R>): Promise<void> {
-    for (let batch: Batch<R> | undefined = first; batch; batch = this.#claim()) {
+  async #occupySlot(handler: Handler, first: Batch<R>): Promise<void> {
+    for (let batch: Batch<R> | undefined = first; batch; batch = this.#claimSlot()) {
       for (let delivery = batch.current; delivery && !batch.ending && !batch.postponed; delivery = batch.current) {
         if (performance.now() - this.#turnAt > TURN_MS_MAX) {
           await nextTurn();
           this.#turnAt = performance.now();
         }
         const now = performance.now();
-        const mustStop =
-          batch.cancelled || this.#stoppedAt !== undefined || now >= batch.expiresAt || this.#isOverdue(batch, now);
-        const ending = mustStop ? RELEASE : await this.#handle(batch, delivery, now);
+        const mustStop = this.#mustStop(batch, now);
+        const ending = mustStop ? RELEASE : await this.#handle(handler, batch, delivery, now);
         if (!mustStop) this.#observe(batch, delivery, ending, performance.now() - now);
-        if (ending) {
-          this.#end(batch, ending);
-        } else {
-          this.#unfinished--;
-          batch.completed++;
-          // Only in a lane does an ack cover the messages before it.
-          if (delivery.transaction === 'committed' && !this.#source.delaysRetries) batch.confirmed = batch.completed;
-        }
-        this.#settler.update(batch);
-        this.#schedule();
+        this.#conclude(batch, ending);
+        if (this.#running.size > this.#prefetch.concurrency) break;
       }
-      this.#running.delete(batch);
-      if (batch.lane !== undefined) this.#runningLanes.delete(batch.lane);
+      this.#leave(batch);
     }
+  }
+
+  #mustStop(batch: Batch<R>, now: number): boolean {
+    return batch.cancelled || this.#stoppedAt !== undefined || now >= batch.expiresAt || this.#isOverdue(batch, now);
+  }
+
+  #conclude(batch: Batch<R>, ending: Ending | undefined): void {
+    if (ending) {
+      this.#end(batch, ending);
+    } else {
+      const isCommitted = batch.current?.transaction === 'committed';
+      this.#unfinished--;
+      batch.completed++;
+      // Only in a lane does an ack cover the messages before it.
+      if (isCommitted && !this.#source.delaysRetries) batch.confirmed = batch.completed;
+    }
+    this.#settler.update(batch);
+    this.#schedule();
+  }
+
+  #leave(batch: Batch<R>): void {
+    this.#running.delete(batch);
+    if (batch.lane !== undefined) this.#runningLanes.delete(batch.lane);
+    if (!batch.current || batch.ending || batch.postponed) return;
+    this.#ready.add(batch);
+    if (this.#mustStop(batch, performance.now())) this.#giveBack(batch);
   }
 
   #observe(batch: Batch<R>, delivery: Delivery<R>, ending: Ending | undefined, ms: number): void {
@@ -343,37 +405,49 @@ export class QueueWorker<R> implements Worker {
   }
 
   /** Returns nothing if the message is completed. */
-  async #handle(batch: Batch<R>, delivery: Delivery<R>, startedAt: number): Promise<Ending | undefined> {
+  async #handle(
+    handler: Handler,
+    batch: Batch<R>,
+    delivery: Delivery<R>,
+    startedAt: number,
+  ): Promise<Ending | undefined> {
     try {
-      // In a scope of its own, what a handler stores with `AsyncLocalStorage.enterWith` reaches no other.
-      const scope = this.#scope.runInAsyncScope(() => new AsyncResource('LanewayHandler'));
-      delivery.scope = scope;
-      const result = scope.runInAsyncScope(callTraced, undefined, this.#handler, delivery);
-      const { timeoutMs } = this.#settings;
-      await (timeoutMs === undefined ? result : withTimeout(result, delivery, timeoutMs));
-      if (delivery.commit === 'missing') throw new Error('the handler returned without committing its transaction');
-      // If the handler did not wait for its commit, an ack could overtake it and roll back its sends.
-      if (delivery.transaction === 'committing') await delivery.commit;
+      await this.#call([delivery], () => callTraced(handler, delivery));
+      if (delivery.commit) await awaitCommit(delivery);
       return undefined;
     } catch (thrown) {
-      const error = textOf(thrown).slice(0, ERROR_CHARS_MAX);
-      if (delivery.transaction !== 'committed') {
-        if (batch.cancelled && !(thrown instanceof Interrupted)) return RELEASE;
-        if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
-        if (this.#settings.log.takesErrors)
-          delivery.onDeadLetter = (isCertain) =>
-            delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, thrown, isCertain));
-        if (thrown instanceof RetryAfter) return { action: 'fail', error, delayMs: thrown.delayMs };
-        if (thrown instanceof DeadLetter) return { action: 'deadLetter', error, details: detailsOf(thrown) };
-      }
-      if (!this.#settings.observe) this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
-      return delivery.transaction === 'committed'
-        ? undefined
-        : { action: 'fail', error, details: detailsOf(thrown), delayMs: this.#retryDelayMs(delivery) };
+      return this.#endingOf(batch, delivery, thrown);
     } finally {
       this.#handled++;
       this.#prefetch.noteHandled(performance.now() - startedAt);
     }
+  }
+
+  #call(deliveries: Delivery<R>[], handle: () => unknown): unknown {
+    // In a scope of its own, what a handler stores with `AsyncLocalStorage.enterWith` reaches no other.
+    const scope = this.#scope.runInAsyncScope(() => new AsyncResource('LanewayHandler'));
+    for (const delivery of deliveries) delivery.scope = scope;
+    const result = scope.runInAsyncScope(handle);
+    const { timeoutMs } = this.#settings;
+    return timeoutMs === undefined ? result : withTimeout(result, deliveries, timeoutMs);
+  }
+
+  #endingOf(batch: Batch<R>, delivery: Delivery<R>, thrown: unknown): Ending | undefined {
+    const error = thrown instanceof Sleep ? NO_SLEEP : textOf(thrown).slice(0, ERROR_CHARS_MAX);
+    if (delivery.transaction !== 'committed') {
+      if (batch.cancelled && !(thrown instanceof Interrupted)) return RELEASE;
+      if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
+      if (thrown instanceof Sleep && delivery.job) return { action: 'sleep', delayMs: thrown.delayMs };
+      if (this.#settings.log.takesErrors)
+        delivery.onDeadLetter = (isCertain) =>
+          delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, thrown, isCertain));
+      if (thrown instanceof RetryAfter) return { action: 'fail', error, delayMs: thrown.delayMs };
+      if (thrown instanceof DeadLetter) return { action: 'deadLetter', error, details: detailsOf(thrown) };
+    }
+    if (!this.#settings.observe) this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
+    return delivery.transaction === 'committed'
+      ? undefined
+      : { action: 'fail', error, details: detailsOf(thrown), delayMs: this.#retryDelayMs(delivery) };
   }
 
   #logLastFailure(delivery: Delivery<R>, thrown: unknown, isCertain: boolean): void {
@@ -399,7 +473,7 @@ export class QueueWorker<R> implements Worker {
   }
 
   #isOverdue(batch: Batch<R>, now: number): boolean {
-    if (now - batch.receivedAt <= HOLD_MS_MAX || this.#settings.prefetch !== undefined) return false;
+    if (now - batch.receivedAt <= HOLD_MS_MAX || !this.#prefetch.adapts) return false;
     this.#prefetch.reset();
     return true;
   }
@@ -439,7 +513,8 @@ export class QueueWorker<R> implements Worker {
     this.#giveBack(batch);
     if (!current || !this.#running.has(batch)) return;
     if (!this.#settings.observe) this.#warn(`cancelled the handler of message ${current.id}: ${reason}`);
-    current.cancel(new LanewayError(reason, { code }));
+    const running = this.#handler instanceof Batcher ? batch.deliveries.slice(batch.completed) : [current];
+    for (const delivery of running) delivery.cancel(new LanewayError(reason, { code }));
   }
 
   /** Logs a failed request, and returns whether a retry can help. */
@@ -468,17 +543,4 @@ export class QueueWorker<R> implements Worker {
   #warn(text: string): void {
     this.#settings.log.warn(`queue ${JSON.stringify(this.#source.queue)}: ${text}`);
   }
-}
-
-/** It does not wait for a handler that ignores its signal, which may never end. */
-export function withTimeout<R>(result: unknown, delivery: Delivery<R>, ms: number): Promise<unknown> {
-  const timeout = new Promise((_, reject) => {
-    delivery.timeout = setTimeout(() => {
-      if (delivery.transaction || delivery.isConfirming) return;
-      const error = new LanewayError(`the handler timed out after ${ms} ms`, { code: 'handler_timeout' });
-      reject(error);
-      delivery.cancel(error);
-    }, ms).unref();
-  });
-  return Promise.race([timeout, result]).finally(() => clearTimeout(delivery.timeout));
 }

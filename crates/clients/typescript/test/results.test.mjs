@@ -134,7 +134,7 @@ test('a value that the broker cannot take dead-letters only its own job', async 
   const queue = newQueue(connect(t));
   const deep = range(200).reduce((inner) => [inner], 0);
   const values = {
-    large: 'é'.repeat(32_768),
+    large: 'é'.repeat(524_288),
     bigint: 1n,
     map: new Map([[1, 2]]),
     largest: 'x'.repeat(65_534),
@@ -145,7 +145,7 @@ test('a value that the broker cannot take dead-letters only its own job', async 
   const [large, bigint, map, , odd] = await Promise.all(Object.keys(values).map((name) => give.send({ name })));
   const largest = await Promise.all(range(100).map(() => give.send({ name: 'largest' })));
   work(queue, { concurrency: 200 });
-  await assert.rejects(large.result(), { error: /^payload_too_large: the result has 65538 bytes/ });
+  await assert.rejects(large.result(), { error: /^payload_too_large: the result has 1048578 bytes/ });
   await assert.rejects((await report.send()).result(), { error: /^payload_too_large: the progress/ });
   for (const handle of [bigint, map]) await assert.rejects(handle.result(), { error: /^the result is not JSON/ });
   assert.deepEqual(await odd.result(), values.odd);

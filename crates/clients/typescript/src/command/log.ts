@@ -4,7 +4,7 @@ import { dirname } from 'node:path';
 
 import type { Observer } from '../worker.js';
 
-const OUTCOMES = { release: 'released', fail: 'failed', deadLetter: 'dead-lettered' } as const;
+const OUTCOMES = { release: 'released', sleep: 'sleeping', fail: 'failed', deadLetter: 'dead-lettered' } as const;
 
 export function log(
   level: 'INFO' | 'WARNING',
@@ -22,7 +22,7 @@ export function logWarning(text: string): void {
 }
 
 export const logAttempt: Observer = ({ queue, attributes, job, id, attempt }, outcome, ms) => {
-  const failure = typeof outcome === 'object' && outcome.action !== 'release' ? outcome : undefined;
+  const failure = typeof outcome === 'object' && 'error' in outcome ? outcome : undefined;
   log(
     failure || outcome === 'unconfirmed' ? 'WARNING' : 'INFO',
     typeof outcome === 'object' ? OUTCOMES[outcome.action] : outcome,

@@ -6,6 +6,7 @@ import { pathToFileURL } from 'node:url';
 import { shareThisCopy } from '../bundles.js';
 import { invalid } from '../errors.js';
 import { JobQueue } from '../job/queue.js';
+import { NO_JOBS } from '../worker/batcher.js';
 import { type DeclaredHandler, command } from './registry.js';
 
 /** Read before the modules are loaded, because they may change it. */
@@ -29,7 +30,9 @@ export async function loadModules(modules: readonly string[]): Promise<Declarati
     }
   }
   const queues = mergeQueues([...declared]);
-  for (const [index, { queue, group }] of handlers.entries()) {
+  for (const [index, { queue, group, takesBatches }] of handlers.entries()) {
+    if (takesBatches && group === undefined && queues.has(queue))
+      throw invalid(`${NO_JOBS}, so give those of ${JSON.stringify(queue)} another queue`);
     const isShared = handlers.slice(0, index).some((other) => other.queue === queue && other.group === group);
     if (isShared || (group === undefined && queues.has(queue)))
       throw invalid(`a handler of ${JSON.stringify(queue)} would share its messages with another handler or with jobs`);

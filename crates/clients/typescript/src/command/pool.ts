@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { LanewayError, Postpone } from '../errors.js';
 import type { Executor } from '../job/worker.js';
 import type { Delivery } from '../message.js';
-import { withTimeout } from '../worker.js';
+import { withTimeout } from '../worker/calls.js';
 import { type ErrorDetails, withDetails } from '../worker/details.js';
 import { log } from './log.js';
 import { START_FOLDER } from './modules.js';
@@ -46,7 +46,7 @@ export class Pool {
       await child.ready;
       isAssigned = true;
       const result = child.run(delivery);
-      return await (timeoutMs === undefined ? result : (withTimeout(result, delivery, timeoutMs) as typeof result));
+      return await (timeoutMs === undefined ? result : (withTimeout(result, [delivery], timeoutMs) as typeof result));
     } catch (error) {
       if (!isAssigned && delivery.signal.aborted) throw new Postpone(0);
       if (child.hasStarted || child.isHung || delivery.signal.aborted) throw error;

@@ -1,6 +1,6 @@
 /** The messages between the worker command and its child processes. */
 
-import { DeadLetter, Postpone, RetryAfter, textOf } from '../errors.js';
+import { DeadLetter, Postpone, RetryAfter, Sleep, textOf } from '../errors.js';
 import type { Delivery } from '../message.js';
 import { type ErrorDetails, detailsOf, withDetails } from '../worker/details.js';
 
@@ -13,7 +13,7 @@ export type Assignment = Pick<
 export type Instruction = Assignment | 'confirmed';
 
 export interface Thrown {
-  readonly kind: 'DeadLetter' | 'RetryAfter' | 'Postpone' | 'Error';
+  readonly kind: 'DeadLetter' | 'RetryAfter' | 'Postpone' | 'Sleep' | 'Error';
   readonly text: string;
   readonly delayMs: number;
   readonly details: ErrorDetails;
@@ -31,11 +31,13 @@ export type Report =
 export function encodeThrown(error: unknown): Thrown {
   const fields = { text: textOf(error), delayMs: 0, details: detailsOf(error) };
   if (error instanceof RetryAfter) return { ...fields, kind: 'RetryAfter', delayMs: error.delayMs };
+  if (error instanceof Sleep) return { ...fields, kind: 'Sleep', delayMs: error.delayMs };
   if (error instanceof Postpone) return { ...fields, kind: 'Postpone', delayMs: error.delayMs };
   return { ...fields, kind: error instanceof DeadLetter ? 'DeadLetter' : 'Error' };
 }
 
 export function decodeThrown({ kind, text, delayMs, details }: Thrown): Error {
+  if (kind === 'Sleep') return new Sleep(delayMs);
   if (kind === 'Postpone') return new Postpone(delayMs);
   if (kind === 'RetryAfter') return new RetryAfter(delayMs, text);
   return withDetails(kind === 'DeadLetter' ? new DeadLetter(text) : new Error(text), details);

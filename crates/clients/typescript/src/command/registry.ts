@@ -10,6 +10,7 @@ export interface DeclaredHandler {
   readonly queue: string;
   /** Only a lane queue's handler has one. */
   readonly group: string | undefined;
+  readonly takesBatches?: boolean;
   worker(flags: WorkOptions): Worker;
 }
 

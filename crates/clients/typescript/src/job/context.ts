@@ -11,7 +11,7 @@ import { WorkflowHandle } from './handles.js';
 import { parseGuarded } from './integers.js';
 import { type Declared, withQueues } from './queue.js';
 
-const BYTES_MAX = { result: 64 << 10, progress: 4 << 10 };
+const BYTES_MAX = { result: 1 << 20, progress: 4 << 10 };
 const PAGE_JOBS_MAX = 1_000;
 /** Half of the broker's limit, which leaves room for the job that crosses it. */
 const PAGE_BYTES = 8 << 20;
@@ -35,6 +35,10 @@ export interface Job {
   readonly step: string | undefined;
   /** It starts as the last progress of earlier attempts, so a long job can resume from it. */
   readonly lastProgress: unknown;
+  /** How often it has thrown `Sleep`. */
+  readonly sleeps?: number;
+  /** The value that it was woken with, or `undefined` without a wake. It stays until the job sleeps again. */
+  readonly wakeValue?: unknown;
   /** Aborts at a timeout or a lost lease, and at the next renewal or progress after a cancel. */
   readonly signal: AbortSignal;
   /** Sets a JSON value of up to 4 KiB. The latest one is sent at most once a second, and when the attempt ends. */
@@ -55,6 +59,8 @@ export class RunningJob implements Job {
   readonly attributes: Readonly<Record<string, string>>;
   readonly workflow: string | undefined;
   readonly step: string | undefined;
+  readonly sleeps: number;
+  readonly wakeValue: unknown;
   lastProgress: unknown;
   readonly #transport: Transport;
   readonly #delivery: Delivery<string>;
@@ -70,6 +76,8 @@ export class RunningJob implements Job {
     this.workflow = delivery.job?.workflow ?? undefined;
     this.step = delivery.job?.step ?? undefined;
     this.lastProgress = delivery.job?.progress ?? undefined;
+    this.sleeps = delivery.job?.sleeps ?? 0;
+    this.wakeValue = delivery.job?.woken ? (delivery.job.signal ?? null) : undefined;
     this.#transport = transport;
     this.#delivery = delivery;
     this.#save = save;

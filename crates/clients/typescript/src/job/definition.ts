@@ -2,7 +2,7 @@
 
 import { AsyncResource } from 'node:async_hooks';
 
-import { DeadLetter, Postpone, RetryAfter, checkInteger, checkOptions, invalid, textOf } from '../errors.js';
+import { DeadLetter, Postpone, RetryAfter, Sleep, checkInteger, checkOptions, invalid, textOf } from '../errors.js';
 import { around } from '../middleware.js';
 import { checkHandler } from '../queue.js';
 import { type RetryOptions, encodeRetries } from '../retries.js';
@@ -98,7 +98,7 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
   #givesUpOn(error: unknown): boolean {
     const { retryOn, giveUpOn = [] } = this.#options;
     const isOneOf = (classes: readonly ErrorClass[]): boolean => classes.some((type) => error instanceof type);
-    if (isOneOf([RetryAfter, Postpone, DeadLetter])) return false;
+    if (isOneOf([RetryAfter, Postpone, Sleep, DeadLetter])) return false;
     return isOneOf(giveUpOn) || (retryOn !== undefined && !isOneOf(retryOn));
   }
 }

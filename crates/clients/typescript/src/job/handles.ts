@@ -1,5 +1,6 @@
 /** Reads, awaits and cancels jobs and workflows by their ids. */
 
+import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
@@ -76,6 +77,17 @@ export class JobHandle<R = unknown> {
   /** Removes the job's message, also while it runs. Returns false if the job has succeeded. */
   cancel(): Promise<boolean> {
     return unlessEnded(this.#transport.call('POST /v1/jobs/{id}/cancel', { parameter: this.id, body: '{}' }));
+  }
+
+  /**
+   * Ends the job's sleep, or else its next one, and gives it up to 4 KiB of JSON as `job.wakeValue`. It throws an error
+   * with the code `job_ended` if the job has ended.
+   */
+  async wake(value: unknown = null): Promise<void> {
+    const body = `{"signal":${this.#transport.codec.encode(value)}}`;
+    const headers = { 'idempotency-key': randomUUID() };
+    await this.#transport.call('POST /v1/jobs/{id}/wake', { parameter: this.id, body, headers });
+    if (testMode.standIn) await testMode.standIn.resume(this.id);
   }
 
   /** A pending job has the delivery timeout to appear. */

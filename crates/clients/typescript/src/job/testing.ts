@@ -27,6 +27,8 @@ export function testJob(fields: TestJobFields = {}): TestJob {
     'workflow',
     'step',
     'lastProgress',
+    'sleeps',
+    'wakeValue',
     'signal',
     'results',
   ]);
@@ -34,6 +36,7 @@ export function testJob(fields: TestJobFields = {}): TestJob {
   const job: TestJob = {
     id: undefined,
     attempt: 1,
+    sleeps: 0,
     attributes: {},
     workflow: undefined,
     step: undefined,

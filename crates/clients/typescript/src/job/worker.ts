@@ -5,6 +5,7 @@ import {
   Interrupted,
   LanewayError,
   Postpone,
+  Sleep,
   checkInteger,
   checkOptions,
   invalid,
@@ -14,7 +15,8 @@ import type { MessageQueueInfo } from '../info.js';
 import type { Delivery, Message } from '../message.js';
 import { WORK_OPTIONS, type WorkOptions, createWorker } from '../queue.js';
 import { delayMsAfter } from '../retries.js';
-import { type Observer, type Worker, withTimeout } from '../worker.js';
+import type { AdjustableWorker, Observer } from '../worker.js';
+import { withTimeout } from '../worker/calls.js';
 import { insteadOf } from '../worker/details.js';
 import { MessageSource } from '../worker/message-source.js';
 import type { Receive, Received } from '../worker/source.js';
@@ -46,7 +48,7 @@ export function createJobWorker(
   queue: JobQueue,
   options: WorkOptions,
   { execute = inThisProcess(queue), observe, prunesSchedules = false }: CommandOptions = {},
-): Worker {
+): AdjustableWorker {
   checkOptions("a message queue's worker", options, WORK_OPTIONS);
   if (queue.jobs.size === 0) throw invalid(`the queue ${JSON.stringify(queue.name)} has no jobs; declare them first`);
   const { timeoutMs, ...others } = options;
@@ -85,7 +87,7 @@ function allowsOneAttempt({ retries }: Declared, { job }: Delivery<string>): boo
 
 /** Applies the job's declaration to a failed attempt, and returns the error that settles it. */
 function failureOf(queue: JobQueue, job: Declared, delivery: Delivery<string>, error: unknown): unknown {
-  if (error instanceof Postpone) return error;
+  if (error instanceof Postpone || error instanceof Sleep) return error;
   // The handler has not run, so the job keeps its attempt.
   if (delivery.isConfirming && delivery.signal.aborted) return new Postpone(UNCONFIRMED_DELAY_MS);
   if (allowsOneAttempt(job, delivery) && (delivery.signal.reason as LanewayError | undefined)?.code === 'shutdown')
@@ -111,7 +113,7 @@ export function inThisProcess({ context }: JobQueue): Executor {
   return (job, delivery, timeoutMs) => {
     const running = new RunningJob(context.transport, job, delivery, (progress) => (delivery.progress = progress));
     const result = job.execute(delivery, running);
-    return timeoutMs === undefined ? result : (withTimeout(result, delivery, timeoutMs) as typeof result);
+    return timeoutMs === undefined ? result : (withTimeout(result, [delivery], timeoutMs) as typeof result);
   };
 }
 

@@ -21,7 +21,8 @@ export interface InlineOptions {
 
 /**
  * Until `stop`, no client of this process reaches a broker. A job or workflow runs before its send returns,
- * with its attempts and without delays. Plain messages and the jobs of other services are only listed.
+ * with its attempts and without delays. A job that sleeps waits until the test wakes it. A plain message
+ * goes to its queue's `batchHandler` as a batch of one. Other messages and the jobs of other services are only listed.
  *
  * The jobs that a job sends run after it. If one fails for the last time, the test's send throws its error,
  * unless you pass `{ throwErrors: false }`.

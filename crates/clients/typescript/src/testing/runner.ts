@@ -2,14 +2,16 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-import { DeadLetter, LanewayError, Postpone } from '../errors.js';
+import { DeadLetter, LanewayError, Postpone, Sleep } from '../errors.js';
 import { maxAttemptsOf } from '../job/context.js';
 import { ATTEMPTS } from '../job/defaults.js';
 import type { Declared, JobQueue } from '../job/queue.js';
 import { inThisProcess } from '../job/worker.js';
 import { Delivery } from '../message.js';
+import { failable } from '../worker/batcher.js';
 import { originalOf } from '../worker/details.js';
 import { type Entry, type Flow, type Step, type Store, hasEnded, stepOf } from './store.js';
+import { batchHandlers } from './switches.js';
 
 /** Ends a job that sends or postpones itself for ever. */
 const ATTEMPTS_PER_SEND_MAX = 10_000;
@@ -58,9 +60,14 @@ export class Runner {
     return chain.errors;
   }
 
+  /** Lets these jobs and workflows run again. */
+  forget(ids: readonly string[]): void {
+    for (const id of ids) this.#runs.delete(id);
+  }
+
   #runOnce(id: string, chain: Chain): Promise<void> | undefined {
     if (!this.#runs.has(id)) {
-      const [entry, flow] = [this.#store.jobs.get(id), this.#store.flows.get(id)];
+      const [entry, flow] = [this.#store.jobs.get(id) ?? this.#store.messages.get(id), this.#store.flows.get(id)];
       if (entry?.sent.state === 'ready') this.#runs.set(id, this.#runJob(entry, chain));
       if (flow) this.#runs.set(id, this.#runFlow(flow, chain));
     }
@@ -72,10 +79,11 @@ export class Runner {
     const { sent } = entry;
     const queue = [...this.#queues].findLast(({ name, jobs }) => name === sent.queue && jobs.has(sent.name ?? ''));
     const job = queue?.jobs.get(sent.name ?? '');
-    while (queue && job && sent.state === 'ready') {
+    const takesBatches = !entry.isJob && batchHandlers.has(sent.queue);
+    while ((takesBatches || (job && entry.isJob)) && sent.state === 'ready') {
       if (++chain.attempts > ATTEMPTS_PER_SEND_MAX)
         throw new LanewayError(`one send has led to over ${ATTEMPTS_PER_SEND_MAX} attempts`, { code: 'test_mode' });
-      await attempt(queue, job, entry);
+      await (queue && job ? attempt(queue, job, entry) : attemptBatch(entry));
     }
     if (sent.state === 'failed') chain.errors.push(sent.error);
   }
@@ -93,7 +101,8 @@ export class Runner {
         ended: true,
       }[step.when];
       step.state = isDue ? 'running' : 'skipped';
-      for (const { sent } of step.jobs) if (sent.state === 'waiting') sent.state = isDue ? 'ready' : 'skipped';
+      for (const { sent, sleeps } of step.jobs)
+        if (sent.state === 'waiting' && !sleeps) sent.state = isDue ? 'ready' : 'skipped';
       // The loop also reaches the jobs that these add.
       for (const { sent } of step.jobs) await this.#runOnce(sent.id, chain);
       const states = step.jobs.map(({ sent }) => sent.state);
@@ -108,11 +117,41 @@ export class Runner {
   }
 }
 
+async function attemptBatch({ sent, body }: Entry): Promise<void> {
+  const delivery = new Delivery({ ...sent, body, attempt: ++sent.attempts }, '');
+  try {
+    for (const handler of batchHandlers.get(sent.queue)?.values() ?? []) await handler([failable(delivery)]);
+    if (delivery.failed) throw delivery.failed.thrown;
+    sent.state = 'succeeded';
+  } catch (error) {
+    sent.state = noteFailure(sent, error, ATTEMPTS);
+  }
+}
+
+function noteFailure(sent: Entry['sent'], error: unknown, maxAttempts: number): 'failed' | 'ready' {
+  if (error instanceof Postpone || error instanceof Sleep) sent.attempts--;
+  else sent.error = originalOf(error);
+  return error instanceof DeadLetter || sent.attempts >= maxAttempts ? 'failed' : 'ready';
+}
+
 async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<void> {
   const { sent, body, workflow, step } = entry;
   const { codec } = queue.context.transport;
   const progress = entry.progress === undefined ? undefined : codec.decode(entry.progress);
-  const record = { id: sent.id, workflow, step, progress, maxAttempts: sent.options.maxAttempts as number | undefined };
+  const wake = {
+    sleeps: entry.sleeps,
+    woken: entry.signal !== undefined,
+    signal: codec.decode(entry.signal ?? 'null'),
+  };
+  entry.hasUnseenWake = false;
+  const record = {
+    id: sent.id,
+    ...wake,
+    workflow,
+    step,
+    progress,
+    maxAttempts: sent.options.maxAttempts as number | undefined,
+  };
   const delivery = new Delivery({ ...sent, body, data: codec.decode(body), attempt: ++sent.attempts, job: record }, '');
   let state: typeof sent.state = 'succeeded';
   sent.state = 'running';
@@ -120,10 +159,12 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
     entry.result = await inThisProcess(queue)(job, delivery, job.timeoutMs);
     sent.result = codec.decode(entry.result ?? 'null');
   } catch (error) {
-    if (error instanceof Postpone) sent.attempts--;
-    else sent.error = originalOf(error);
-    const isLast = error instanceof DeadLetter || sent.attempts >= (maxAttemptsOf(job, delivery) ?? ATTEMPTS);
-    state = isLast ? 'failed' : 'ready';
+    state = noteFailure(sent, error, maxAttemptsOf(job, delivery) ?? ATTEMPTS);
+    if (error instanceof Sleep) entry.sleeps = (entry.sleeps ?? 0) + 1;
+    if (error instanceof Sleep && !entry.hasUnseenWake) {
+      state = 'waiting';
+      entry.signal = undefined;
+    }
   }
   entry.progress = delivery.progress ?? entry.progress;
   // It may have been cancelled meanwhile.

@@ -40,6 +40,21 @@ export class StandIn {
     if (errors.length > 0 && this.#throwsErrors) throw errors[0];
   }
 
+  /** A job is left to its own sender. */
+  async runBatchHandlers(id: string): Promise<void> {
+    if (this.store.messages.has(id)) await this.run([id]);
+  }
+
+  /** Runs a job that was just woken, and the rest of its workflow. */
+  async resume(id: string): Promise<void> {
+    const entry = this.store.jobs.get(id);
+    if (!entry || !isSleeping(entry)) return;
+    entry.sent.state = 'ready';
+    const ids = entry.workflow ? [id, entry.workflow] : [id];
+    this.#runner?.forget(ids);
+    await this.run(ids);
+  }
+
   /** Comes before a wait for a job or workflow, which would otherwise last for ever. */
   async finish(id: string): Promise<void> {
     await this.#runner?.run([id], true);
@@ -56,7 +71,8 @@ export class StandIn {
     const body = typeof request.body === 'string' ? exactCodec.decode(request.body) : request.body;
     const [entry, flow] = [this.store.jobs.get(name), this.store.flows.get(name)];
     const response =
-      (entry && jobResponse(route, entry)) ??
+      (entry && jobResponse(route, entry, body)) ??
+      (route === 'GET /v1/queues/{id}/unique-job' ? this.#findJob(name, request) : undefined) ??
       (flow && this.#flowResponse(route, flow, step, { ...request, body }, codec)) ??
       this.#sendResponse(route, name, body, codec);
     if (response) return toJson(response, { bigints: true });
@@ -64,6 +80,21 @@ export class StandIn {
     throw new LanewayError(`this test mode takes only sends, so ${route} needs startBroker({ redirect: true })`, {
       code: 'test_mode',
     });
+  }
+
+  #findJob(queue: string, request: Request): wire.Job {
+    const { uniqueKey, groupId } = request.query as { uniqueKey: string; groupId?: string };
+    for (const entry of this.store.jobs.values()) {
+      const { sent } = entry;
+      if (
+        sent.queue === queue &&
+        sent.options.uniqueKey === uniqueKey &&
+        sent.lane === groupId &&
+        !hasEnded(sent.state)
+      )
+        return statusOfJob(entry);
+    }
+    throw errorOf('job_not_found', 'no job holds this key', 404);
   }
 
   #sendResponse(route: keyof wire.Routes, queue: string, body: unknown, codec: Codec): object | undefined {
@@ -139,20 +170,30 @@ export class StandIn {
   }
 }
 
-function jobResponse(route: keyof wire.Routes, entry: Entry): object | undefined {
+function jobResponse(route: keyof wire.Routes, entry: Entry, body: unknown): object | undefined {
   if (route === 'POST /v1/jobs/{id}/cancel') {
     if (entry.sent.state === 'succeeded') throw errorOf('job_ended', 'the job has succeeded', 409);
     entry.sent.state = 'cancelled';
+  } else if (route === 'POST /v1/jobs/{id}/wake') {
+    if (hasEnded(entry.sent.state)) throw errorOf('job_ended', `the job has ended as ${entry.sent.state}`, 409);
+    entry.signal = exactCodec.encode((body as wire.WakeRequest).signal);
+    entry.hasUnseenWake = true;
   } else if (route !== 'GET /v1/jobs/{id}') {
     return undefined;
   }
   return statusOfJob(entry);
 }
 
-function statusOfJob({ sent, sentAt, workflow, step, result, progress }: Entry): wire.Job {
+function isSleeping({ sent, sleeps }: Entry): boolean {
+  return sent.state === 'waiting' && sleeps !== undefined;
+}
+
+function statusOfJob(entry: Entry): wire.Job {
+  const { sent, sentAt, workflow, step, result, progress } = entry;
   const { id, queue, name, state, attempts, error } = sent;
   return {
     ...{ id, messageId: id, queue, name, state, attempts, sentAt, workflow, step },
+    ...(isSleeping(entry) && { sleeping: true }),
     result: exactCodec.decode(result ?? 'null'),
     progress: exactCodec.decode(progress ?? 'null'),
     error: error === undefined ? null : textOf(error),

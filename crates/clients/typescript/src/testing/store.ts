@@ -39,6 +39,9 @@ export interface Entry {
   /** JSON text, so that each client reads it with its own codec. */
   result?: string | undefined;
   progress?: string | undefined;
+  signal?: string | undefined;
+  hasUnseenWake?: boolean;
+  sleeps?: number;
 }
 
 /** @internal */
@@ -55,6 +58,7 @@ export interface Flow extends Omit<wire.Workflow, 'steps' | 'queues'> {
 export class Store {
   readonly sent: SentMessage[] = [];
   readonly jobs = new Map<string, Entry>();
+  readonly messages = new Map<string, Entry>();
   readonly flows = new Map<string, Flow>();
   /** The latest message with each deduplication key. */
   readonly #keyed = new Map<string, Entry>();
@@ -128,7 +132,7 @@ export class Store {
     };
     const entry = { sent, body, sentAt: new Date().toISOString(), ...kind };
     this.sent.push(sent);
-    if (kind.isJob) this.jobs.set(sent.id, entry);
+    (kind.isJob ? this.jobs : this.messages).set(sent.id, entry);
     return entry;
   }
 }

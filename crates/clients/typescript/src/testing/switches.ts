@@ -2,7 +2,14 @@
 
 import type { Pool } from 'undici';
 
+import type { BatchHandler } from '../message.js';
 import type { StandIn } from './stand-in.js';
+
+/**
+ * The declared batch handlers, by queue and consumer group, for `inline` to run.
+ * @internal
+ */
+export const batchHandlers = new Map<string, Map<string | undefined, BatchHandler>>();
 
 /** @internal */
 export const testMode: {

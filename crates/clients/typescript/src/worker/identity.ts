@@ -14,3 +14,10 @@ export function identify(concurrency: number, lanes?: { queue: string; group: st
   });
   return { 'x-laneway-worker': fields.toString() };
 }
+
+/** Changes the concurrency in the headers that `identify` returned. */
+export function reidentify(headers: Record<string, string>, concurrency: number): void {
+  const fields = new URLSearchParams(headers['x-laneway-worker']);
+  fields.set('concurrency', String(concurrency));
+  headers['x-laneway-worker'] = fields.toString();
+}

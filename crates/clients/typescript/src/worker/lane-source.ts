@@ -22,7 +22,7 @@ import {
 } from './source.js';
 
 const LANES_PER_POP_MAX = 64;
-const STATUS = { release: 'retry', fail: 'failed', deadLetter: 'dlq' } as const;
+const STATUS = { release: 'retry', sleep: 'failed', fail: 'failed', deadLetter: 'dlq' } as const;
 /** The results of an ack have no code. Any other text is the failure of a partition, which a retry can overcome. */
 const REJECTED =
   /^(invalid or expired lease|transaction is unresolvable|partition not found|partitionId is not|dlq rejected)/;
@@ -52,7 +52,7 @@ export class LaneSource implements Source<LaneReceipt> {
   readonly delaysRetries = false;
   readonly #transport: Transport;
   readonly #query: Routes['GET /api/v1/pop/queue/{queue}']['query'];
-  readonly #identity: Record<string, string>;
+  readonly identity: Record<string, string>;
   readonly #lost = new LostReceives();
   readonly #retriesAtOnce: () => boolean;
   readonly #showsHeaders: () => boolean;
@@ -67,7 +67,7 @@ export class LaneSource implements Source<LaneReceipt> {
     this.queue = queue;
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
-    this.#identity = identify(concurrency, { queue, group });
+    this.identity = identify(concurrency, { queue, group });
     this.#retriesAtOnce = retriesAtOnce;
     this.#showsHeaders = showsHeaders;
     this.#query = {
@@ -83,7 +83,7 @@ export class LaneSource implements Source<LaneReceipt> {
   }
 
   receive(receive: Receive<LaneReceipt>): Promise<Received<LaneReceipt>> {
-    return this.#lost.track((ids) => this.#pop(receive, { ...WANT_HINTS, ...this.#identity, ...ids }));
+    return this.#lost.track((ids) => this.#pop(receive, { ...WANT_HINTS, ...this.identity, ...ids }));
   }
 
   async #pop(
@@ -123,7 +123,7 @@ export class LaneSource implements Source<LaneReceipt> {
     // The lanes of one pop share a lease id.
     const parameter = batches[0]?.deliveries[0]?.receipt.leaseId;
     const body = { seconds: this.leaseMs / 1000 };
-    const request = { parameter, body, node, headers: this.#identity };
+    const request = { parameter, body, node, headers: this.identity };
     const { renewed } = await this.#transport.request('POST /api/v1/lease/{lease}/extend', request);
     if (renewed === 0) return batches.map(() => 'lost');
     const working = batches.filter((batch) => batch.current && !batch.ending).length;

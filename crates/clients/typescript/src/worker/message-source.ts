@@ -1,11 +1,11 @@
 /** Receives from a standard or FIFO message queue. */
 
-import type { LanewayError } from '../errors.js';
+import { type LanewayError, NotFoundError } from '../errors.js';
 import { Delivery } from '../message.js';
 import { remember } from '../remember.js';
 import { isTooLarge, sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
-import type { Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
+import type { JobSleep, Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
 import { sendWithDetails } from './details.js';
 import { identify } from './identity.js';
 import { LostReceives } from './lost-receives.js';
@@ -21,8 +21,8 @@ import {
 } from './source.js';
 
 const DELAY_SECONDS_MAX = 12 * 3600;
-/** For a job whose result is too large, in a queue without a dead-letter queue. */
-const TOO_LARGE_DELAY_SECONDS = 60;
+/** For a job whose result or sleep was refused, in a queue without a dead-letter queue. */
+const REFUSED_DELAY_SECONDS = 60;
 /** Keeps the results in one request to a few megabytes. */
 const RESULT_CHARS_PER_WEIGHT = 10_000;
 /** How long a job's failure waits for a renewal with earlier progress, whose node may hang. */
@@ -66,7 +66,7 @@ export class MessageSource implements Source<string> {
   readonly receiveMax = 100;
   readonly delaysRetries = true;
   readonly #transport: Transport;
-  readonly #identity: Record<string, string>;
+  readonly identity: Record<string, string>;
   readonly #lost = new LostReceives();
   /** The progress that each renewal in flight carries, and when it was sent. */
   readonly #progressInFlight = new Map<Map<Delivery<string>, string>, number>();
@@ -82,7 +82,7 @@ export class MessageSource implements Source<string> {
     this.queue = queue;
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
-    this.#identity = identify(concurrency);
+    this.identity = identify(concurrency);
   }
 
   weight(batch: Batch<string>): number {
@@ -107,7 +107,7 @@ export class MessageSource implements Source<string> {
           waitTime: waitMs / 1000,
           ack: ack.receipts.length > 0 ? ack.receipts.map(({ receipt }) => receipt) : undefined,
         },
-        headers: { ...WANT_HINTS, ...this.#identity, ...headers, ...ids },
+        headers: { ...WANT_HINTS, ...this.identity, ...headers, ...ids },
         waitMs,
         signal,
       }),
@@ -147,7 +147,7 @@ export class MessageSource implements Source<string> {
   /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
   async #settleNow(settlements: readonly Settlement<string>[]): Promise<Verdict[]> {
     await this.#saveProgress(settlements);
-    const { ack, release, fail, deadLetter } = encode(settlements);
+    const { ack, release, sleep, fail, deadLetter } = encode(settlements);
     const verdicts = settlements.map((): Verdict => 'ok');
     const [transport, parameter] = [this.#transport, this.queue];
     const send = async <T>(
@@ -170,6 +170,7 @@ export class MessageSource implements Source<string> {
     await Promise.all([
       send(ack, ({ receipts }) => this.#ack(receipts)),
       send(release, (body) => transport.request('POST /v1/queues/{id}/release', { parameter, body })),
+      send(sleep, ({ receipts }) => this.#sleep(receipts)),
       sendFailures(fail, 'POST /v1/queues/{id}/nack'),
       sendFailures(deadLetter, 'POST /v1/queues/{id}/dead-letter'),
     ]);
@@ -206,26 +207,58 @@ export class MessageSource implements Source<string> {
     );
   }
 
-  /** A job whose result alone is too large for a proxy fails, like one whose result is too large for the broker. */
+  /** A job whose result alone is too large for a proxy or an earlier broker fails. */
   async #ack(deliveries: readonly Delivery<string>[]): Promise<SettleResponse> {
-    const parameter = this.queue;
+    const fail = (delivery: Delivery<string>, why: string): Promise<SettleResult> => {
+      const error = `payload_too_large: the result of ${Buffer.byteLength(delivery.result ?? '')} bytes ${why}`;
+      delivery.onAck?.(false);
+      return this.#failRefused(`job ${delivery.job?.id}`, delivery.receipt, error);
+    };
     try {
-      return await this.#transport.request('POST /v1/queues/{id}/ack', { parameter, body: ackBody(deliveries) });
+      const request = { parameter: this.queue, body: ackBody(deliveries) };
+      const { results } = await this.#transport.request('POST /v1/queues/{id}/ack', request);
+      for (const [at, delivery] of deliveries.entries()) {
+        const error = results[at]?.error;
+        if (error?.code === 'payload_too_large') results[at] = await fail(delivery, `was refused: ${error.message}`);
+      }
+      return { results };
     } catch (thrown) {
       const [delivery] = deliveries;
       if (!isTooLarge(thrown) || deliveries.length > 1 || delivery?.result === undefined) throw thrown;
-      const error = `payload_too_large: the result of ${Buffer.byteLength(delivery.result)} bytes got HTTP status 413`;
-      this.#transport.warn(`queue ${JSON.stringify(this.queue)}: job ${delivery.job?.id} failed with ${error}`);
-      delivery.onAck?.(false);
-      const delay = (await this.#attemptLimit()) === Infinity ? TOO_LARGE_DELAY_SECONDS : undefined;
-      const body = { receipts: [{ receipt: delivery.receipt, error, delay }] };
-      return this.#transport.request(`POST /v1/queues/{id}/${delay ? 'nack' : 'dead-letter'}`, { parameter, body });
+      return { results: [await fail(delivery, 'got HTTP status 413')] };
     }
+  }
+
+  async #sleep(receipts: JobSleep[]): Promise<SettleResponse> {
+    const request = { parameter: this.queue, body: { receipts } };
+    const response = await this.#transport.request('POST /v1/queues/{id}/sleep', request).catch((error: unknown) => {
+      if (!(error instanceof NotFoundError)) throw error;
+    });
+    const results = response?.results ?? [];
+    for (const [at, { receipt }] of receipts.entries()) {
+      const error = results[at]?.error;
+      if (response && error?.code !== 'invalid_request') continue;
+      const why = error?.message ?? 'it needs release 0.7 of the broker';
+      results[at] = await this.#failRefused('a job', receipt, `cannot sleep: ${why}`);
+    }
+    return { results };
+  }
+
+  /** Another attempt would only be refused again. */
+  async #failRefused(job: string, receipt: string, error: string): Promise<SettleResult> {
+    this.#transport.warn(`queue ${JSON.stringify(this.queue)}: ${job} failed with ${error}`);
+    const delay = (await this.#attemptLimit()) === Infinity ? REFUSED_DELAY_SECONDS : undefined;
+    const request = { parameter: this.queue, body: { receipts: [{ receipt, error, delay }] } };
+    const { results } = await this.#transport.request(
+      `POST /v1/queues/{id}/${delay ? 'nack' : 'dead-letter'}`,
+      request,
+    );
+    return results[0] as SettleResult;
   }
 
   #extend(renewals: readonly string[], node?: number): Promise<SettleResult[]> {
     return sendSplitting(renewals, async (part) => {
-      const request = { parameter: this.queue, body: receiptsBody(part), node, headers: this.#identity };
+      const request = { parameter: this.queue, body: receiptsBody(part), node, headers: this.identity };
       return (await this.#transport.request('POST /v1/queues/{id}/visibility', request)).results;
     });
   }
@@ -292,6 +325,7 @@ export class MessageSource implements Source<string> {
 function encode(settlements: readonly Settlement<string>[]): {
   ack: Items<Delivery<string>>;
   release: Items<string>;
+  sleep: Items<JobSleep>;
   fail: Items<Nack>;
   deadLetter: Items<Nack>;
 } {
@@ -300,6 +334,7 @@ function encode(settlements: readonly Settlement<string>[]): {
       if (verdict !== 'retry') delivery.onAck?.(verdict === 'ok');
     }),
     release: new Items<string>(),
+    sleep: new Items<JobSleep>(),
     fail: new Items<Nack>(),
     deadLetter: new Items<Nack>(),
   };
@@ -311,6 +346,8 @@ function encode(settlements: readonly Settlement<string>[]): {
     for (const [at, { receipt }] of batch.deliveries.slice(to).entries()) {
       if (at > 0 || ending.action === 'release') {
         items.release.add(owner, receipt);
+      } else if (ending.action === 'sleep') {
+        items.sleep.add(owner, { receipt, delay: Math.ceil(ending.delayMs / 1000) });
       } else {
         const delayMs = ending.action === 'fail' ? ending.delayMs : undefined;
         const delay = delayMs === undefined ? undefined : Math.min(Math.ceil(delayMs / 1000), DELAY_SECONDS_MAX);

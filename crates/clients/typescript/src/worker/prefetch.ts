@@ -12,7 +12,9 @@ const HELD_BYTES_MAX = 64 << 20;
 const SMOOTHING = 0.2;
 
 export class Prefetch {
-  readonly #concurrency: number;
+  concurrency: number;
+  /** Set if a handler gets this many messages at once. */
+  readonly #batchSize: number | undefined;
   readonly #receiveMax: number;
   /** The user's setting, which overrides hints and measurements. */
   readonly #fixed: number | undefined;
@@ -25,10 +27,16 @@ export class Prefetch {
   /** Whether a receive can return one lane only, which a single handler must work through. */
   #ordered = true;
 
-  constructor(concurrency: number, receiveMax: number, fixed: number | undefined) {
-    this.#concurrency = concurrency;
+  constructor(concurrency: number, receiveMax: number, fixed: number | undefined, batchSize?: number) {
+    this.concurrency = concurrency;
     this.#receiveMax = receiveMax;
     this.#fixed = fixed;
+    this.#batchSize = batchSize;
+  }
+
+  /** Whether messages that wait too long go back. Those that the user asked for never do. */
+  get adapts(): boolean {
+    return (this.#fixed ?? this.#batchSize) === undefined;
   }
 
   get stallMs(): number {
@@ -37,7 +45,7 @@ export class Prefetch {
 
   /** Whether a second message of a lane or FIFO group would be a prefetch that is not allowed. */
   get takesOnePerLane(): boolean {
-    return this.#ordered && (this.#fixed === undefined ? !this.#mayPrefetch : this.#fixed === 0);
+    return !this.#batchSize && this.#ordered && (this.#fixed === undefined ? !this.#mayPrefetch : this.#fixed === 0);
   }
 
   noteHandled(ms: number): void {
@@ -66,22 +74,30 @@ export class Prefetch {
    * for each idle handler.
    */
   next(messages: number, batches: number, requested: readonly number[], fillsGroups = false): number {
+    const expected = requested.reduce((sum, size) => sum + size, 0);
+    if (this.#batchSize) return this.#nextForBatches(this.#batchSize, messages + expected);
     // Responses can overtake each other, and a single handler should get the oldest message first.
-    if (this.#concurrency === 1 && !this.#ordered && requested.length > 0) return 0;
+    if (this.concurrency === 1 && !this.#ordered && requested.length > 0) return 0;
     const perHandler = this.#perHandler();
     const capacity = Math.min(
-      this.#fixed === undefined ? Math.min(this.#concurrency * perHandler, HELD_MAX) : this.#concurrency + this.#fixed,
+      this.#fixed === undefined ? Math.min(this.concurrency * perHandler, HELD_MAX) : this.concurrency + this.#fixed,
       Math.floor(HELD_BYTES_MAX / this.#messageBytes),
     );
-    const expected = requested.reduce((sum, size) => sum + size, 0);
-    if (fillsGroups) return Math.max(0, Math.min(this.#receiveMax, this.#concurrency - batches - expected));
+    if (fillsGroups) return Math.max(0, Math.min(this.#receiveMax, this.concurrency - batches - expected));
     const room = capacity - messages - expected;
     const most = Math.min(this.#receiveMax, this.#ordered ? perHandler : Infinity);
-    const idle = this.#concurrency - batches - (this.#ordered ? requested.length : expected);
+    const idle = this.concurrency - batches - (this.#ordered ? requested.length : expected);
     if (this.#staggers()) return idle > 0 && requested.length === 0 ? 1 : 0;
     // An idle handler gets work even if a slow lane has filled the capacity.
     if (idle > 0) return Math.min(most, Math.max(room, this.#ordered ? 1 : idle));
     return room > 0 && room >= Math.min(most, capacity / 2) ? Math.min(most, room) : 0;
+  }
+
+  #nextForBatches(size: number, held: number): number {
+    const room = this.concurrency * size + (this.#fixed ?? (this.#mayPrefetch ? size : 0)) - held;
+    if (room <= 0 || held * this.#messageBytes >= HELD_BYTES_MAX) return 0;
+    // A lane gives no more until its messages are settled, so a small receive would hide its backlog.
+    return Math.min(this.#ordered ? size : room, this.#receiveMax);
   }
 
   /**
@@ -90,7 +106,7 @@ export class Prefetch {
    */
   #staggers(): boolean {
     if (this.#mayPrefetch || this.#ordered || this.#fixed !== undefined) return false;
-    return this.#concurrency * this.#receiveMs < Math.min(this.#handlerMs, HORIZON_MS);
+    return this.concurrency * this.#receiveMs < Math.min(this.#handlerMs, HORIZON_MS);
   }
 
   /** The most messages to hold for one handler, with the one that it runs. */

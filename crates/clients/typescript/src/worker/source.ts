@@ -9,6 +9,7 @@ export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
 /** What happens to the first message of a batch that was not completed. Those after it are released. */
 export type Ending =
   | { readonly action: 'release'; readonly delayMs?: number }
+  | { readonly action: 'sleep'; readonly delayMs: number }
   | { readonly action: 'fail'; readonly error: string; readonly details?: ErrorDetails; readonly delayMs?: number }
   | { readonly action: 'deadLetter'; readonly error: string; readonly details: ErrorDetails };
 
@@ -35,9 +36,9 @@ export class Batch<R> {
   /** The earliest time at which a job's progress causes a renewal. */
   progressAt = 0;
 
-  constructor(first: Delivery<R>) {
+  constructor(first: Delivery<R>, lane: string | undefined) {
     this.deliveries = [first];
-    this.lane = first.lane;
+    this.lane = lane;
   }
 
   /** The message that is being handled, or is next. */
@@ -86,6 +87,7 @@ export interface Source<R> {
   readonly queue: string;
   readonly leaseMs: number;
   readonly receiveMax: number;
+  readonly identity: Record<string, string>;
   /** Whether the broker can delay a failed message. If not, the worker holds it for the delay. */
   readonly delaysRetries: boolean;
   /** The share of a request that settling `batch` takes, out of `REQUEST_WEIGHT_MAX`. */
@@ -98,19 +100,20 @@ export interface Source<R> {
 
 export const REQUEST_WEIGHT_MAX = 100;
 
-/** Groups the deliveries of one receive by lane, in their order. */
-export function toBatches<R>(deliveries: readonly Delivery<R>[]): Batch<R>[] {
+/** Groups the deliveries of one receive by lane, in their order. Groups that only take turns have no order. */
+export function toBatches<R>(deliveries: readonly Delivery<R>[], isOrdered: boolean): Batch<R>[] {
   const batches: Batch<R>[] = [];
   const lanes = new Map<string, Batch<R>>();
   for (const delivery of deliveries) {
-    const known = delivery.lane === undefined ? undefined : lanes.get(delivery.lane);
+    const lane = isOrdered ? delivery.lane : undefined;
+    const known = lane === undefined ? undefined : lanes.get(lane);
     if (known) {
       known.deliveries.push(delivery);
       continue;
     }
-    const batch = new Batch(delivery);
+    const batch = new Batch(delivery, lane);
     batches.push(batch);
-    if (delivery.lane !== undefined) lanes.set(delivery.lane, batch);
+    if (lane !== undefined) lanes.set(lane, batch);
   }
   return batches;
 }
