@@ -51,6 +51,12 @@ def program(job):
     job.progress(subprocess.Popen(["sleep", "300"]).pid)
     re.match("(a+)+$", "a" * 100 + "b")
 
+@queue.job(max_attempts=1)
+def nap(job):
+    if not job.sleeps:
+        raise laneway.Sleep(0)
+    return "é" * 500_000
+
 @queue.job
 def timer(job):
     failing = threading.Timer(0, lambda: {}["lost in a timer"])
@@ -125,6 +131,13 @@ def error_of(handle):
     with pytest.raises(laneway.JobError) as raised:
         handle.result(WAIT)
     return raised.value.error
+
+
+def test_a_child_process_sleeps_and_returns_a_large_result(shop):
+    with shop.working("blocking", "--processes", "1"):
+        job = shop.send("nap")
+        assert job.result(WAIT) == "é" * 500_000
+    assert "INFO sleeping" in shop.lines(job)[0]
 
 
 @each_mode
