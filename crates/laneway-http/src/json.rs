@@ -34,6 +34,13 @@ pub(crate) fn response_of_size<T: Serialize>(status: StatusCode, body: &T, bytes
     encoded_response(status, text.into())
 }
 
+/// As [`response`], for a body that may have megabytes, which the allocator would keep.
+pub(crate) fn large_response<T: Serialize>(status: StatusCode, body: &T) -> Response {
+    let mut text = laneway_node::internal::Buffer::with_capacity(256);
+    serde_json::to_writer(&mut text, body).expect("plain data is written to memory");
+    encoded_response(status, text.into())
+}
+
 pub(crate) fn encoded_response(status: StatusCode, text: Bytes) -> Response {
     let mut response = Response::new(text.into());
     *response.status_mut() = status;

@@ -34,6 +34,11 @@ pub const REQUEST_COPIES: u64 = 3;
 /// Smallest grant. Reads wait while less is free.
 const GRANT_BYTES_MIN: u64 = 256 * 1024;
 
+const LARGE_READ_BYTES: u64 = 8 << 20;
+
+/// Beside others, a large read starts only if this many times its size is free.
+const LARGE_READ_ROOM: u64 = 6;
+
 /// A read that runs alone gets the free bytes divided by this.
 const SHARES: u64 = 8;
 
@@ -186,6 +191,14 @@ impl ResponseBudget {
     fn try_grant(&self, wanted: &RangeInclusive<u64>, own: u64) -> Option<Grant> {
         let free = self.free_bytes(own);
         if free < GRANT_BYTES_MIN {
+            return None;
+        }
+        // A large read is copied on its way into the response, so it leaves room unless few others run.
+        let least = *wanted.start();
+        if least >= LARGE_READ_BYTES
+            && self.used_bytes().saturating_sub(own) >= least
+            && self.free_memory_bytes(own) / LARGE_READ_ROOM < least
+        {
             return None;
         }
         // Most reads use little of their grant, so the share shrinks fast enough to admit hundreds at once.

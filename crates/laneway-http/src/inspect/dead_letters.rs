@@ -180,8 +180,9 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
 /// payload.
 pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let id = Segments::of(request.uri().path()).get(3);
-    let call = Call::read(gateway, request, &["kind", "queue"]).await?;
+    let mut call = Call::read(gateway, request, &["kind", "queue"]).await?;
     let (id, body): (_, LetterReplay) = (id?, call.body()?);
+    call.free_body();
     let source = source(&call).await?;
     let (audience, is_edited) = (audience(&source, body.only_failed_group)?, body.payload.is_some());
     if is_edited {

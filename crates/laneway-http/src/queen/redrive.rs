@@ -109,8 +109,8 @@ async fn replayed(
     request: Request,
     letter: Option<DeadLetterRef>,
 ) -> Result<Option<Response>, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
-    let (destination, audience) = destination(&received.bytes)?;
+    let (parts, mut received) = gateway.receive(request).await?;
+    let (destination, audience) = destination(&std::mem::take(&mut received.bytes))?;
     if let Some(queue) = &destination.queue {
         gateway.principal().check_queue(queue)?;
     }

@@ -140,10 +140,14 @@ async fn run(gateway: &Gateway, operations: Vec<StateOp>, room: u64) -> Result<C
         room,
         ..StateRequest::default()
     };
+    transact(gateway, &state).await
+}
+
+async fn transact(gateway: &Gateway, state: &StateRequest) -> Result<Committed, ApiError> {
     let transacted = gateway
         .node
         .state()
-        .transact(&TransactRequest::default(), &state)
+        .transact(&TransactRequest::default(), state)
         .await?;
     transacted.outcome.map_err(aborted)
 }

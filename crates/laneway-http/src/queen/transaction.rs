@@ -123,7 +123,7 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
     };
     let of_state = Box::pin(riders.results(&gateway, order.len(), &committed.results)).await?;
     results.extend(of_state.into_iter().map(AnyResult::State));
-    Ok(json::response(
+    Ok(json::large_response(
         StatusCode::OK,
         &TransactionCommitted {
             transaction_id: id.to_string(),

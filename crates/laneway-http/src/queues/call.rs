@@ -35,6 +35,11 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Frees a body that has been parsed. Its charge stays, for what was made of it.
+    pub(crate) fn free_body(&mut self) {
+        self.body.bytes = bytes::Bytes::new();
+    }
+
     /// Receives the request. Like an unknown field, a query parameter that is not in `parameters` is
     /// rejected.
     pub(crate) async fn read(

@@ -111,6 +111,8 @@ impl Lanes {
         // A plain replay hashes as it did in 0.2, so its retry can span an upgrade.
         let verb = match (&to, audience) {
             (None, Audience::AllGroups) => "replay".to_owned(),
+            // Only a request with an id needs the hash, which copies the payload.
+            _ if request_id.is_none() => String::new(),
             options => format!("replay {}", content_hash(&[&codec::encode(&options)])),
         };
         let request = request_key(request_id, 0, &verb, &which);

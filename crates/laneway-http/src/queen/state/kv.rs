@@ -40,7 +40,7 @@ pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response,
         )
         .await?
         {
-            Ok(results) => json::response(StatusCode::OK, &Results { results }),
+            Ok(results) => json::large_response(StatusCode::OK, &Results { results }),
             Err(failed) => json::response(StatusCode::OK, &failed),
         },
     )

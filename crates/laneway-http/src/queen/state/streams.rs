@@ -8,12 +8,12 @@ use axum::response::Response;
 use laneway_core::ids::{LaneId, UuidText, parse_uuid};
 use laneway_core::internal::state::{Action, ClaimStatus, StreamScope};
 use laneway_node::access::{Permission, Principal};
-use laneway_node::internal::state::{Aborted, Fetch, Found, Query, Registration};
+use laneway_node::internal::state::{Aborted, Fetch, Found, Query, Registration, StateRequest};
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::state::*;
 use serde::Deserialize;
 
-use super::{aborted, op, page_limit, page_query, run, value_of};
+use super::{aborted, op, page_limit, page_query, transact, value_of};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -147,15 +147,24 @@ pub(crate) async fn register(gateway: Gateway, request: Request) -> Result<Respo
 }
 
 pub(crate) async fn state(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(request).await?;
-    let given: StreamStateRequest<'_> = read_body(&received.bytes)?;
-    let query = find_query(&gateway, gateway.principal(), &given.query_id).await?;
-    let (scope, prefix) = (
-        query.scope(lane_id(&given.partition_id)?),
-        given.key_prefix.as_deref().unwrap_or_default(),
-    );
-    let keys: BTreeSet<&str> = given.keys.iter().flatten().map(String::as_str).collect();
-    keys.iter().chain([&prefix]).try_for_each(|key| check_key(key))?;
+    let (_, mut received) = gateway.receive(request).await?;
+    let body = std::mem::take(&mut received.bytes);
+    let StreamStateRequest {
+        query_id,
+        partition_id,
+        keys,
+        key_prefix,
+        ripe_at_or_before,
+    } = read_body(&body)?;
+    let query = find_query(&gateway, gateway.principal(), &query_id).await?;
+    let scope = query.scope(lane_id(&partition_id)?);
+    // The keys may have 30 MB, so each copy is freed as soon as the next is made.
+    drop(partition_id);
+    drop(body);
+    let prefix = key_prefix.as_deref().unwrap_or_default();
+    let keys: BTreeSet<String> = keys.into_iter().flatten().collect();
+    keys.iter().try_for_each(|key| check_key(key))?;
+    check_key(prefix)?;
     let found = if keys.is_empty() {
         with_prefix(&gateway, scope, prefix).await?
     } else {
@@ -170,10 +179,7 @@ pub(crate) async fn state(gateway: Gateway, request: Request) -> Result<Response
     let mut rows = Vec::with_capacity(found.len());
     for found in found {
         let value = value_of(&found)?.ok_or_else(read_too_large)?;
-        if given
-            .ripe_at_or_before
-            .is_none_or(|latest| window_end(&value).is_some_and(|end| end <= latest))
-        {
+        if ripe_at_or_before.is_none_or(|latest| window_end(&value).is_some_and(|end| end <= latest)) {
             rows.push(StreamStateRow {
                 key: found.record.key.name().to_owned(),
                 value,
@@ -181,7 +187,7 @@ pub(crate) async fn state(gateway: Gateway, request: Request) -> Result<Response
             });
         }
     }
-    Ok(json::response(
+    Ok(json::large_response(
         StatusCode::OK,
         &StreamState { success: true, rows },
     ))
@@ -190,18 +196,24 @@ pub(crate) async fn state(gateway: Gateway, request: Request) -> Result<Response
 async fn with_keys(
     gateway: &Gateway,
     scope: StreamScope,
-    keys: impl Iterator<Item = &str>,
+    keys: impl Iterator<Item = String>,
     fetch: Fetch,
 ) -> Result<Vec<Found>, ApiError> {
-    let reads: Vec<_> = keys.map(|key| op(scope.key(key), Action::Get, fetch)).collect();
+    let operations = keys.map(|key| op(scope.key(&key), Action::Get, fetch)).collect();
     // A read reserves all of its room, and most need little.
-    let mut results = run(gateway, reads.clone(), USUAL_READ_BYTES).await?.results;
+    let mut reads = StateRequest {
+        operations,
+        room: USUAL_READ_BYTES,
+        ..StateRequest::default()
+    };
+    let mut results = transact(gateway, &reads).await?.results;
     let is_cut_short = results.iter().flat_map(|result| &result.found).any(|found| {
         fetch == Fetch::IfRoom && found.stored.is_none() && found.record.value.offset().is_some()
     });
     if is_cut_short {
         results.clear();
-        results = run(gateway, reads, STREAM_READ_BYTES_MAX).await?.results;
+        reads.room = STREAM_READ_BYTES_MAX;
+        results = transact(gateway, &reads).await?.results;
     }
     Ok(results.into_iter().flat_map(|result| result.found).collect())
 }
@@ -226,7 +238,7 @@ async fn with_prefix(gateway: &Gateway, scope: StreamScope, prefix: &str) -> Res
     }
     if all.is_empty() {
         // Unlike a listing, this fails if the lane does not exist.
-        with_keys(gateway, scope, [prefix].into_iter(), Fetch::Nothing).await?;
+        with_keys(gateway, scope, [prefix.to_owned()].into_iter(), Fetch::Nothing).await?;
     }
     Ok(all)
 }
