@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 86] = [
+const FILES: [&str; 88] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -25,6 +25,8 @@ const FILES: [&str; 86] = [
     "receive-oldest-entry-1.bin",
     "receive-retries-entry-1.bin",
     "receive-fair-entry-1.bin",
+    "sleeping-jobs-entry-1.bin",
+    "sleeping-jobs-rows-1.bin",
     "entry-pack-lanes-v2.bin",
     "entry-packed-offsets-v2.bin",
     "rows-lane-pack-v1.bin",
