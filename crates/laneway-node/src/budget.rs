@@ -81,6 +81,7 @@ struct Shared {
     freed: Notify,
     unsized_reads: Arc<Semaphore>,
     oversized_reads: OnceLock<Arc<Semaphore>>,
+    listings: OnceLock<Arc<Semaphore>>,
 }
 
 impl ResponseBudget {
@@ -95,6 +96,7 @@ impl ResponseBudget {
                 freed: Notify::new(),
                 unsized_reads: Arc::new(Semaphore::new(UNSIZED_READS_MAX)),
                 oversized_reads: OnceLock::new(),
+                listings: OnceLock::new(),
             }),
             account: None,
         })
@@ -107,6 +109,9 @@ impl ResponseBudget {
         let reads = usize::try_from(memory.total_bytes() / OVERSIZED_READ_BYTES).unwrap_or(usize::MAX);
         let semaphore = || Arc::new(Semaphore::new(reads.clamp(1, UNSIZED_READS_MAX)));
         self.0.shared.oversized_reads.get_or_init(semaphore);
+        let listings = u16::try_from(memory.total_bytes() / 2 / LISTING_BYTES).unwrap_or(u16::MAX);
+        let semaphore = || Arc::new(Semaphore::new(usize::from(listings).max(UNSIZED_READS_MAX)));
+        self.0.shared.listings.get_or_init(semaphore);
         Self(Handle {
             shared: Arc::clone(&self.0.shared),
             account: Some((memory.clone(), kind)),
@@ -306,7 +311,7 @@ impl Drop for Grant {
 
 /// Reserves memory for a listing without payloads. Errors: `Overloaded`. Cancel safe.
 pub async fn reserve_for_listing() -> Result<Grant, RequestError> {
-    acquire(0..=LISTING_BYTES, Mode::Shrinks).await
+    acquire(0..=LISTING_BYTES, Mode::Listing).await
 }
 
 /// Reserves memory for a page of messages, which cannot shrink without breaking paging by offset.
@@ -327,6 +332,8 @@ pub(crate) async fn reserve_exactly(bytes: u64) -> Result<Grant, RequestError> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Shrinks,
+    /// A listing does not shrink with its grant, so only as many run as fit half of the memory.
+    Listing,
     /// The read may exceed its grant.
     Unsized,
     /// Its first message is known to exceed a grant, and may be as large as a body.
@@ -347,6 +354,7 @@ async fn acquire(wanted: RangeInclusive<u64>, mode: Mode) -> Result<Grant, Reque
         let shared = &budget.0.shared;
         let reads = match mode {
             Mode::Shrinks | Mode::Exact => None,
+            Mode::Listing => shared.listings.get().filter(|_| held == 0),
             Mode::Unsized => Some(&shared.unsized_reads),
             Mode::Oversized => Some(shared.oversized_reads.get().unwrap_or(&shared.unsized_reads)),
         };

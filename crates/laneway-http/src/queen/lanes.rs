@@ -44,7 +44,7 @@ pub(crate) async fn changed(gateway: Gateway, request: Request) -> Result<Respon
         safe_time_degraded: false,
         entries: entries.collect(),
     };
-    Ok(json::response(StatusCode::OK, &answer))
+    Ok(json::large_response(StatusCode::OK, &answer))
 }
 
 /// Reads and checks a body.
