@@ -374,7 +374,13 @@ async fn acquire(wanted: RangeInclusive<u64>, mode: Mode) -> Result<Grant, Reque
     } else {
         Duration::ZERO
     };
-    let grant = timeout(wait, waiting).await.map_err(|_| budget.full())?;
+    let grant = match timeout(wait, waiting).await {
+        Ok(grant) => Some(grant),
+        // On a busy node a long line moves slowly even while there is room.
+        Err(_) if mode == Mode::Shrinks && held == 0 => budget.try_grant(&wanted, 0),
+        Err(_) => None,
+    };
+    let grant = grant.ok_or_else(|| budget.full())?;
     CURRENT.with(|charge| charge.borrow_mut().was_reserved = true);
     Ok(grant)
 }

@@ -139,8 +139,9 @@ impl State {
             }
             match self.read_changed(keys, true).await {
                 Ok(changed) if changed.is_empty() => {}
-                // A wait outlasts an election. What it read before was true during the request.
-                Err(error) if parking.is_some() && error.is_no_leader() => {}
+                // A wait outlasts an election or a burst. What it read before was true during the request.
+                Err(error)
+                    if parking.is_some() && (error.is_no_leader() || error.is(ErrorCode::Overloaded)) => {}
                 result => return result,
             }
             if parking.is_none() {

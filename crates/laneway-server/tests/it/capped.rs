@@ -83,7 +83,12 @@ async fn all_waiters_on_one_key_get_its_value() {
         let (http, wait) = (http.clone(), wait.clone());
         waiters.spawn(async move { http.expect(200, &wait).await });
     }
-    while http.metric("prometheus", "laneway_parked_pops ").await.unwrap() < count {
+    while http
+        .metric("prometheus", "laneway_http_connections ")
+        .await
+        .unwrap()
+        <= count
+    {
         assert!(waiters.try_join_next().is_none(), "a wait ended early");
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
