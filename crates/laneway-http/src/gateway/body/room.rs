@@ -27,7 +27,8 @@ const PUSH_ITEM_BYTES: u64 = 700;
 pub(crate) struct Room {
     pub(super) memory: MemoryAccount,
     process_bytes_max: u64,
-    /// The KiB that large bodies may reserve. They leave half of the total to other requests.
+    /// The KiB that large bodies may reserve. It is a quarter of the total, because some routes make more
+    /// copies than they are charged for. A larger body takes all of it.
     turns: Arc<Semaphore>,
     turns_max: u32,
     line: Mutex<()>,
@@ -36,7 +37,7 @@ pub(crate) struct Room {
 impl Room {
     pub(super) fn new(config: &HttpConfig, memory: &MemoryAccount) -> Self {
         let bodies = (config.bodies_bytes_max as u64).saturating_mul(REQUEST_COPIES);
-        let turns_max = kib(bodies.min(memory.total_bytes()) / 2);
+        let turns_max = kib((bodies / 2).min(memory.total_bytes() / 4));
         Self {
             memory: memory.clone(),
             process_bytes_max: config.process_bytes_max.unwrap_or(u64::MAX),
