@@ -51,6 +51,10 @@ const PACK_BYTES: u64 = 384;
 /// A dormant job's entries in the index of ids and in the list of live values.
 const DORMANT_INDEX_BYTES: u64 = 18;
 
+/// The room that a dormant job holds for its end. Without it, finishing a backlog would add memory, because
+/// its records are kept and its acks are remembered.
+const FINISH_BYTES: u64 = 80;
+
 /// The further index entries of a job in a workflow.
 const MEMBER_BYTES: u64 = 256;
 
@@ -238,7 +242,9 @@ impl DormantPack {
             Some(_) | None => Stage::Waiting,
         };
         // The allocator rounds sizes up, by an eighth on average.
-        let bytes = PACK_BYTES + self.bytes() * 9 / 8 + DORMANT_INDEX_BYTES * count(self.ids.len());
+        let packed = PACK_BYTES + self.bytes() * 9 / 8;
+        let room = if self.end(0).is_none() { FINISH_BYTES } else { 0 };
+        let bytes = packed + (DORMANT_INDEX_BYTES + room) * count(self.ids.len());
         Weight::of_queue(self.queue(), stage, bytes)
     }
 }

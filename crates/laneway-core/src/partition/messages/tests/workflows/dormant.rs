@@ -266,10 +266,11 @@ fn a_job_that_died_again_since_the_leader_read_it_does_not_become_dormant() {
 #[test]
 fn dormant_jobs_are_charged_little_memory() {
     let later = Some(Due::AfterSeconds(86_400));
-    for (kind, due, failures, bytes_max) in [
-        ("waiting", None, 0, 100),
-        ("delayed", later, 0, 280),
-        ("dead", None, 5, 400),
+    // A waiting job must outweigh its finished record by far, so that a full node gains room as it drains.
+    for (kind, due, failures, expected) in [
+        ("waiting", None, 0, 128..150),
+        ("delayed", later, 0, 128..330),
+        ("dead", None, 5, 48..400),
     ] {
         let mut driver = Driver::new(QueueType::Standard);
         let empty = driver.machine.measure_memory();
@@ -280,7 +281,7 @@ fn dormant_jobs_are_charged_little_memory() {
             driver.make_dormant(USUAL);
         }
         let bytes = (driver.machine.measure_memory() - empty) / 1_024;
-        assert!(bytes <= bytes_max, "a {kind} job is charged {bytes} bytes");
+        assert!(expected.contains(&bytes), "a {kind} job is charged {bytes} bytes");
     }
 }
 
