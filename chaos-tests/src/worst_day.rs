@@ -39,11 +39,14 @@ const STALL_MAX: Duration = Duration::from_secs(360);
 #[derive(Debug, Args)]
 pub struct Options {
     /// Each node's `memory_bytes_max`, in MiB. The backlog and the run's length grow with it.
-    #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(4..=1024))]
+    #[arg(long, default_value_t = 16, value_parser = value_parser!(u32).range(4..=1024))]
     memory_mib: u32,
     /// The attempts of a job. With the library's default, the first dead letter comes after eight minutes.
     #[arg(long, value_parser = value_parser!(u32).range(2..=10))]
     attempts: Option<u32>,
+    /// The handlers of each of the four workers. The default is the library's.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=1_000))]
+    handlers: u16,
 }
 
 /// Runs in the empty folder `dir`. Any violation is an error.
@@ -56,7 +59,7 @@ pub async fn run(options: &Options, binary: &Path, dir: &Path) -> Result<()> {
     nodes.start_all()?;
     nodes.ready_all(READY_MAX).await?;
     let neighbour = Neighbour::new(connect(&nodes)?);
-    let backlog = Backlog::new(connect(&nodes)?, options.attempts);
+    let backlog = Backlog::new(connect(&nodes)?, options);
     let day = Box::pin(run_phases(&mut nodes, &backlog));
     let outcome = Box::pin(neighbour.work_during(day)).await;
 
@@ -100,7 +103,12 @@ async fn run_phases(nodes: &mut Nodes, backlog: &Backlog) -> Result<()> {
         restart_leader(nodes, "1").await?;
         let has_dead_letters = async || backlog.has_dead_letters().await;
         progress_until("a dead letter", || backlog.failures(), has_dead_letters).await?;
-        level_off(STOPPED_WINDOW, || backlog.failures()).await;
+        // Dead letters may make room for more failures, and some jobs must be left for the last phase.
+        let have_many_failed = async || Ok(backlog.failures() > backlog.accepted() / 2);
+        tokio::select! {
+            () = level_off(STOPPED_WINDOW, || backlog.failures()) => {}
+            failed = progress_until("failures", || backlog.failures(), have_many_failed) => failed?,
+        }
 
         report("the workers are fixed");
         backlog.fix_workers();

@@ -13,7 +13,7 @@ use laneway_client::{Client, Cluster, Failure, JobQuery, NamedJob};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::POLL;
+use super::{Options, POLL};
 use crate::harness::wait_for;
 use crate::stats::say;
 
@@ -54,17 +54,19 @@ impl Ledger {
 pub(super) struct Backlog {
     cluster: Cluster,
     job: NamedJob<(usize, String), usize>,
+    handlers: usize,
     ledger: Arc<Mutex<Ledger>>,
 }
 
 impl Backlog {
-    pub(super) fn new(cluster: Cluster, attempts: Option<u32>) -> Self {
+    pub(super) fn new(cluster: Cluster, options: &Options) -> Self {
         let mut job = cluster.message_queue(QUEUE).job("render");
-        if let Some(attempts) = attempts {
+        if let Some(attempts) = options.attempts {
             job = job.max_attempts(attempts);
         }
         Self {
             job,
+            handlers: options.handlers.into(),
             cluster,
             ledger: Arc::default(),
         }
@@ -132,7 +134,11 @@ impl Backlog {
     pub(super) async fn work_during(&self, phases: impl Future<Output = Result<()>>) -> Result<()> {
         let workers = (0..WORKERS).map(|_| {
             let ledger = Arc::clone(&self.ledger);
-            let worker = self.cluster.message_queue(QUEUE).worker();
+            let worker = self
+                .cluster
+                .message_queue(QUEUE)
+                .worker()
+                .concurrency(self.handlers);
             let worker = worker.job(&self.job, move |_, (number, _)| {
                 ready(ledger.lock().handle(number))
             });
