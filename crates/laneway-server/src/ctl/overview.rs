@@ -84,7 +84,7 @@ fn summary(overview: &OverviewReport) -> String {
     for queue in &overview.full_queues {
         let _ = write!(
             totals,
-            "\n{} queue {:?} has used its share of memory, so sends to it get 429: start or fix its consumers",
+            "\n{} queue {:?} has used its share of memory, so sends to it get 429: start or fix its consumers, or delete its finished jobs with `laneway ctl job delete`",
             queue.summary.kind, queue.summary.name
         );
     }
@@ -148,7 +148,7 @@ fn full_memory(node: &FullNode) -> String {
         table.row([part.kind.clone(), ByteSize(part.bytes).to_string()]);
     }
     format!(
-        "the memory of node {} is full: stored state takes {} of {}, so writes that add data get 429\n{table}",
+        "the memory of node {} is full: stored state takes {} of {}, so the queues and namespaces that fill it get 429\n{table}",
         node.node,
         ByteSize(node.stored_bytes),
         ByteSize(node.stored_bytes_max)
