@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
-use laneway_core::ids::{PartitionId, QueueId, Slot};
+use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, Due, Requeue, RequeueTo};
 use laneway_core::internal::jobs::{Sleep, SleepCopy, SleepError};
-use laneway_core::messages::{MessageCommand, MessageReply, Operation, Rejection};
+use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position, Rejection};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
@@ -18,9 +18,10 @@ use crate::messages::controls::scheduled::requeue;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::MOVE_BYTES_MAX;
 use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, validate};
-use crate::routing::{AtLeader, RetryDeadline};
+use crate::routing::{AtLeader, RetryDeadline, Route};
 
 type Results = Vec<Result<(), SettleError>>;
+type Slept = Vec<Result<(), SleepError>>;
 
 impl Messages {
     /// Lets the job of each receipt sleep for so many seconds, and returns the results in request order. It
@@ -48,67 +49,73 @@ impl Messages {
             }
             checked => checked?,
         }
-        let mut by_slot: BTreeMap<Slot, Vec<(usize, Receipt)>> = BTreeMap::new();
+        let mut pending: Vec<(usize, Receipt)> = Vec::new();
         for (index, (text, _)) in sleeps.iter().enumerate() {
-            if let Ok(receipt) = text.parse::<Receipt>() {
-                by_slot
-                    .entry(receipt.position.lane.slot())
-                    .or_default()
-                    .push((index, receipt));
-            }
+            pending.extend(text.parse::<Receipt>().ok().map(|receipt| (index, receipt)));
         }
         // Each call holds about one message's worth of copies at a time.
         let call_bytes = u64::from(queue.settings.message_bytes_max).max(1);
-        let grant = budget::reserve(call_bytes..=call_bytes * by_slot.len().max(1) as u64).await?;
+        let calls_max = pending.len().min(self.router.partition_ids().len()).max(1);
+        let grant = budget::reserve(call_bytes..=call_bytes * calls_max as u64).await?;
         let calls_max = usize::try_from(grant.bytes() / call_bytes).unwrap_or(1);
-        let parts = Vec::from_iter(by_slot);
         let mut all = vec![Err(SettleError::Malformed); sleeps.len()];
         let mut failures = Vec::new();
-        for parts in parts.chunks(calls_max) {
+        let mut all_failed = true;
+        while !pending.is_empty() {
+            let table = self.router.slots();
+            let mut parts: BTreeMap<Route, Vec<(usize, Receipt)>> = BTreeMap::new();
+            for item in std::mem::take(&mut pending) {
+                let route = table.route(item.1.position.lane.slot());
+                if parts.len() < calls_max || parts.contains_key(&route) {
+                    parts.entry(route).or_default().push(item);
+                } else {
+                    pending.push(item);
+                }
+            }
             let mut calls = Vec::new();
-            for (slot, part) in parts {
+            for (route, part) in &parts {
                 let request = SleepJobs {
                     queue: queue.queue_id(),
-                    sleeps: part
-                        .iter()
-                        .map(|(index, receipt)| (*receipt, sleeps[*index].1))
-                        .collect(),
+                    sleeps: part.iter().map(|(at, it)| (*it, sleeps[*at].1)).collect(),
                     bytes_max: call_bytes.min(MOVE_BYTES_MAX),
                 };
-                calls.push(Box::pin(self.sleep_at(*slot, request)));
+                calls.push(Box::pin(self.sleep_at(*route, request)));
             }
             let replies = join_all(calls).await;
-            for ((_, part), reply) in parts.iter().zip(replies) {
-                let results: Results = match reply {
-                    Ok(results) => results
-                        .into_iter()
-                        .map(|it| it.map_err(|why| refusal(&queue, why)))
-                        .collect(),
-                    Err(error) => {
-                        failures.push(error.clone());
-                        vec![Err(SettleError::Failed(error)); part.len()]
+            for (part, reply) in parts.into_values().zip(replies) {
+                match reply {
+                    None => pending.extend(part),
+                    Some(Ok(results)) => {
+                        all_failed = false;
+                        for ((index, _), result) in part.into_iter().zip(results) {
+                            all[index] = result.map_err(|why| refusal(&queue, why));
+                        }
                     }
-                };
-                for ((index, _), result) in part.iter().zip(results) {
-                    all[*index] = result;
+                    Some(Err(error)) => {
+                        for (index, _) in part {
+                            all[index] = Err(SettleError::Failed(error.clone()));
+                        }
+                        failures.push(error);
+                    }
                 }
             }
         }
-        let all_failed = failures.len() == parts.len();
         Error::worst(failures).filter(|_| all_failed).map_or(Ok(all), Err)
     }
 
-    async fn sleep_at(&self, slot: Slot, request: SleepJobs) -> Result<Vec<Result<(), SleepError>>, Error> {
+    /// `None` if the partition was split, and the caller must route again.
+    async fn sleep_at(&self, route: Route, request: SleepJobs) -> Option<Result<Slept, Error>> {
         let mut backoff = RetryDeadline::new(&self.replicas.limits);
         let mut unknown = None;
         loop {
-            let error = match self.router.at_slot(slot, request.clone()).await {
-                Ok(MessageReply::Slept(results)) => return Ok(results),
+            let error = match self.router.at_route(route, request.clone()).await {
+                Ok(MessageReply::Slept(results)) => return Some(Ok(results)),
                 Ok(other) => Error::of_reply(&other),
-                Err(error) => error.into(),
+                Err(error) if self.router.await_new_route(&error).await => return None,
+                Err(error) => Error::from(error.into_error()),
             };
             if error.code != ErrorCode::OutcomeUnknown || !backoff.wait().await {
-                return Err(unknown.unwrap_or(error));
+                return Some(Err(unknown.unwrap_or(error)));
             }
             unknown = Some(error);
         }
@@ -126,7 +133,7 @@ fn refusal(queue: &Queue, why: SleepError) -> SettleError {
     })
 }
 
-/// Receipts of one slot, with their seconds. Needs feature level 7.
+/// Receipts of one partition, with their seconds. Needs feature level 7.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SleepJobs {
     queue: QueueId,
@@ -145,8 +152,20 @@ impl AtLeader for SleepJobs {
         let mut results = Vec::new();
         let mut sleeps = Vec::new();
         let mut blob = Vec::new();
+        // A receipt may name any lane, so only the messages of this queue's jobs are read.
+        let queue = self.queue;
+        let mut jobs: Vec<Position> = self.sleeps.iter().map(|it| it.0.position).collect();
+        let jobs = leader.query(move |tables, _| {
+            jobs.retain(|position| tables.job_id_at(queue, *position).is_some());
+            jobs
+        });
+        let jobs = jobs.await?;
         for &(receipt, seconds) in &self.sleeps {
-            let copy = leader.copy_job(self.queue, receipt, &mut blob).await?;
+            let copy = if jobs.contains(&receipt.position) {
+                leader.copy_job(receipt.position, &mut blob).await?
+            } else {
+                None
+            };
             sleeps.push(Sleep {
                 receipt,
                 seconds,
@@ -166,20 +185,7 @@ impl AtLeader for SleepJobs {
 }
 
 impl Leader<'_> {
-    /// `None` unless the receipt names a job of this queue.
-    async fn copy_job(
-        &self,
-        queue: QueueId,
-        receipt: Receipt,
-        blob: &mut Vec<u8>,
-    ) -> Result<Option<SleepCopy>, RequestError> {
-        let from = receipt.position;
-        if self
-            .query(move |tables, _| tables.job_id_at(queue, from).is_none())
-            .await?
-        {
-            return Ok(None);
-        }
+    async fn copy_job(&self, from: Position, blob: &mut Vec<u8>) -> Result<Option<SleepCopy>, RequestError> {
         let stored = self.read(vec![from], u64::MAX).await?.pop().flatten();
         Ok(stored.map(|stored| {
             let later = RequeueTo::Later(Due::AfterSeconds(0));
