@@ -29,12 +29,10 @@ pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Respons
 }
 
 pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, mut received) = gateway.receive(request).await?;
+    let (parts, received) = gateway.receive(request).await?;
     let request = parse_batch(request_id(&parts.headers)?, &received.bytes)?;
     scope::check_acks(&gateway, gateway.principal(), &request.items).await?;
     describe_acks(&gateway, &request.items, &received.bytes, true).await;
-    // The request has its own copy of each error.
-    received.bytes = bytes::Bytes::new();
     answer(&gateway, request).await
 }
 
