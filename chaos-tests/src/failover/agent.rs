@@ -33,7 +33,8 @@ pub(super) enum Client {
 
 #[derive(Debug, Args)]
 pub(super) struct Libraries {
-    /// A Python with `laneway`, `celery`, `boto3` and `nats-py`. Without it, `cargo xtask bench` installs one.
+    /// A Python with `laneway`, `celery`, `boto3` and `nats-py`. Without it, `cargo xtask bench` installs
+    /// one.
     #[arg(long, value_name = "PATH", default_value = "python3")]
     python: PathBuf,
     /// The compiled TypeScript package. Without it, `cargo xtask bench` compiles the default.

@@ -17,16 +17,9 @@ use laneway_node::triage::ErrorGroup;
 use laneway_wire::inspect as wire;
 
 use crate::error::ApiError;
+use crate::queue_kind::kind_name;
 use crate::queues::call::Call;
 use crate::stamp;
-
-pub(crate) fn kind_name(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Lane => "lane",
-        Kind::Message => "message",
-        Kind::Realm => "realm",
-    }
-}
 
 /// An error group of dead letters or parked lanes, from its queue's kind and name and its key.
 fn error_group((kind, queue, key, group): (Kind, String, u64, ErrorGroup)) -> wire::ErrorGroup {

@@ -30,6 +30,7 @@ mod kinds;
 mod names;
 mod queen;
 mod query;
+mod queue_kind;
 mod queues;
 mod released;
 mod schedules;

@@ -131,8 +131,8 @@ impl<R> JobHandle<R> {
         was_cancelled(self.cluster.request(cancel).await)
     }
 
-    /// Ends the job's sleep, or else its next one, and gives it a [signal](crate::Job::signal) of up to 4 KiB.
-    /// Fails with `job_ended` if it has ended.
+    /// Ends the job's sleep, or else its next one, and gives it a [signal](crate::Job::signal) of up to
+    /// 4 KiB. Fails with `job_ended` if it has ended.
     pub async fn wake(&self, signal: &(impl Serialize + ?Sized)) -> Result<(), LanewayError> {
         let mut request = WakeRequest::default();
         request.signal = Some(to_json(signal)?);

@@ -12,8 +12,8 @@ use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::exposition::{Page, Value};
 use crate::gateway::Gateway;
-use crate::inspect::kind_name;
 use crate::json;
+use crate::queue_kind::kind_name;
 
 pub(crate) async fn show(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let reports = gateway.node.load().await;

@@ -11,9 +11,8 @@ use laneway_core::time::Stamps;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::controls::scheduled::requeue;
 use super::leader::Leader;
-use super::payloads::MOVE_BYTES_MAX;
+use super::payloads::{MOVE_BYTES_MAX, requeue};
 use super::{
     BATCH_MESSAGES_MAX, Error, ErrorCode, MessageId, Messages, Queue, QueueRef, Receipt, SettleAction,
     SettleError, SettleRequest, WallTime,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset};
-use laneway_core::internal::controls::MovedKey;
+use laneway_core::internal::controls::{MovedKey, Requeue, RequeueTo, id_tag};
 use laneway_core::messages::{Age, Position, uuid_v7};
 use laneway_raft::{FeatureLevel, read_blocking};
 use laneway_replica::spans::{Span, Stage};
@@ -279,4 +279,16 @@ pub(super) fn skip_older(
         probe = Offset(offsets.start.0.midpoint(offsets.end.0));
     }
     Ok(offsets.start)
+}
+
+pub(super) fn requeue(from: Position, mut stored: Stored, to: RequeueTo, blob: &mut Vec<u8>) -> Requeue {
+    let sent = stored.sent();
+    (stored.envelope.sent, stored.envelope.retained_since) = (Some(sent), None);
+    Requeue {
+        from,
+        tag: id_tag(stored.id()),
+        sent,
+        to,
+        block: stored.copy_to(blob),
+    }
 }

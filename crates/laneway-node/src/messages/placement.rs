@@ -7,7 +7,6 @@ use laneway_core::ids::Slot;
 use laneway_core::internal::jobs::JobId;
 
 use super::Queue;
-use super::controls::request::tenant_hash;
 use super::idempotency::{hash64, hash128};
 
 /// All that can decide where a message goes.
@@ -58,6 +57,11 @@ pub(super) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
         id_seed: chosen.or(keys.unique).or(keys.dedup).or(keys.retry),
         is_keyed,
     }
+}
+
+/// Selects the one standard lane of a tenant. Per-key limits rely on there being only one.
+pub(super) fn tenant_hash(tenant: &str) -> u64 {
+    hash64(&(tenant, 0_u64))
 }
 
 #[cfg(test)]

@@ -8,18 +8,12 @@ use laneway_replica::clock::Clock;
 use tokio::time::timeout_at;
 
 use crate::api::{ErrorClass, RequestError};
-use crate::messages::idempotency::hash64;
 use crate::messages::leader::Apply;
 use crate::messages::outgoing::Outgoing;
 use crate::messages::{Error, Messages, Queue, QueuePatch, WallTime, jobs, validate};
 
 /// How far ahead a message can be due.
 const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
-
-/// Selects the one standard lane of a tenant. Per-key limits rely on there being only one.
-pub(in crate::messages) fn tenant_hash(tenant: &str) -> u64 {
-    hash64(&(tenant, 0_u64))
-}
 
 impl Messages {
     /// Whether a send would accept the message.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::controls::{ControlOp, Due, Requeue, RequeueTo, Unchanged, id_tag, lane_group};
+use laneway_core::internal::controls::{ControlOp, Due, RequeueTo, Unchanged, lane_group};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position};
 use laneway_replica::Replicas;
 use laneway_replica::partition::PartitionHandle;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::api::RequestError;
 use crate::background::Next;
 use crate::messages::leader::Leader;
-use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
+use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
 use crate::messages::{Error, MessageId, Messages, Queue, QueueRef, WallTime};
 use crate::routing::{AtLeader, unreadable};
 
@@ -84,23 +84,6 @@ pub(in crate::messages) async fn round(
     }
     results.into_iter().try_for_each(|result| result.map(drop))?;
     Ok(Next::after(ROUND_PAUSE))
-}
-
-pub(in crate::messages) fn requeue(
-    from: Position,
-    mut stored: Stored,
-    to: RequeueTo,
-    blob: &mut Vec<u8>,
-) -> Requeue {
-    let sent = stored.sent();
-    (stored.envelope.sent, stored.envelope.retained_since) = (Some(sent), None);
-    Requeue {
-        from,
-        tag: id_tag(stored.id()),
-        sent,
-        to,
-        block: stored.copy_to(blob),
-    }
 }
 
 impl Leader<'_> {

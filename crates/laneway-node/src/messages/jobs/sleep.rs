@@ -14,9 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::RequestError;
 use crate::budget;
-use crate::messages::controls::scheduled::requeue;
 use crate::messages::leader::Leader;
-use crate::messages::payloads::MOVE_BYTES_MAX;
+use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
 use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, validate};
 use crate::routing::{AtLeader, RetryDeadline, Route};
 

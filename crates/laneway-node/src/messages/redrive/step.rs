@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Task;
 use crate::api::RequestError;
-use crate::messages::controls::request::tenant_hash;
 use crate::messages::idempotency::hash64;
 use crate::messages::leader::{Apply, Leader};
 use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
+use crate::messages::placement::tenant_hash;
 use crate::messages::{Error, Messages, Queue, RedriveCounts, WallTime};
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError, unreadable};
