@@ -46,7 +46,7 @@ impl Running {
             let bytes = largest.as_ref().map_or(0, owned);
             let share = account.share(self.driver.excess_percent());
             if let Some(target) = largest
-                && share.is_some_and(|share| bytes + growth.bytes() > share)
+                && share.is_some_and(|share| share > 0 && bytes + growth.bytes() > share)
             {
                 error.message = format!("{}, and {}", self.describe_excess(target), error.message);
             }

@@ -52,7 +52,7 @@ const PACK_BYTES: u64 = 384;
 const DORMANT_INDEX_BYTES: u64 = 18;
 
 /// The room that a dormant job holds for its end. Without it, finishing a backlog would add memory, because
-/// its records are kept and its acks are remembered.
+/// its records are kept and its acks are remembered. A dead letter holds it too, for its replay.
 const FINISH_BYTES: u64 = 80;
 
 /// The further index entries of a job in a workflow.
@@ -243,8 +243,7 @@ impl DormantPack {
         };
         // The allocator rounds sizes up, by an eighth on average.
         let packed = PACK_BYTES + self.bytes() * 9 / 8;
-        let room = if self.end(0).is_none() { FINISH_BYTES } else { 0 };
-        let bytes = packed + (DORMANT_INDEX_BYTES + room) * count(self.ids.len());
+        let bytes = packed + DORMANT_INDEX_BYTES * count(self.ids.len()) + FINISH_BYTES * self.messages;
         Weight::of_queue(self.queue(), stage, bytes)
     }
 }

@@ -410,3 +410,27 @@ async fn full_queue_releases_due_jobs_only_as_they_are_needed() {
     assert_eq!(site.acked.len(), 3_000);
     site.cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn replay_on_a_full_node_adds_little_memory() {
+    const JOBS: u32 = 400;
+    let site = Site::start(&[8 * TOTAL_BYTES], FeatureLevel::LATEST).await;
+    for first in (0..JOBS).step_by(100) {
+        send_jobs(&site.queue, first, 100, None).await.unwrap();
+    }
+    until(async || {
+        while !work(&site.queue, &fail()).await.is_empty() {}
+        site.dead.counts().await.visible == u64::from(JOBS)
+    })
+    .await;
+    let memory = site.node().memory();
+    until(async || memory.stored_bytes() < 1_000 * u64::from(JOBS)).await;
+    let others = memory.charge(MemoryKind::Partitions, memory.stored_bytes_max());
+    advance(14_000).await;
+    let before = memory.stored_bytes();
+    super::tasks::start_task(site.node(), "q", laneway_node::controls::Action::Replay, 1_000).await;
+    until(async || site.queue.counts().await.visible == u64::from(JOBS)).await;
+    until(async || memory.stored_bytes() < before + 100 * u64::from(JOBS)).await;
+    drop(others);
+    site.cluster.stop().await;
+}

@@ -16,7 +16,7 @@ use crate::growth::grow;
 use crate::support;
 use crate::test_util::lone_node;
 
-async fn start_task(node: &Node, queue: &str, action: Action, rate: u32) -> Task {
+pub(super) async fn start_task(node: &Node, queue: &str, action: Action, rate: u32) -> Task {
     let scope = Scope {
         caller: &Principal::anonymous(),
         kind: None,
