@@ -28,6 +28,9 @@ const ROUND: Duration = Duration::from_millis(300);
 /// Leadership moves only after both the leader and its successor have been up this long.
 const REBALANCE_AFTER: Duration = Duration::from_secs(5);
 
+/// A slow disk moves leaders only after this long. By then, peers that share the stall have reported it.
+const SLOW_GRACE: Duration = Duration::from_millis(500);
+
 /// The pause after a failed change of members or leader.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
@@ -47,6 +50,7 @@ struct Maintenance {
     led: HashMap<PartitionId, Instant>,
     not_before: HashMap<PartitionId, Instant>,
     overrides: LeaderOverrides,
+    slow_since: Option<Instant>,
     vfs: Arc<dyn Vfs>,
     /// The smallest voter count of any group, as last saved.
     saved_voter_count: Option<usize>,
@@ -61,6 +65,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn 
         led: HashMap::new(),
         not_before: HashMap::new(),
         overrides: LeaderOverrides::default(),
+        slow_since: None,
         vfs,
         saved_voter_count: None,
     };
@@ -79,6 +84,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn 
         }
         let groups: Vec<PartitionId> = maintenance.cluster.router.group_ids().collect();
         let health = maintenance.cluster.health();
+        let slow_since = maintenance.slow_since.unwrap_or_else(Instant::now);
+        maintenance.slow_since = (health == Health::Slow).then_some(slow_since);
         maintenance.overrides = maintenance.cluster.overrides();
         for id in groups {
             if layout.is_none()
@@ -173,7 +180,8 @@ impl Maintenance {
                 let voters = group.members().voters;
                 id == PartitionId::CATALOG && voters.iter().any(|voter| self.can_archive(*voter))
             }
-            Health::Impaired | Health::Slow => true,
+            Health::Slow => self.slow_since.is_some_and(|since| since.elapsed() >= SLOW_GRACE),
+            Health::Impaired => true,
         };
         if outcome.is_ok() && must_move {
             outcome = self.transfer_to_healthier(id, &group, health).await;
