@@ -11,7 +11,7 @@ use laneway_core::time::WallTime;
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::newest;
 use super::reader::scan_segment;
-use super::recover::FILE_BYTES_MAX;
+use super::recover::{FILE_BYTES_MAX, read_all};
 use super::shared::segment_id;
 use crate::codec::{decode_catalog_entry, decode_entry};
 use crate::vfs::Vfs;
@@ -34,7 +34,7 @@ pub(crate) fn find_unknown(
     if !is_read || vfs.open_read(file).ok()?.len().ok()? > FILE_BYTES_MAX {
         return None;
     }
-    let bytes = Bytes::from(vfs.read(file).ok()?);
+    let bytes = read_all(&*vfs.open_read(file).ok()?).ok()?;
     if name == newest::NAME {
         return bytes
             .chunks(newest::SLOT_BYTES)
@@ -81,7 +81,7 @@ pub fn newest_stamp(vfs: &dyn Vfs, dir: &Path) -> Option<WallTime> {
         .rev()
         .filter(|name| segment_id(name).is_some())
         .find_map(|name| {
-            let bytes = Bytes::from(vfs.read(&dir.join(name)).ok()?);
+            let bytes = read_all(&*vfs.open_read(&dir.join(name)).ok()?).ok()?;
             let mut newest = None;
             let scan = scan_segment(&bytes, |record, body| {
                 if record.kind == RecordKind::Entry && record.entry_kind == ENTRY_KIND_COMMANDS {

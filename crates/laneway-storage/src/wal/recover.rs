@@ -388,7 +388,7 @@ fn first_segment(shared: &Shared) -> Result<(Arc<Segment>, usize, u64), WalOpenE
     Ok((segment, at, 2))
 }
 
-fn read_all(file: &dyn VfsFile) -> io::Result<bytes::Bytes> {
+pub(super) fn read_all(file: &dyn VfsFile) -> io::Result<bytes::Bytes> {
     let bytes = usize::try_from(file.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
     Buffer::read(file, 0, bytes)
 }
