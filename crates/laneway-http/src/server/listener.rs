@@ -51,10 +51,6 @@ const OVERFLOW_MIN: usize = 64;
 /// The time that an evicted connection gets to send its response.
 const FAREWELL: Duration = Duration::from_millis(50);
 
-/// After the node withdraws, a connection gets this long to end with a response. Closing a busy one between
-/// two requests could fail the second.
-const WITHDRAWAL_GRACE: Duration = Duration::from_millis(500);
-
 /// Connections, each with its peer's address.
 type Streams = BoxStream<'static, (Stream, SocketAddr)>;
 
@@ -228,7 +224,7 @@ impl Connection {
         );
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
-            () = rare_event(should_close(&gateway.node, &mut closing)) => {
+            () = rare_event(closed(&mut closing)) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -253,16 +249,6 @@ fn configure(stream: &TcpStream, peer: SocketAddr, silence: Duration) {
 /// Resolves when the server shuts down, or is gone.
 async fn closed(closing: &mut watch::Receiver<bool>) {
     let _ = closing.wait_for(|closing| *closing).await;
-}
-
-/// Resolves when the server shuts down, or the node has withdrawn. Behind a load balancer, only a new
-/// connection can reach another node.
-async fn should_close(node: &Node, closing: &mut watch::Receiver<bool>) {
-    tokio::select! {
-        biased;
-        () = closed(closing) => {}
-        () = node.withdrawn().then(|()| sleep(WITHDRAWAL_GRACE)) => {}
-    }
 }
 
 /// Counts an open connection.

@@ -190,6 +190,8 @@ async fn node_with_a_stalled_disk_closes_its_connections_and_still_forwards() {
     cluster.stall_disks(&[2]);
     let began = Instant::now();
     poll(20).await;
+    // Closing it while idle could fail a request that is on its way.
+    idle.request("GET", "/livez", "").await.expect(200);
     assert!(idle.try_answer("GET").await.is_none());
     assert!(began.elapsed().as_secs() < 5);
     let probe = broker.get("/readyz/node").await.expect(503);
