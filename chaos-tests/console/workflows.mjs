@@ -77,7 +77,7 @@ export async function workflows(cluster, tab) {
     const dialog = tab.page.getByRole('dialog');
     await dialog.getByLabel('Signal').fill('"yes"');
     await dialog.getByRole('button', { name: 'Wake job' }).click();
-    await tab.sees('Job woken');
+    await tab.sees('Ready');
     const { job, receipt } = await receive();
     assert.equal(job.signal, 'yes');
     await cluster.api(`${path}/ack`, { receipts: [receipt] });
