@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::{PartitionId, Slot};
-use laneway_raft::Peers;
+use laneway_raft::{FeatureLevel, Peers};
 use laneway_replica::Replicas;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -94,6 +94,8 @@ impl Router {
 pub(crate) trait Verb {
     /// The first byte of the call.
     const NUMBER: u8;
+    /// The level that the cluster must have before a node makes the call.
+    const LEVEL: FeatureLevel;
 
     /// The body of a call to a node. One to a group's leader has a header too: see [`wire`].
     fn to_call(&self) -> Vec<Bytes>

@@ -28,6 +28,8 @@ use super::{AtLeader, Route, RouteError, Router};
 /// The first byte of an envelope.
 pub(crate) const VERB: u8 = 92;
 
+pub(crate) const LEVEL: FeatureLevel = FeatureLevel::RELEASE_0_6;
+
 const READS_MAX: usize = 512;
 
 /// A larger request travels alone.
@@ -84,8 +86,7 @@ impl Router {
     /// The outbox for a read of the current task, unless the read must go alone.
     pub(super) fn outbox_for(&self, request: &[Bytes]) -> Option<Outbox> {
         let outbox = OUTBOX.try_with(Outbox::clone).ok()?;
-        (length(request) <= REQUEST_BYTES_MAX && self.feature_level() >= FeatureLevel::RELEASE_0_6)
-            .then_some(outbox)
+        (length(request) <= REQUEST_BYTES_MAX && self.feature_level() >= LEVEL).then_some(outbox)
     }
 }
 

@@ -64,6 +64,18 @@ impl Router {
         feature_level(&self.replicas)
     }
 
+    /// In a debug build, panics if this node sends or receives a verb that the cluster cannot allow yet.
+    ///
+    /// The catalog's replica may lag, so its level alone proves nothing. But a cluster is never raised above
+    /// a member's `feature_level_max`, which is how a test makes a node act as an older release.
+    pub(crate) fn debug_assert_level(&self, verb: u8, needed: FeatureLevel) {
+        let max = self.replicas.settings.feature_level_max;
+        debug_assert!(
+            needed <= max,
+            "verb {verb} needs feature level {needed}, and this node is limited to level {max}"
+        );
+    }
+
     /// Rejects `action` unless the cluster has reached `needed`.
     pub(crate) async fn require_level(&self, needed: FeatureLevel, action: &str) -> Result<(), RequestError> {
         if self.feature_level() >= needed {

@@ -129,6 +129,7 @@ impl Router {
         within: Duration,
     ) -> Option<R::Answer> {
         const { assert!(R::REPEATABLE, "its outcome would be lost") };
+        self.debug_assert_level(R::NUMBER, R::LEVEL);
         let peers = self.peers.as_ref()?;
         let answer = peers
             .call(peer, within, wire::encode_request(group, request))
@@ -288,6 +289,7 @@ impl Router {
         target: Target,
         request: R,
     ) -> Result<R::Answer, RouteError> {
+        self.debug_assert_level(R::NUMBER, R::LEVEL);
         let mut call = TypedCall::new(host, request);
         self.send(leader_by, target, &mut call).await?;
         Ok(call.take_answer())

@@ -37,6 +37,7 @@ impl Router {
         slot: Slot,
         request: R,
     ) -> Result<R::Answer, RequestError> {
+        self.debug_assert_level(R::NUMBER, R::LEVEL);
         let mut call = TypedCall::new(&*self.replicas, request);
         self.send_to_slot(slot, &mut call).await?;
         Ok(call.take_answer())
