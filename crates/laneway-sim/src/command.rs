@@ -6,12 +6,13 @@ use std::str::FromStr;
 
 use laneway_sim::sim::{
     Report, RunError, RunOptions, run, run_with_archive, run_with_overlap, run_with_splits, run_with_topics,
+    run_with_upgrade,
 };
 
 /// Simulated seconds of load and faults when nothing else is said.
 const SECONDS_DEFAULT: u64 = 60;
 
-const USAGE: &str = "usage: laneway-sim --seed S [--nodes N] [--seconds T] [--splits true] [--overlap true] [--topics true] [--archive true] [--trace FILE] [--deep true] [--history FILE] [--show LEVEL]";
+const USAGE: &str = "usage: laneway-sim --seed S [--nodes N] [--seconds T] [--splits true] [--overlap true] [--topics true] [--archive true] [--upgrade true] [--trace FILE] [--deep true] [--history FILE] [--show LEVEL]";
 
 type Run = fn(&RunOptions) -> Result<Report, RunError>;
 
@@ -44,6 +45,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, Run), S
     };
     let (mut seeded, mut splits, mut overlap) = (false, false, false);
     let (mut topics, mut archive) = (false, false);
+    let mut upgrade = false;
     while let Some(word) = words.next() {
         let value = words.next().ok_or_else(|| format!("{word} lacks its value"))?;
         match word.as_str() {
@@ -57,6 +59,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, Run), S
             "--overlap" => overlap = number(&word, &value)?,
             "--topics" => topics = number(&word, &value)?,
             "--archive" => archive = number(&word, &value)?,
+            "--upgrade" => upgrade = number(&word, &value)?,
             "--trace" => options.trace = Some(value.into()),
             "--deep" => options.deep = number(&word, &value)?,
             "--history" => options.history = Some(value.into()),
@@ -68,6 +71,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, Run), S
         return Err("no seed was given".to_owned());
     }
     let (run, fewest): (Run, _) = match (splits, overlap) {
+        (false, false) if upgrade && !archive && !topics => (run_with_upgrade, 3),
+        _ if upgrade => return Err("--upgrade runs without another mode".to_owned()),
         (false, false) if archive && !topics => (run_with_archive, 3),
         _ if archive => return Err("--archive runs without --splits, --overlap and --topics".to_owned()),
         (false, false) if topics => (run_with_topics, 3),

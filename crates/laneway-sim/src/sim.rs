@@ -83,6 +83,18 @@ pub fn run_with_archive(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Archive)
 }
 
+/// Like [`run`], from an older feature level and through a rolling upgrade.
+#[doc(hidden)]
+pub fn run_with_upgrade(options: &RunOptions) -> Result<Report, RunError> {
+    // A node restarts a background task that panics, which would hide a call above the cluster's level.
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print(info);
+        tracing::error!(invariant = "no task panics", %info);
+    }));
+    run_seed(options, Mode::Upgrade)
+}
+
 fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
     entropy::seed(options.seed);
     let (settings, mut rng) = Settings::draw(options, mode);
@@ -105,19 +117,14 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         .collect();
     let bucket = (mode == Mode::Archive).then(|| Bucket::new(options.seed, options.seconds));
     for (machine, drift) in machines.iter().zip(&settings.drift_ppm) {
-        machine.archive.replace(bucket.as_ref().map(Bucket::for_node));
         machine.drift_ppm.set(*drift);
-        machine.has_topics.set(mode == Mode::Topics);
-        if options.seed % 5 == 1 {
-            machine.spill_locations();
-        }
-        if let Some(bucket) = &bucket {
-            machine.has_small_memory.set(bucket.fills_memory);
-            machine.pipelines.delay_exports();
-        }
+        configure(machine, options.seed, mode, bucket.as_ref());
     }
     let (phase, phase_seen) = watch::channel(Phase::Setup);
     let shared = Rc::new(Shared {
+        first_level: machines[0].level_max.get(),
+        level: machines[0].level_max.clone(),
+        load_time: Duration::from_secs(options.seconds),
         machines,
         history: RefCell::new(History::default()),
         odd: RefCell::default(),
@@ -151,6 +158,21 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
     };
     let outcome = run.simulate();
     run.finish(outcome)
+}
+
+fn configure(machine: &Machine, seed: u64, mode: Mode, bucket: Option<&Bucket>) {
+    machine.archive.replace(bucket.map(Bucket::for_node));
+    machine.has_topics.set(mode == Mode::Topics);
+    if mode == Mode::Upgrade {
+        machine.level_max.set(load::upgrade::first_level(seed));
+    }
+    if seed % 5 == 1 {
+        machine.spill_locations();
+    }
+    if let Some(bucket) = bucket {
+        machine.has_small_memory.set(bucket.fills_memory);
+        machine.pipelines.delay_exports();
+    }
 }
 
 struct Run<'o> {

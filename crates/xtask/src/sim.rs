@@ -65,6 +65,9 @@ pub(crate) struct SimArgs {
     /// it is full again it must keep its fence through a restart.
     #[arg(long, conflicts_with_all = ["splits", "overlap", "topics"])]
     archive: bool,
+    /// Starts at an older feature level, which the seed picks, and upgrades and finalizes under load.
+    #[arg(long, conflicts_with_all = ["splits", "overlap", "topics", "archive"])]
+    upgrade: bool,
     /// Runs each seed twice and compares the traces.
     #[arg(long)]
     twice: bool,
@@ -223,6 +226,7 @@ impl Runs<'_> {
             overlap: self.args.overlap,
             topics: self.args.topics,
             archive: self.args.archive,
+            upgrade: self.args.upgrade,
         })
     }
 
@@ -238,6 +242,8 @@ impl Runs<'_> {
             command.args(["--topics", "true"]);
         } else if seed.archive {
             command.args(["--archive", "true"]);
+        } else if seed.upgrade {
+            command.args(["--upgrade", "true"]);
         } else if self.args.splits {
             command.args(["--splits", "true"]);
         }

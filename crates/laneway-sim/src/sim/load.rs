@@ -13,6 +13,7 @@ mod plan;
 mod quiet;
 mod state;
 mod topics;
+pub(super) mod upgrade;
 mod workflows;
 
 use std::cell::RefCell;
@@ -20,8 +21,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join5};
-use laneway_node::ClusterChange;
+use futures_util::future::join5;
+use laneway_node::{ClusterChange, FeatureLevel};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -65,6 +66,10 @@ pub(super) struct Shared {
     pub(super) odd: RefCell<Vec<String>>,
     pub(super) phase: watch::Receiver<Phase>,
     pub(super) seed: u64,
+    pub(super) first_level: FeatureLevel,
+    /// The feature level that clients may rely on now.
+    pub(super) level: std::cell::Cell<FeatureLevel>,
+    pub(super) load_time: Duration,
     pub(super) steps: super::steps::Steps,
     pub(super) splits: Option<growth::SplitFaults>,
     pub(super) overlap: Option<overlap::Overlap>,
@@ -165,6 +170,9 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     if let Some(overlap) = &shared.overlap {
         Box::pin(overlap.run(&client)).await?;
     }
+    if !shared.has_level(FeatureLevel::LATEST) {
+        upgrade::run(client().broker).await?;
+    }
     shared.healed().await;
     if let Some(node) = shared.missing.get() {
         put_back(&mut first.broker, node).await?;
@@ -200,16 +208,13 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
 /// The workloads that check their own results.
 async fn run_scenarios(shared: Rc<Shared>, client: impl Fn() -> Client) {
     let all = async || {
-        let state = shared.uses_state_store.then(|| Box::pin(state::run(&client)));
-        let jobs = shared.uses_jobs.then(|| Box::pin(jobs::run(&client)));
-        let topics = shared.uses_topics.then(|| Box::pin(topics::run(&client)));
-        let workflows = shared.uses_workflows.then(|| Box::pin(workflows::run(&client)));
+        let (three, four) = (FeatureLevel::RELEASE_0_3, FeatureLevel::RELEASE_0_4);
         join5(
             messages::run(&client),
-            OptionFuture::from(state),
-            OptionFuture::from(jobs),
-            OptionFuture::from(topics),
-            OptionFuture::from(workflows),
+            shared.run_at(four, shared.uses_state_store, Box::pin(state::run(&client))),
+            shared.run_at(three, shared.uses_jobs, Box::pin(jobs::run(&client))),
+            shared.run_at(three, shared.uses_topics, Box::pin(topics::run(&client))),
+            shared.run_at(four, shared.uses_workflows, Box::pin(workflows::run(&client))),
         )
         .await;
     };

@@ -14,7 +14,7 @@ use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_core::ids::PartitionId;
 use laneway_node::memory::MemoryKind;
 use laneway_node::{
-    Node, NodeOptions, NodeSettings, OpenWal, PeerNetOptions, Seams, WalDriver, read_journal,
+    FeatureLevel, Node, NodeOptions, NodeSettings, OpenWal, PeerNetOptions, Seams, WalDriver, read_journal,
 };
 use laneway_storage::rows::{RowStore, VfsRowStore};
 use laneway_storage::vfs::SimVfs;
@@ -94,6 +94,8 @@ pub(super) struct Machine {
     pub(super) skew: Arc<WallSkew>,
     pub(super) drift_ppm: Cell<i64>,
     spills: Cell<bool>,
+    /// The `feature_level_max` of its next process.
+    pub(super) level_max: Cell<FeatureLevel>,
     pub(super) has_topics: Cell<bool>,
     pub(super) has_small_memory: Cell<bool>,
     pub(super) archive: RefCell<Option<Archive>>,
@@ -139,6 +141,7 @@ impl Machine {
             skew: Arc::default(),
             drift_ppm: Cell::new(0),
             spills: Cell::new(false),
+            level_max: Cell::new(FeatureLevel::LATEST),
             has_topics: Cell::new(false),
             has_small_memory: Cell::new(false),
             archive: RefCell::new(None),
@@ -284,6 +287,7 @@ impl Machine {
 
     fn settings(&self) -> NodeSettings {
         let mut settings = NodeSettings::default();
+        settings.feature_level_max = self.level_max.get();
         settings.entries_in_flight_max = self.pipelines.depth();
         settings.pipeline_faults = Some(self.pipelines.clone());
         if self.has_small_memory.get() {

@@ -34,6 +34,7 @@ pub(super) enum Mode {
     Overlap,
     Topics,
     Archive,
+    Upgrade,
 }
 
 /// What was drawn from the seed before the run began.

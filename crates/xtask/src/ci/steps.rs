@@ -76,6 +76,10 @@ pub(crate) const RELEASE: &[Step] = &[
         "sim 12 --seed 1 --seconds 20 --archive --skip-regressions",
     ),
     simulation(
+        "levels",
+        "sim 10 --seed 1 --nodes 3 --seconds 15 --upgrade --skip-regressions",
+    ),
+    simulation(
         "determinism",
         "sim 4 --seed 1 --seconds 10 --twice --skip-regressions",
     ),

@@ -17,6 +17,7 @@ pub(super) struct Seed {
     pub(super) overlap: bool,
     pub(super) topics: bool,
     pub(super) archive: bool,
+    pub(super) upgrade: bool,
 }
 
 impl Seed {
@@ -36,6 +37,7 @@ impl Seed {
             (true, _) => " --overlap",
             (_, true) => " --topics",
             _ if self.archive => " --archive",
+            _ if self.upgrade => " --upgrade",
             _ => "",
         };
         format!("cargo xtask sim {}{mode}", self.words().join(" "))
@@ -47,7 +49,7 @@ pub(super) fn read() -> Result<Vec<Seed>> {
     parse(&repo::read(Path::new(FILE))?)
 }
 
-/// A line is `SEED [overlap|topics|archive] [nodes=N] [seconds=T] [# why]`.
+/// A line is `SEED [overlap|topics|archive|upgrade] [nodes=N] [seconds=T] [# why]`.
 fn parse(text: &str) -> Result<Vec<Seed>> {
     let mut seeds = Vec::new();
     for (line, number) in text.lines().zip(1..) {
@@ -58,7 +60,7 @@ fn parse(text: &str) -> Result<Vec<Seed>> {
         match seed(words) {
             Some(seed) => seeds.push(seed),
             None => bail!(
-                "{FILE}:{number}: {line:?} is no seed: write SEED, then if need be overlap, topics or archive, nodes=3 or nodes=5 and seconds=T, then # and why it is kept"
+                "{FILE}:{number}: {line:?} is no seed: write SEED, then if need be overlap, topics, archive or upgrade, nodes=3 or nodes=5 and seconds=T, then # and why it is kept"
             ),
         }
     }
@@ -74,12 +76,14 @@ fn seed(words: &str) -> Option<Seed> {
         overlap: false,
         topics: false,
         archive: false,
+        upgrade: false,
     };
     for word in words {
         match word.split_once('=').unwrap_or((word, "")) {
             ("overlap", "") => seed.overlap = true,
             ("topics", "") => seed.topics = true,
             ("archive", "") => seed.archive = true,
+            ("upgrade", "") => seed.upgrade = true,
             ("nodes", nodes @ ("3" | "5")) => seed.nodes = Some(nodes.parse().ok()?),
             ("seconds", seconds) => seed.seconds = seconds.parse().ok()?,
             _ => return None,
@@ -102,6 +106,7 @@ mod tests {
             overlap: false,
             topics: false,
             archive: false,
+            upgrade: false,
         };
         assert_eq!(seeds, [seed(7, None, 60), seed(8, Some(5), 20)]);
         assert_eq!(
