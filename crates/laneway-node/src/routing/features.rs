@@ -67,11 +67,12 @@ impl Router {
     /// In a debug build, panics if this node sends or receives a verb that the cluster cannot allow yet.
     ///
     /// The catalog's replica may lag, so its level alone proves nothing. But a cluster is never raised above
-    /// a member's `feature_level_max`, which is how a test makes a node act as an older release.
+    /// a member's `feature_level_max`, which is how a test makes a node act as an older release. Only a
+    /// restored catalog can have a higher level.
     pub(crate) fn debug_assert_level(&self, verb: u8, needed: FeatureLevel) {
         let max = self.replicas.settings.feature_level_max;
         debug_assert!(
-            needed <= max,
+            needed <= max || needed <= self.feature_level(),
             "verb {verb} needs feature level {needed}, and this node is limited to level {max}"
         );
     }

@@ -156,3 +156,34 @@ async fn unknown_verbs_are_refused() {
     }
     node.shutdown().await;
 }
+
+#[cfg(debug_assertions)]
+async fn start_at_level_2(dir: &tempfile::TempDir) -> crate::Node {
+    let mut settings = crate::NodeSettings::default();
+    settings.feature_level_max = FeatureLevel::SCALE_OUT;
+    let options = NodeOptions::new(dir.path().into());
+    crate::Node::start_with(options, settings).await.unwrap().0
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test]
+#[should_panic(expected = "verb 245 needs feature level 3")]
+async fn local_call_above_the_level_panics() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_at_level_2(&dir).await;
+    drop(node.inner.router.ask_all(state::listing::CountState).await);
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test]
+#[should_panic(expected = "verb 204 needs feature level 6")]
+async fn received_call_above_the_level_panics() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_at_level_2(&dir).await;
+    for verb in [
+        encryption::ListMasterKeys::NUMBER,
+        cluster::load::NodeLoad::NUMBER,
+    ] {
+        dispatch(&node.inner, 2, vec![verb].into()).await.unwrap();
+    }
+}
