@@ -47,7 +47,7 @@ pub struct MessageDetail<'a> {
     pub error_message: Option<Cow<'a, str>>,
     /// Charged failures.
     pub retry_count: u32,
-    /// The payload is stored encrypted.
+    /// Always false, also in an encrypted queue: the broker decrypts the payload for the response.
     pub is_encrypted: bool,
     /// The queue's options.
     pub queue_config: QueueOptions<'a>,
@@ -114,7 +114,7 @@ pub struct MessageRow<'a> {
     pub queue_priority: i64,
     /// Where it is kept.
     pub segment: SegmentPlace,
-    /// The payload is stored encrypted.
+    /// Always false, also in an encrypted queue: the broker decrypts the payload for the response.
     pub is_encrypted: bool,
     /// The payload is still there; always true.
     pub payload_available: bool,

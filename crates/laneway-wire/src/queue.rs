@@ -14,13 +14,13 @@ use crate::configure::QueueOptions;
 pub struct QueueList<'a> {
     /// By name.
     pub queues: Vec<QueueRow<'a>>,
-    /// Always 0 for now.
+    /// KV keys in the cluster, or 0 for a caller that may not monitor it.
     pub kv_rows: u64,
-    /// Always 0 for now.
+    /// Always 0: the sizes of values are not summed.
     pub kv_bytes: u64,
-    /// Always 0 for now.
+    /// Pending timers in the cluster, or 0 for a caller that may not monitor it.
     pub timer_rows: u64,
-    /// Always 0 for now.
+    /// Always 0: the sizes of payloads are not summed.
     pub timer_bytes: u64,
 }
 

@@ -6,7 +6,10 @@ use std::borrow::Cow;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use futures_util::future::try_join;
 use laneway_core::ids::LaneId;
+use laneway_node::access::Permission;
+use laneway_node::internal::state::StateSummary;
 use laneway_node::{Counts, LaneInfo, QueueInfo, budget};
 use laneway_wire::limits::{PAGE_LANES_MAX, QUEUES_LISTED_MAX};
 use laneway_wire::{
@@ -28,13 +31,20 @@ pub(super) const STORAGE: &str = "segments";
 
 pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let _memory = budget::reserve_for_listing().await?;
-    let mut queues = gateway.node.queues().await?;
+    let state = async {
+        // The counts cover all namespaces and queues, so they need the permission of `/resources/state`.
+        match gateway.principal().check(Permission::Monitor) {
+            Ok(()) => gateway.node.state().summary().await,
+            Err(_) => Ok(StateSummary::default()),
+        }
+    };
+    let (mut queues, state) = try_join(gateway.node.queues(), state).await?;
     queues.retain(|queue| gateway.principal().can_access(&queue.row.name));
     let list = QueueList {
         queues: queues.iter().map(row).collect(),
-        kv_rows: 0,
+        kv_rows: state.counts.keys,
         kv_bytes: 0,
-        timer_rows: 0,
+        timer_rows: state.counts.timers,
         timer_bytes: 0,
     };
     Ok(json::response(StatusCode::OK, &list))

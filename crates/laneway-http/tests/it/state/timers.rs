@@ -3,7 +3,7 @@ use laneway_node::EncryptionKey;
 use laneway_node::background::Task;
 use serde_json::{Value, json};
 
-use super::{column, with};
+use super::{column, put, with};
 use crate::broker::{Broker, messages};
 use crate::metrics::page_with;
 
@@ -165,4 +165,15 @@ async fn bad_operation_refuses_the_whole_call() {
             .refuses("timers", &good, with(&schedule("b", 0), &changes), status, reason)
             .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_list_counts_keys_and_timers() {
+    let broker = Broker::start().await;
+    broker
+        .call("kv", json!([put("a", json!(1)), put("b", json!(2))]))
+        .await;
+    broker.call("timers", json!([schedule("t", 3_600_000)])).await;
+    let list = broker.get("/api/v1/resources/queues").await.expect(200).json();
+    assert_eq!((&list["kvRows"], &list["timerRows"]), (&json!(2), &json!(1)));
 }
