@@ -44,9 +44,9 @@ pub struct QueueSettings {
     pub completed_retention_seconds: u64,
     /// Switch for the two retentions.
     pub retention_enabled: bool,
-    /// Stored and echoed; such queues store plain text for now.
+    /// New payloads are encrypted before they enter the log.
     pub encryption_enabled: bool,
-    /// Stored and echoed only.
+    /// Age after which a waiting message becomes a dead letter; 0 = never. Needs feature level 3.
     pub wait_seconds_max: u64,
     /// Stored and echoed only, at most 60 000.
     pub pop_wait_ms_min: u64,
