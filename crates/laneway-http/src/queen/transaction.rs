@@ -17,7 +17,7 @@ use laneway_node::access::{Denied, Permission};
 use laneway_node::internal::state::{Aborted, Committed, MessageOp, Transacted};
 use laneway_node::{AckItem, PushItem, PushReply, Rollback, TransactRequest};
 use laneway_wire::input::{is_empty_value, with_extensions};
-use laneway_wire::limits::TRANSACTION_BYTES_MAX;
+use laneway_wire::limits::{GROUP_DEFAULT, TRANSACTION_BYTES_MAX};
 use laneway_wire::state::{AnyResult, Extensions, TransactionCommitted};
 use laneway_wire::{
     AckRequest, Object, TransactionCounts, TransactionOperation, TransactionPush, TransactionResponse,
@@ -281,7 +281,7 @@ fn rolled_back(id: BundleId, reason: &'static str, error: String) -> Response {
     )
 }
 
-/// Reason and text. Clients look for `QDUP` and for the word lease.
+/// Reason and text. Clients look for `QDUP`, `QTXN` and the word lease.
 pub(super) fn rollback_text(request: &TransactRequest, rollback: Rollback) -> (&'static str, String) {
     match rollback {
         Rollback::Duplicate { place } => {
@@ -304,9 +304,13 @@ pub(super) fn rollback_text(request: &TransactRequest, rollback: Rollback) -> (&
         Rollback::Ack { place, outcome } => {
             let item = &request.acks[place];
             let why = refusal_text(&outcome).unwrap_or_default();
+            let group = match &*item.group {
+                GROUP_DEFAULT => " without a consumer group".to_owned(),
+                name => format!(" for the consumer group {name:?}"),
+            };
             let text = format!(
-                "QTXN the ack of {:?} for the consumer group {:?} is not acceptable under its lease: {why}; the transaction is rolled back, nothing was done",
-                item.transaction_id, item.group
+                "QTXN the ack of {:?}{group} is not acceptable under its lease: {why}; the transaction is rolled back, nothing was done",
+                item.transaction_id
             );
             ("ack_rejected", text)
         }

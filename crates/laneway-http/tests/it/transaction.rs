@@ -108,6 +108,8 @@ async fn one_refused_part_rolls_all_partitions_back() {
     };
     let mut bogus = ack(&popped[3], "completed");
     bogus["transactionId"] = json!("never pushed");
+    let text = r#"QTXN the ack of "never pushed" without a consumer group"#;
+    check(bogus.clone(), "ack_rejected", text).await;
     check(bogus, "ack_rejected", "lease").await;
     let mut stranger = ack(&popped[3], "completed");
     stranger["leaseId"] = json!("019fb305-4c95-7000-8000-000000000007");
