@@ -60,6 +60,10 @@ impl PushArgs {
                 "--id needs exactly one PAYLOAD; use --id-field for several"
             ));
         }
+        // Queen's API allows the empty name, and such queues exist.
+        if self.queue.is_empty() {
+            note("warning: the queue's name is empty; is a shell variable unset?");
+        }
         reject_message_queue(client, &self.queue, "queue send").await?;
         let mut pushed = Pushed::default();
         let outcome = if reads_input {
