@@ -148,12 +148,12 @@ impl QueueCommand {
                 only_waiting,
                 include_delayed,
             } => {
-                let waiting = only_waiting.then_some(*include_delayed);
-                let count = purge(client, which, lane.clone(), waiting, true).await?;
+                let scope = PurgeScope::of(*only_waiting, *include_delayed);
+                let count = purge(client, which, lane.clone(), scope, true).await?;
                 Some(format!("Delete {count} message(s) of {:?}?", which.name))
             }
             Self::Delete(which) => {
-                let count = purge(client, which, None, None, true)
+                let count = purge(client, which, None, PurgeScope::All, true)
                     .await
                     .map_or_else(|_| "all its".to_owned(), |count| count.to_string());
                 Some(format!(
@@ -214,8 +214,8 @@ impl QueueCommand {
                 only_waiting,
                 include_delayed,
             } => {
-                let waiting = only_waiting.then_some(*include_delayed);
-                let purged = purge(client, which, lane.clone(), waiting, false).await?;
+                let scope = PurgeScope::of(*only_waiting, *include_delayed);
+                let purged = purge(client, which, lane.clone(), scope, false).await?;
                 shown(json, &serde_json::json!({"purged": purged}), |_| {
                     format!("deleted {purged} message(s)\n")
                 })
@@ -254,17 +254,35 @@ async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bo
     settings::show(client, &updated, json).await
 }
 
-/// Returns the number of messages. `waiting` spares those in flight, and says whether the delayed ones go.
+/// Which messages a purge deletes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PurgeScope {
+    All,
+    Waiting,
+    WaitingAndDelayed,
+}
+
+impl PurgeScope {
+    fn of(only_waiting: bool, include_delayed: bool) -> Self {
+        match (only_waiting, include_delayed) {
+            (false, _) => Self::All,
+            (true, false) => Self::Waiting,
+            (true, true) => Self::WaitingAndDelayed,
+        }
+    }
+}
+
+/// Returns the number of messages.
 async fn purge(
     client: &Client,
     which: &AnyQueue,
     lane: Option<String>,
-    waiting: Option<bool>,
+    scope: PurgeScope,
     dry_run: bool,
 ) -> Result<u64> {
     let Some(queue) = which.message_queue(client).await? else {
         ensure!(
-            waiting.is_none(),
+            scope == PurgeScope::All,
             Exit::Usage("--only-waiting is for message queues")
         );
         let request = PurgeLanesRequest {
@@ -278,15 +296,16 @@ async fn purge(
         let counts = queue
             .approximate
             .context("cannot count the queue's messages: retry, or pass --yes")?;
-        return Ok(match waiting {
-            None => counts.visible + counts.delayed + counts.in_flight,
-            Some(true) => counts.visible + counts.delayed,
-            Some(false) => counts.visible,
+        return Ok(match scope {
+            PurgeScope::All => counts.visible + counts.delayed + counts.in_flight,
+            PurgeScope::WaitingAndDelayed => counts.visible + counts.delayed,
+            PurgeScope::Waiting => counts.visible,
         });
     }
     let queue = client.message_queue(&queue.id);
-    Ok(match waiting {
-        None => queue.purge().await?.purged,
-        Some(include_delayed) => queue.purge_waiting(include_delayed).await?.purged,
+    Ok(match scope {
+        PurgeScope::All => queue.purge().await?.purged,
+        PurgeScope::WaitingAndDelayed => queue.purge_waiting(true).await?.purged,
+        PurgeScope::Waiting => queue.purge_waiting(false).await?.purged,
     })
 }
