@@ -180,27 +180,34 @@ pub(crate) struct Definitions {
 impl Definitions {
     pub(crate) fn load(path: &Path) -> Result<Self> {
         let document = Document::load(path)?;
-        let root = document.root.as_object().cloned();
         let mut definitions = Self {
             resources: BTreeMap::new(),
             document,
         };
+        match definitions.add_lists() {
+            Ok(()) => Ok(definitions),
+            Err(error) => Err(definitions.document.explain(error)),
+        }
+    }
+
+    fn add_lists(&mut self) -> Result<()> {
+        let root = self.document.root.as_object().cloned();
         let expected = "a file has the lists queues, laneQueues, topics and schedules";
         // A failed export leaves an empty file.
         let Some(lists) = root.filter(|lists| !lists.is_empty()) else {
-            bail!("{}: {expected}", definitions.document.place([]));
+            bail!("{}: {expected}", self.document.place([]));
         };
         for (name, list) in lists {
             let mut kinds = Kind::TOP_LEVEL.into_iter();
             let Some(kind) = kinds.find(|kind| name == kind.list() || is_alias(&name, kind.list())) else {
                 bail!(
                     "{}: {name:?} is unknown: {expected}",
-                    definitions.document.place([&*name])
+                    self.document.place([&*name])
                 );
             };
-            definitions.add_list(kind, "", list, &[name])?;
+            self.add_list(kind, "", list, &[name])?;
         }
-        Ok(definitions)
+        Ok(())
     }
 
     /// The resource, with the line of the field whose dotted name `message` begins with, or else its own

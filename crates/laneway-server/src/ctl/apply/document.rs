@@ -57,13 +57,21 @@ impl Document {
         let parsed = document.parse(std::marker::PhantomData::<Value>);
         document.root = parsed.map_err(|(line, message)| {
             let text = line.and_then(|line| document.text.lines().nth(line.checked_sub(1)?));
-            anyhow!(
-                "{}: {message}{}",
-                document.at_line(line),
-                hint(text.unwrap_or_default())
-            )
+            let place = document.at_line(line);
+            match hint(text.unwrap_or_default()) {
+                "" => document.explain(anyhow!("{place}: {message}")),
+                hint => anyhow!("{place}: {message}{hint}"),
+            }
         })?;
         Ok(document)
+    }
+
+    /// Adds the likely cause to an error in the document, if there is one that is hard to see.
+    pub(super) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        match hidden_cause(&self.text) {
+            Some(cause) => anyhow!("{error:#} ({cause})"),
+            None => error,
+        }
     }
 
     /// The file and the line of a path of keys and list indexes, or of as much of it as exists.
@@ -140,6 +148,32 @@ fn hint(line: &str) -> &'static str {
     }
 }
 
+/// The first place where YAML's parser takes a mistake for text. The error then comes on another line, or
+/// only when the values are checked.
+fn hidden_cause(text: &str) -> Option<String> {
+    if let Err(error) = serde_json::from_str::<IgnoredAny>(text)
+        && let Some(line) = text.lines().nth(error.line().saturating_sub(1))
+        && let Some(rest) = line.get(error.column().saturating_sub(1)..)
+        && (rest.starts_with("//") || rest.starts_with("/*"))
+    {
+        return Some(format!(
+            "line {} has a comment, which JSON does not allow",
+            error.line()
+        ));
+    }
+    let at = text.lines().position(|line| {
+        // One inside a value or a comment is harmless.
+        line.split_once('\u{a0}').is_some_and(|(before, _)| {
+            let before = before.trim_matches([' ', '-']);
+            before.is_empty() || (before.ends_with(':') && !before.contains([' ', '#']))
+        })
+    })?;
+    Some(format!(
+        "line {} has a no-break space in place of a space",
+        at + 1
+    ))
+}
+
 /// Whether the first line that says anything is a `[table]` or a `key = value`.
 fn looks_like_toml(text: &str) -> bool {
     let mut lines = text.lines().map(str::trim);
@@ -192,5 +226,34 @@ impl<'de> Visitor<'de> for Seek<'_> {
             items.next_element_seed(Seek(rest))?;
         }
         Err(Error::custom("found"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comments_and_no_break_spaces_are_found_outside_values() {
+        for (text, cause) in [
+            ("// c\n{}", "line 1 has a comment"),
+            ("{\n /* c */ \"queues\": []}", "line 2 has a comment"),
+            ("[\n\"é\", // c\n1]", "line 2 has a comment"),
+            ("{}\n// c", "line 2 has a comment"),
+            ("queues:\n\u{a0}- name: a", "line 2 has a no-break space"),
+            ("queues:\n  -\u{a0}name: a", "line 2 has a no-break space"),
+            ("queues:\n  - name:\u{a0}a", "line 2 has a no-break space"),
+        ] {
+            assert!(hidden_cause(text).unwrap().starts_with(cause), "{text}");
+        }
+        for text in [
+            "",
+            "{\"url\": \"http://a\",}",
+            "url: http://a",
+            "a: b\u{a0}c",
+            "#a:\u{a0}b",
+        ] {
+            assert_eq!(hidden_cause(text), None, "{text}");
+        }
     }
 }
