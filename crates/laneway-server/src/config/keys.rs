@@ -28,7 +28,7 @@ const VARIABLE: &str = "LANEWAY_ENCRYPTION_KEYS";
 pub(super) fn load(node_file: &Path, key_file: &str) -> Result<Vec<EncryptionKey>, ConfigError> {
     if key_file.is_empty() {
         let text = std::env::var(VARIABLE).unwrap_or_default();
-        return parse(super::values::unquoted(&text)).map_err(|place| refused(node_file, place, VARIABLE));
+        return parse(super::values::unquoted(&text)).map_err(|bad| refused(node_file, &bad, VARIABLE));
     }
     let path = Checker { path: node_file }.resolve("encryption_key_file", key_file)?;
     let remedy = format!(
@@ -40,7 +40,7 @@ pub(super) fn load(node_file: &Path, key_file: &str) -> Result<Vec<EncryptionKey
 
 /// Reads a file that must hold at least one key.
 fn read_keys(path: &Path, remedy: &str) -> Result<Vec<EncryptionKey>, ConfigError> {
-    let keys = parse(&read(path, remedy)?).map_err(|place| refused(path, place, "key"))?;
+    let keys = parse(&read(path, remedy)?).map_err(|bad| refused(path, &bad, "key"))?;
     if keys.is_empty() {
         return Err(Checker { path }.refusal(
             "keys",
@@ -143,21 +143,31 @@ fn write_key(data: &Path, path: &Path, EncryptionKey(bytes): &EncryptionKey) -> 
     File::open(data)?.sync_all()
 }
 
-/// Keys on lines of their own, or separated by commas. Errors: the number of the one that is none, from 1.
-fn parse(text: &str) -> Result<Vec<EncryptionKey>, usize> {
-    let keys = text
-        .split(['\r', '\n'])
-        .flat_map(|line| {
-            line.split_once('#')
-                .map_or(line, |(keys, _comment)| keys)
-                .split(',')
-        })
-        .map(|key| key.trim_start_matches('\u{feff}').trim())
-        .filter(|key| !key.is_empty());
-    (1..)
-        .zip(keys)
-        .map(|(place, digits)| key(digits).ok_or(place))
-        .collect()
+/// Describes text that is no key, without holding any of it.
+#[derive(Debug, PartialEq, Eq)]
+struct BadKey {
+    line: usize,
+    characters: usize,
+    is_hexadecimal: bool,
+}
+
+/// Keys on lines of their own, or separated by commas.
+fn parse(text: &str) -> Result<Vec<EncryptionKey>, BadKey> {
+    let mut keys = Vec::new();
+    for (line, text) in (1..).zip(text.lines().flat_map(|line| line.split('\r'))) {
+        let text = text.split_once('#').map_or(text, |(keys, _comment)| keys);
+        let items = text
+            .split(',')
+            .map(|key| key.trim_start_matches('\u{feff}').trim());
+        for digits in items.filter(|key| !key.is_empty()) {
+            keys.push(key(digits).ok_or_else(|| BadKey {
+                line,
+                characters: digits.chars().count(),
+                is_hexadecimal: digits.bytes().all(|byte| byte.is_ascii_hexdigit()),
+            })?);
+        }
+    }
+    Ok(keys)
 }
 
 fn key(digits: &str) -> Option<EncryptionKey> {
@@ -165,11 +175,16 @@ fn key(digits: &str) -> Option<EncryptionKey> {
 }
 
 /// Never shows what may be part of a key.
-fn refused(path: &Path, place: usize, key: &'static str) -> ConfigError {
+fn refused(path: &Path, bad: &BadKey, key: &'static str) -> ConfigError {
+    let detail = if bad.is_hexadecimal {
+        ""
+    } else {
+        ", not all hexadecimal"
+    };
     ConfigError::Value {
         path: path.to_path_buf(),
         key,
-        value: format!("number {place}"),
+        value: format!("({} characters on line {}{detail})", bad.characters, bad.line),
         wanted: "64 hexadecimal digits, as printed by `openssl rand -hex 32`".to_owned(),
     }
 }
@@ -189,10 +204,15 @@ mod tests {
             Ok(keys.to_vec())
         );
         assert_eq!(parse(""), Ok(Vec::new()));
-        assert_eq!(parse(&format!("{one}\n{}", &two[1..])), Err(2));
-        assert_eq!(parse(&"é".repeat(32)), Err(1));
-        let shown = refused(Path::new("k"), 1, "key").to_string();
-        assert!(shown.contains("64 hexadecimal digits"), "{shown}");
+        for (bad, value) in [
+            (&two[1..], "63 characters on line 4"),
+            ("éé", "2 characters on line 4, not all hexadecimal"),
+        ] {
+            let bad = parse(&format!("# new\r\n{one}\n\n{bad}")).unwrap_err();
+            let shown = refused(Path::new("k"), &bad, "key").to_string();
+            let start = format!("k: key = ({value}): it must be 64 hexadecimal digits");
+            assert!(shown.starts_with(&start), "{shown}");
+        }
     }
 
     #[test]
