@@ -203,7 +203,14 @@ impl Keyring {
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.write();
         change(&mut state);
-        state.inventory.own.master = state.inventory.active_master_key();
+        let master = state.inventory.active_master_key();
+        let masters = &state.inventory.own_masters;
+        // A single key leaves nothing to choose.
+        if let Some(key) = master.filter(|_| master != state.inventory.own.master && masters.len() > 1) {
+            let is_newest = masters[0] == key;
+            tracing::info!(%key, is_newest, "master key selected");
+        }
+        state.inventory.own.master = master;
         let active = state.inventory.active_key(&state.inventory.own);
         if let Some(key) = active.filter(|_| active != state.active) {
             tracing::info!(%key, "encryption key selected");
