@@ -297,7 +297,9 @@ fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 // openraft collects the entries to apply or replay without a limit on their bytes, so it gets them without
-// most bodies. Only `limited_get_log_entries` serves replication.
+// most bodies and in several steps, although its contract asks for one atomic read of whole entries. That is
+// safe for committed entries, and at the start. Replication must use only `limited_get_log_entries`, which
+// the test `large_bodies_are_replicated_whole` checks.
 impl RaftLogReader<Types> for LogReader {
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
     where

@@ -226,6 +226,26 @@ async fn entries_reach_every_replica_and_survive_the_leader() {
     }
 }
 
+/// Fails if a new openraft replicates through a method of `LogReader` that leaves out bodies.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_bodies_are_replicated_whole() {
+    let cluster = Cluster::start_with(1..=3).await;
+    let (leader, term) = cluster.leader().await;
+    // Above `KEPT_BODY_BYTES_MAX`, so that those methods omit it even when they read it alone.
+    let large = Bytes::from(vec![7; 1 << 20]);
+    cluster.nodes[&leader]
+        .replica
+        .group
+        .propose(term, 0, large.clone());
+    for node in cluster.nodes.values() {
+        let seen = node.replica.machine.wait(|seen| !seen.bodies().is_empty()).await;
+        assert!(seen.bodies()[0] == large, "node {} has another body", node.number);
+    }
+    for (_, node) in cluster.nodes {
+        node.stop().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_commits_without_a_quorum() {
     let mut cluster = Cluster::start().await;
