@@ -6,6 +6,7 @@ mod haproxy;
 mod ledger;
 mod load;
 mod nats;
+pub mod round_trips;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use clap::{Args, ValueEnum, value_parser};
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
-pub use self::agent::run_agent;
+pub use self::agent::{AgentOptions, run_agent};
 use self::agent::{Client, Libraries};
 use self::haproxy::Haproxy;
 use self::ledger::Target;

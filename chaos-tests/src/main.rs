@@ -111,14 +111,16 @@ enum Command {
         #[command(flatten)]
         options: failover::exactly_once::Options,
     },
-    /// The Rust sender or worker of `failover` and `exactly-once`.
-    #[command(hide = true)]
-    Agent {
-        #[arg(value_parser = ["send", "work"])]
-        role: String,
-        #[arg(long)]
-        one_attempt: bool,
+    /// Counts the round trips between nodes from a send to its handler, through each library.
+    RoundTrips {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        options: failover::round_trips::Options,
     },
+    /// The Rust sender or worker of `failover`, `exactly-once` and `round-trips`.
+    #[command(hide = true)]
+    Agent(failover::AgentOptions),
     /// Judges a history again, with the journals beside it.
     Judge {
         /// A `history.jsonl`, or the folder that holds one.
@@ -409,9 +411,10 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::ExactlyOnce { common, options } => in_folder(&common, |dir, binary| {
             until_stopped(Box::pin(failover::exactly_once::run(&options, &binary, dir))).map(|()| true)
         }),
-        Command::Agent { role, one_attempt } => {
-            until_stopped(failover::run_agent(&role, one_attempt)).map(|()| true)
-        }
+        Command::RoundTrips { common, options } => in_folder(&common, |dir, binary| {
+            until_stopped(Box::pin(failover::round_trips::run(&options, &binary, dir))).map(|()| true)
+        }),
+        Command::Agent(options) => until_stopped(failover::run_agent(&options)).map(|()| true),
         Command::Judge { file } => {
             let judgement = kill9::judge(&file)?;
             judgement.print();

@@ -1,6 +1,6 @@
 //! The processes that send and run jobs. Rust's is here, and the others are in `clients/failover`.
 //!
-//! An agent takes `send` or `work`, perhaps `--one-attempt`, and the nodes in `LANEWAY_URL`. For each number
+//! An agent takes the arguments of [`AgentOptions`], and the nodes in `LANEWAY_URL`. For each number
 //! on its input, a sender starts a send, and then prints `sent N JOB_ID` or `error N TEXT`. A worker prints
 //! `start N`, and `failed N TEXT` for a failure that no job record shows.
 
@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
-use laneway_client::Cluster;
+use laneway_client::{Cluster, Message, NewMessage};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::stats::say;
@@ -91,13 +91,35 @@ impl Drop for Agent {
     }
 }
 
+/// The arguments of an agent.
+#[derive(Debug, Args)]
+pub struct AgentOptions {
+    #[arg(value_parser = ["send", "work"])]
+    role: String,
+    #[arg(long)]
+    one_attempt: bool,
+    #[arg(long, default_value_t = 1)]
+    concurrency: usize,
+    /// Uses a lane queue with 16 lanes instead of jobs.
+    #[arg(long)]
+    lanes: bool,
+}
+
 /// The Rust library's agent.
-pub async fn run_agent(role: &str, one_attempt: bool) -> Result<()> {
+pub async fn run_agent(options: &AgentOptions) -> Result<()> {
+    if options.lanes {
+        return Box::pin(run_lane_agent(options)).await;
+    }
     let queue = Cluster::from_env()?.message_queue("rust");
     let job = queue.job::<u64, ()>("mark");
-    let job = if one_attempt { job.max_attempts(1) } else { job };
-    if role == "work" {
-        let worker = queue.worker().job(&job, |_, n| async move {
+    let job = if options.one_attempt {
+        job.max_attempts(1)
+    } else {
+        job
+    };
+    if options.role == "work" {
+        let worker = queue.worker().concurrency(options.concurrency);
+        let worker = worker.job(&job, |_, n| async move {
             say(format_args!("start {n}"));
             Ok(())
         });
@@ -110,6 +132,33 @@ pub async fn run_agent(role: &str, one_attempt: bool) -> Result<()> {
         tokio::spawn(async move {
             match Box::pin(job.send(&n)).await {
                 Ok(handle) => say(format_args!("sent {n} {}", handle.id())),
+                Err(error) => say(format_args!("error {n} {error:?}")),
+            }
+        });
+    }
+    Ok(())
+}
+
+async fn run_lane_agent(options: &AgentOptions) -> Result<()> {
+    let queue = Cluster::from_env()?.lane_queue("rust-lanes");
+    if options.role == "work" {
+        let worker = queue.worker().group("marks").concurrency(options.concurrency);
+        let working = worker.work(|message: Message| async move {
+            let n: u64 = message.data()?;
+            say(format_args!("start {n}"));
+            Ok(())
+        });
+        return Ok(Box::pin(working).await?);
+    }
+    let producer = queue.producer();
+    for line in std::io::stdin().lines() {
+        let n: u64 = line?.parse()?;
+        let lane = (n % 16).to_string();
+        let message = NewMessage::json(&n)?.lane(&lane);
+        let producer = producer.clone();
+        tokio::spawn(async move {
+            match Box::pin(producer.send(message)).await {
+                Ok(sent) => say(format_args!("sent {n} {}", sent.id)),
                 Err(error) => say(format_args!("error {n} {error:?}")),
             }
         });

@@ -39,7 +39,7 @@ pub(super) struct Job {
     is_before_fault: bool,
     ordered: Instant,
     sent: Option<Duration>,
-    starts: Vec<Duration>,
+    pub(super) starts: Vec<Duration>,
     error: Option<String>,
 }
 

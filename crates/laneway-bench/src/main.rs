@@ -38,7 +38,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Debug, Parser)]
 #[command(
     bin_name = "cargo xtask bench",
-    after_help = "`failover` and `exactly-once` run the client libraries through faults. Each has its own --help."
+    after_help = "`failover`, `exactly-once` and `round-trips` run the client libraries. Each has its own --help."
 )]
 struct Args {
     /// The `laneway` binary.

@@ -8,7 +8,7 @@ use clap::Args;
 
 use crate::repo::{self, command, release_binary, run};
 
-const CHAOS_BENCHMARKS: [&str; 2] = ["failover", "exactly-once"];
+const CHAOS_BENCHMARKS: [&str; 3] = ["failover", "exactly-once", "round-trips"];
 const TYPESCRIPT: &str = "crates/clients/typescript";
 
 #[derive(Debug, Args)]
