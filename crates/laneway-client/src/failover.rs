@@ -215,8 +215,24 @@ impl Cluster {
         E: Into<LanewayError>,
         F: Future<Output = Result<T, E>>,
     {
+        self.long_poll_at(self.choose(None), wait, retry_timeout, call)
+            .await
+    }
+
+    /// Like [`Self::long_poll`], with the first attempt at `node`.
+    pub(crate) async fn long_poll_at<T, E, F>(
+        &self,
+        node: usize,
+        wait: Duration,
+        retry_timeout: Option<Duration>,
+        call: impl Fn(Client, Duration) -> F,
+    ) -> Result<T, LanewayError>
+    where
+        E: Into<LanewayError>,
+        F: Future<Output = Result<T, E>>,
+    {
         let started = Instant::now();
-        let error = match self.attempt(self.choose(None), |client| call(client, wait)).await {
+        let error = match self.attempt(node, |client| call(client, wait)).await {
             Ok(output) => return Ok(output),
             Err(error) => error,
         };

@@ -12,6 +12,7 @@ mod job;
 mod lost_receives;
 mod message;
 mod named;
+mod polls;
 mod prefetch;
 mod protocol;
 mod recording;

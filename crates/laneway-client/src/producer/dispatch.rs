@@ -2,7 +2,7 @@
 //!
 //! Small requests leave in rounds, one after the other. The senders that a round's responses wake then share
 //! the next round, where sending to each node as soon as it is free would split them into ever smaller
-//! requests and log entries.
+//! requests and log entries. Under a light load, a send that no response has caused starts a round at once.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -20,6 +20,13 @@ use crate::{LanewayError, Queue};
 
 /// First attempts in flight to one node.
 const REQUESTS_PER_NODE_MAX: usize = 2;
+
+/// The same under a light load, which is fewer messages in first attempts than [`LIGHT_MESSAGES`].
+const LIGHT_REQUESTS_PER_NODE_MAX: usize = 8;
+const LIGHT_MESSAGES: usize = 32;
+
+/// A send this soon after a response probably comes from a sender that the response woke.
+const REACTION_TIME: Duration = Duration::from_micros(200);
 
 /// So many messages for one node do not wait for the next round.
 const MESSAGES_ENOUGH: usize = 100;
@@ -56,6 +63,9 @@ struct Dispatcher {
     lanes: HashMap<Key, VecDeque<Item>>,
     nodes: Vec<Node>,
     retrying: usize,
+    /// The messages in first attempts.
+    in_flight: usize,
+    responded_at: Instant,
     round: Round,
     routes: Routes,
     sticky: Sticky,
@@ -83,6 +93,8 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
         queue,
         lanes: HashMap::new(),
         retrying: 0,
+        in_flight: 0,
+        responded_at: Instant::now(),
         round: Round {
             number: 0,
             requests: 0,
@@ -93,8 +105,12 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
         tasks: JoinSet::new(),
     };
     loop {
+        let mut sent_at = None;
         tokio::select! {
-            Some(item) = items.recv() => dispatcher.add(item),
+            Some(item) = items.recv() => {
+                sent_at = Some(Instant::now());
+                dispatcher.add(item);
+            }
             Some(event) = dispatcher.tasks.join_next() => match event {
                 Ok(event) => dispatcher.on_event(event),
                 // The runtime is shutting down.
@@ -102,6 +118,11 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
             },
             () = sleep_until(dispatcher.round.deadline), if dispatcher.is_holding_back() => dispatcher.round.requests = 0,
             else => return,
+        }
+        // A sender can react to a response before this task has seen it.
+        while let Some(event) = dispatcher.tasks.try_join_next() {
+            let Ok(event) = event else { return };
+            dispatcher.on_event(event);
         }
         // One response wakes many senders, whose next messages should share a request.
         for _ in 0..YIELDS_MAX {
@@ -112,6 +133,9 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
             while let Ok(item) = items.try_recv() {
                 dispatcher.add(item);
             }
+        }
+        if dispatcher.is_light() && sent_at.is_some_and(|at| at > dispatcher.responded_at + REACTION_TIME) {
+            dispatcher.round.requests = 0;
         }
         dispatcher.start_requests();
     }
@@ -154,6 +178,8 @@ impl Dispatcher {
                     self.round.requests = self.round.requests.saturating_sub(1);
                 }
                 self.nodes[node].requests -= 1;
+                self.in_flight -= messages;
+                self.responded_at = Instant::now();
                 match outcome {
                     Ok(Some(prefix)) => self.sticky.on_response(node, self.nodes.len(), prefix, messages),
                     Ok(None) => {}
@@ -190,6 +216,10 @@ impl Dispatcher {
         }
     }
 
+    fn is_light(&self) -> bool {
+        self.in_flight < LIGHT_MESSAGES
+    }
+
     fn is_holding_back(&self) -> bool {
         self.round.requests > 0 && self.nodes.iter().any(|node| !node.ready.is_empty())
     }
@@ -201,7 +231,12 @@ impl Dispatcher {
             .iter()
             .take(messages_min)
             .map(|key| self.lanes[key].len());
-        node.requests < REQUESTS_PER_NODE_MAX && waiting.sum::<usize>() >= messages_min
+        let limit = if self.is_light() {
+            LIGHT_REQUESTS_PER_NODE_MAX
+        } else {
+            REQUESTS_PER_NODE_MAX
+        };
+        node.requests < limit && waiting.sum::<usize>() >= messages_min
     }
 
     fn start_requests(&mut self) {
@@ -223,6 +258,7 @@ impl Dispatcher {
                 self.refresh_routes();
             }
             self.nodes[node].requests += 1;
+            self.in_flight += batch.len();
             self.round.requests += 1;
             let round = self.round.number;
             self.tasks.spawn(async move {

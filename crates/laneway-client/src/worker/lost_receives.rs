@@ -7,6 +7,9 @@ use laneway_wire::failover::{LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX, RECEIVE_ID
 use crate::failover::unique_id;
 use crate::{Client, ClientError};
 
+/// More than one request can report, because all of a worker's receives may fail together, and again.
+const KEPT_MAX: usize = 4 * LOST_RECEIVES_MAX;
+
 /// The ids that the broker has not confirmed, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct LostReceives(Mutex<Vec<String>>);
@@ -22,7 +25,7 @@ impl LostReceives {
         F: Future<Output = Result<T, ClientError>>,
     {
         let id = unique_id();
-        let reported = self.ids().clone();
+        let reported = Vec::from_iter(self.ids().iter().take(LOST_RECEIVES_MAX).cloned());
         client.headers.push((RECEIVE_ID_HEADER, id.clone()));
         if !reported.is_empty() {
             client.headers.push((LOST_RECEIVES_HEADER, reported.join(",")));
@@ -35,7 +38,7 @@ impl LostReceives {
             // The rejections during an election leased nothing, and must not displace an id that did.
             Err(_) => {}
         }
-        if ids.len() > LOST_RECEIVES_MAX {
+        if ids.len() > KEPT_MAX {
             ids.remove(0);
         }
         result

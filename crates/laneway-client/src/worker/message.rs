@@ -40,6 +40,8 @@ pub(super) struct Lease {
     pub(super) lane: Option<String>,
     /// Those of its response. A broker before 0.4 sends none, and the default is safe for every queue.
     pub(super) hints: WorkerHints,
+    /// The node whose long poll brought it, which probably leads its partition.
+    pub(super) node: Option<usize>,
     /// Empty in a message queue, like `id`.
     pub(super) lane_id: String,
     pub(super) id: String,
@@ -66,6 +68,7 @@ impl Lease {
             worker,
             lane,
             hints,
+            node: None,
             lane_id: String::new(),
             id: String::new(),
             receipts: Vec::new(),

@@ -60,14 +60,29 @@ impl Prefetch {
     }
 
     /// The size of the next receive, if one is due. It counts as asked for until [`Self::received`].
-    pub(super) fn reserve(&mut self) -> Option<usize> {
+    /// The room is divided among `parts` receives, of which this is the first.
+    pub(super) fn reserve(&mut self, parts: usize) -> Option<usize> {
         let count = match self.batch_size {
             Some(size) => self.wanted_for_batches(size),
-            None => self.wanted(),
+            None => self.wanted(parts),
         };
         self.receives += usize::from(count > 0);
         self.messages += count;
         (count > 0).then_some(count)
+    }
+
+    /// Whether the worker's messages may come through several long polls.
+    pub(super) fn is_divisible(&self) -> bool {
+        self.concurrency > 1 && self.batch_size.is_none()
+    }
+
+    pub(super) fn spare_handlers(&self) -> usize {
+        self.concurrency.saturating_sub(self.runs)
+    }
+
+    /// Whether it receives messages before a handler is free for them.
+    pub(super) fn is_on(&self) -> bool {
+        self.fixed.map_or_else(|| self.depth() > 1, |extra| extra > 0)
     }
 
     fn wanted_for_batches(&self, size: usize) -> usize {
@@ -82,7 +97,7 @@ impl Prefetch {
         self.batch_max.min(if self.is_unordered { room } else { size })
     }
 
-    fn wanted(&self) -> usize {
+    fn wanted(&self, parts: usize) -> usize {
         // Responses can overtake each other, and a single handler should get the oldest message first.
         if self.concurrency == 1 && self.is_unordered && self.receives > 0 {
             return 0;
@@ -101,9 +116,9 @@ impl Prefetch {
         } else if self.runs + self.receives < self.concurrency {
             // A handler is idle, however much waits in the lanes of the others.
             if spreads {
-                room.min(full)
+                room.div_ceil(parts).min(full)
             } else if self.fixed.is_some() {
-                room.clamp(1, full)
+                room.div_ceil(parts).clamp(1, full)
             } else {
                 full
             }
@@ -199,14 +214,14 @@ mod tests {
         hints.may_prefetch = may_prefetch;
         prefetch.run_started(usage, is_ordered, hints);
         prefetch.run_ended(usage);
-        std::iter::from_fn(|| prefetch.reserve()).collect()
+        std::iter::from_fn(|| prefetch.reserve(1)).collect()
     }
 
     #[test]
     fn prefetch_follows_the_handler_time() {
         let mut unmeasured = Prefetch::new(4, 100, None);
         assert_eq!(
-            Vec::from_iter(std::iter::from_fn(|| unmeasured.reserve())),
+            Vec::from_iter(std::iter::from_fn(|| unmeasured.reserve(1))),
             [1; 4]
         );
         assert_eq!(asked(true, 2_000), [1; 4]);
@@ -224,10 +239,22 @@ mod tests {
         {
             let mut prefetch = Prefetch::new(concurrency, 100, Some(500));
             prefetch.run_started(Usage::default(), is_ordered, WorkerHints::default());
-            assert_eq!([prefetch.reserve(), prefetch.reserve()], [Some(100), second]);
+            assert_eq!([prefetch.reserve(1), prefetch.reserve(1)], [Some(100), second]);
             prefetch.received(100);
-            assert_eq!(prefetch.reserve(), Some(100));
+            assert_eq!(prefetch.reserve(1), Some(100));
         }
+    }
+
+    #[test]
+    fn polls_together_ask_for_no_more_than_the_spare_handlers() {
+        let mut prefetch = Prefetch::new(9, 100, None);
+        let usage = Usage {
+            messages: 1,
+            ..Usage::default()
+        };
+        prefetch.run_started(usage, false, WorkerHints::default());
+        let sizes = [3, 2, 1, 1].map(|parts| prefetch.reserve(parts));
+        assert_eq!(sizes, [Some(3), Some(3), Some(2), None]);
     }
 
     #[test]

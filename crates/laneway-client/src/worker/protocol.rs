@@ -448,7 +448,7 @@ impl Lease {
 }
 
 impl Ack {
-    fn has_results(&self) -> bool {
+    pub(super) fn has_results(&self) -> bool {
         self.lease
             .reports
             .values()

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Worker;
 use super::batch::Gatherer;
 use super::concurrency::Slots;
+use super::polls::Polls;
 use super::prefetch::Prefetch;
 use super::protocol::{Ack, Run, Verdict};
 use super::run::{Handling, Phase, Progress, Shared};
@@ -27,6 +28,9 @@ const LONG_POLL: Duration = Duration::from_secs(5);
 /// First attempts with acks in flight. Acks that arrive meanwhile form the next request.
 const REQUESTS_MAX: usize = 4;
 
+/// The same without a backlog, when a lane's next message may be waiting for the ack.
+const PROMPT_REQUESTS_MAX: usize = 8;
+
 /// Messages of one pop, and lanes of one ack.
 const LANE_BATCH_MAX: usize = 1_000;
 
@@ -38,7 +42,12 @@ const TASKS_MAX: usize = 20_000;
 const POLL_GRACE: Duration = Duration::from_millis(250);
 
 enum Event {
-    Polled(usize, Vec<Run>),
+    Polled {
+        offset: usize,
+        asked: usize,
+        runs: Vec<Run>,
+        was_retried: bool,
+    },
     Acked {
         asked: Option<usize>,
         runs: Vec<Run>,
@@ -52,7 +61,7 @@ struct Scheduler {
     prefetch: Prefetch,
     acks: VecDeque<Ack>,
     requests: usize,
-    long_polls: usize,
+    polls: Polls,
     /// A receive was lost, and reporting it should not wait for the end of a long poll.
     has_lost_receive: bool,
     tasks: JoinSet<Result<Event, LanewayError>>,
@@ -138,7 +147,7 @@ impl Scheduler {
             }),
             acks: VecDeque::new(),
             requests: 0,
-            long_polls: 0,
+            polls: Polls::new(),
             has_lost_receive: false,
             tasks: JoinSet::new(),
         }
@@ -155,8 +164,16 @@ impl Scheduler {
     fn on_event(&mut self, event: Event) {
         let (asked, runs) = match event {
             Event::Settled => return,
-            Event::Polled(asked, runs) => {
-                self.long_polls -= 1;
+            Event::Polled {
+                offset,
+                asked,
+                runs,
+                was_retried,
+            } => {
+                if was_retried {
+                    self.polls.on_failure(Instant::now());
+                }
+                self.polls.close(offset);
                 (Some(asked), runs)
             }
             Event::Acked {
@@ -175,6 +192,8 @@ impl Scheduler {
         };
         if let Some(asked) = asked {
             self.prefetch.received(asked);
+            let received = runs.iter().map(|run| run.messages.len()).sum();
+            self.polls.on_response(asked, received, Instant::now());
         }
         for run in &runs {
             self.prefetch
@@ -187,32 +206,62 @@ impl Scheduler {
     }
 
     fn start_requests(&mut self) {
-        let one_per_group = self.prefetch.wants_one_per_group();
-        while self.requests < REQUESTS_MAX && !self.acks.is_empty() {
-            let (acks, asked) = (self.next_acks(), self.reserve());
+        self.start_acks();
+        self.start_polls();
+    }
+
+    /// Whether a second long poll would gain nothing.
+    fn needs_one_poll(&self) -> bool {
+        !self.prefetch.is_divisible() || self.polls.has_backlog() && self.prefetch.is_on()
+    }
+
+    fn start_acks(&mut self) {
+        // A receive with acks cannot wait for messages, so it is of use only under a backlog.
+        let go_alone = self.prefetch.is_divisible() && !self.polls.has_backlog();
+        let limit = if go_alone {
+            PROMPT_REQUESTS_MAX
+        } else {
+            REQUESTS_MAX
+        };
+        while self.requests < limit && !self.acks.is_empty() {
+            let acks = self.next_acks();
+            // Results need a request of their own, for which the receive would wait.
+            let receives = self.needs_one_poll() || !go_alone && !acks.iter().any(Ack::has_results);
+            let asked = if receives { self.reserve(1) } else { None };
+            let node = acks[0].lease.node.filter(|_| go_alone);
+            let worker = Arc::clone(&self.shared.worker);
+            let one_per_group = self.prefetch.wants_one_per_group();
             self.requests += 1;
-            self.tasks.spawn(send_acks(
-                Arc::clone(&self.shared.worker),
-                acks,
-                asked,
-                one_per_group,
-            ));
-        }
-        if (self.long_polls == 0 || self.has_lost_receive && self.long_polls < REQUESTS_MAX)
-            && let Some(asked) = self.reserve()
-        {
-            self.long_polls += 1;
-            self.has_lost_receive = false;
             self.tasks
-                .spawn(long_poll(Arc::clone(&self.shared), asked, one_per_group));
+                .spawn(send_acks(worker, node, acks, asked, one_per_group));
         }
     }
 
-    fn reserve(&mut self) -> Option<usize> {
+    fn start_polls(&mut self) {
+        let mut limit = if self.needs_one_poll() {
+            1
+        } else {
+            self.polls.limit(self.prefetch.spare_handlers(), Instant::now())
+        };
+        if self.has_lost_receive {
+            limit = (self.polls.count() + 1).clamp(limit, limit + REQUESTS_MAX);
+        }
+        for missing in (1..=limit.saturating_sub(self.polls.count())).rev() {
+            let parts = if self.polls.has_backlog() { 1 } else { missing };
+            let Some(asked) = self.reserve(parts) else { break };
+            let offset = self.polls.open();
+            let one_per_group = self.prefetch.wants_one_per_group();
+            self.has_lost_receive = false;
+            self.tasks
+                .spawn(long_poll(Arc::clone(&self.shared), offset, asked, one_per_group));
+        }
+    }
+
+    fn reserve(&mut self, parts: usize) -> Option<usize> {
         if *self.shared.phase.borrow() > Phase::Running || self.tasks.len() >= TASKS_MAX {
             return None;
         }
-        self.prefetch.reserve()
+        self.prefetch.reserve(parts)
     }
 
     fn next_acks(&mut self) -> Vec<Ack> {
@@ -231,26 +280,45 @@ impl Scheduler {
     }
 }
 
-async fn long_poll(shared: Arc<Shared>, asked: usize, one_per_group: bool) -> Result<Event, LanewayError> {
+async fn long_poll(
+    shared: Arc<Shared>,
+    offset: usize,
+    asked: usize,
+    one_per_group: bool,
+) -> Result<Event, LanewayError> {
     let (worker, started) = (&shared.worker, Instant::now());
     let stopped = async {
         shared.reaches(Phase::Stopping).await;
         sleep_until(started + POLL_GRACE).await;
     };
-    let receive = |client, wait| worker.receive(client, asked, one_per_group, &[], wait);
-    tokio::select! {
+    let was_retried = AtomicBool::new(false);
+    let receive = |client, wait: Duration| {
+        was_retried.store(wait.is_zero(), SeqCst);
+        worker.receive(client, asked, one_per_group, &[], wait)
+    };
+    let cluster = &worker.queue.cluster;
+    let node = cluster.choose(Some((cluster.choose(None) + offset) % cluster.node_count()));
+    let mut runs = tokio::select! {
         biased;
-        received = worker.queue.cluster.long_poll(LONG_POLL, None, receive) => {
-            Ok(Event::Polled(asked, received?.0))
-        }
+        received = cluster.long_poll_at(node, LONG_POLL, None, receive) => received?.0,
         // The broker releases what it has claimed for a client that is gone.
-        () = stopped => Ok(Event::Polled(asked, Vec::new())),
+        () = stopped => Vec::new(),
+    };
+    for run in &mut runs {
+        run.lease.node = Some(node);
     }
+    Ok(Event::Polled {
+        offset,
+        asked,
+        runs,
+        was_retried: was_retried.load(SeqCst),
+    })
 }
 
 /// Makes the first attempt, with a receive if messages are `asked` for.
 async fn send_acks(
     worker: Arc<Worker>,
+    node: Option<usize>,
     mut acks: Vec<Ack>,
     asked: Option<usize>,
     one_per_group: bool,
@@ -267,7 +335,7 @@ async fn send_acks(
             None => Ok((Vec::new(), worker.ack(client, sent).await?)),
         }
     };
-    let (runs, error) = match cluster.attempt(cluster.choose(None), request).await {
+    let (runs, error) = match cluster.attempt(cluster.choose(node), request).await {
         Ok((runs, verdicts)) => (runs, drop_decided(&mut acks, verdicts).err()),
         Err(error) => (Vec::new(), Some(error)),
     };

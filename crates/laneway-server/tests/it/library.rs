@@ -171,7 +171,7 @@ async fn unanswered_request_holds_other_lanes_back_only_briefly() {
         cluster(&format!("http://{}", silent.local_addr().unwrap())).with_request_timeout(10 * WAIT_MAX);
     let producer = cluster.lane_queue("q").producer();
     let mut unanswered = Vec::new();
-    for lane in ["first", "second"] {
+    for lane in ["first", "second", "third", "fourth"] {
         drop(producer.enqueue(numbered(lane, 0)).await.unwrap());
         let (mut connection, _) = timeout(WAIT_MAX, silent.accept()).await.expect(lane).unwrap();
         let mut request = Vec::new();

@@ -230,3 +230,36 @@ async fn only_attempt_outlasts_an_outage_that_cancels_other_jobs() {
     };
     working(worker, Box::pin(test)).await;
 }
+
+#[tokio::test]
+async fn spare_handlers_wait_neither_for_an_open_receive_nor_for_acks() {
+    let (_dir, broker, _, direct) = start().await;
+    let (proxy, cluster) = proxied(&broker.url).await;
+    let job = direct.message_queue("q").job::<u8, u8>("job");
+    let mut receives = 0;
+    let mut held = None;
+    proxy.set_rule(move |text, _| {
+        receives += usize::from(text.contains("/receive"));
+        // The third receive hangs. Its text has its unique id.
+        let is_held = receives >= 3 && *held.get_or_insert_with(|| text.to_owned()) == text;
+        if is_held || text.contains("/ack") {
+            Action::Hold
+        } else {
+            Action::Forward
+        }
+    });
+    let (sender, mut started) = mpsc::unbounded_channel();
+    let worker = cluster.message_queue("q").worker().concurrency(16).lease(HOUR);
+    let worker = worker.job(&job, move |_, n| {
+        sender.send(n).unwrap();
+        async move { Ok(n) }
+    });
+    let test = async {
+        for n in 0..12 {
+            job.send(&n).await.unwrap();
+            assert_eq!(started.recv().await, Some(n));
+        }
+        proxy.set_rule(|_, _| Action::Forward);
+    };
+    working(worker, Box::pin(test)).await;
+}
