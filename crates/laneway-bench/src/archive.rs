@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clap::value_parser;
 use laneway_client::Client;
 use laneway_client::wire::archive::PromoteRequest;
-use laneway_rig::{Minio, free_port};
+use laneway_rig::{ClusterOptions, Minio};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -249,24 +249,13 @@ impl Site {
     }
 
     /// Runs `command` on the first `count` of three configured nodes.
-    async fn start(args: &Args, command: &str, count: usize, flags: &[String]) -> Result<Self> {
+    async fn start(args: &Args, command: &str, count: u16, flags: &[String]) -> Result<Self> {
         let mut cluster = Cluster::new()?;
-        let address = || anyhow::Ok(format!("127.0.0.1:{}", free_port()?));
-        let peers = format!("--nodes=1={},2={},3={}", address()?, address()?, address()?);
+        let rig = cluster.configure(ClusterOptions::default())?;
         let mut addresses = Vec::new();
-        for node in (1..=count).map(|node| node.to_string()) {
-            let (listen, mut process) = (address()?, Command::new(&args.binary));
-            process.args([
-                command,
-                "--until-input-ends",
-                &peers,
-                "--node",
-                &node,
-                "--listen",
-                &listen,
-            ]);
-            cluster.spawn(process.args(flags).arg("--data-dir").arg(cluster.path(&node)))?;
-            addresses.push(listen);
+        for node in 1..=count {
+            cluster.add(rig.start(node, Command::new(&args.binary).arg(command).args(flags))?);
+            addresses.push(rig.address(node));
         }
         let client = Client::new(&addresses[0])?.with_answer_wait(CATCH_UP_MAX);
         // The load spreads over three addresses, so a standby stands for all of them.

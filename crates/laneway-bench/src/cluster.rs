@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use laneway_client::Client;
-use laneway_rig::{DevCluster, Process, Signal, Usage, WAIT_MAX, free_cluster_port};
+use laneway_rig::{ClusterOptions, DevCluster, Process, Signal, Usage, WAIT_MAX};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -101,30 +101,19 @@ impl Cluster {
     pub(crate) async fn initialized(binary: &Path, tls: bool) -> Result<(Self, Vec<Client>)> {
         let mut cluster = Self::new()?;
         cluster.stops_gracefully = true;
-        let port = free_cluster_port()?;
-        let mut init = Command::new(binary);
-        init.args(["init", "--nodes", "3", "--port", &port.to_string()]);
-        let init = init
-            .arg(cluster.dir.path())
-            .output()
-            .with_context(|| format!("cannot start {}", binary.display()))?;
-        ensure!(init.status.success(), "{}", String::from_utf8_lossy(&init.stderr));
+        let rig = laneway_rig::Cluster::init(Command::new(binary).arg("init"), cluster.dir.path(), 3)?;
         let ca = fs::read_to_string(cluster.path("ca.crt"))?;
         let token = fs::read_to_string(cluster.path("admin.token"))?;
         let mut clients = Vec::new();
         for node in 1..=3 {
-            let file = cluster.path(&format!("node-{node}/node.toml"));
+            let file = rig.file(node);
             if !tls {
-                let text = fs::read_to_string(&file)?;
-                fs::write(&file, text.split_once("[tls]").context("no [tls] table")?.0)?;
+                let text = fs::read_to_string(file)?;
+                fs::write(file, text.split_once("[tls]").context("no [tls] table")?.0)?;
             }
-            cluster.spawn(
-                Command::new(binary)
-                    .args(["serve", "--until-input-ends", "--config"])
-                    .arg(file),
-            )?;
+            cluster.add(rig.start(node, Command::new(binary).arg("serve"))?);
             let scheme = if tls { "https" } else { "http" };
-            let client = Client::new(&format!("{scheme}://127.0.0.1:{}", port + node - 1))?;
+            let client = Client::new(&format!("{scheme}://{}", rig.address(node)))?;
             clients.push(
                 client
                     .with_token(token.trim())
@@ -143,6 +132,19 @@ impl Cluster {
         self.dir.path().join(name)
     }
 
+    /// Writes the files of Laneway nodes, which the caller starts and passes to [`Self::add`].
+    pub(crate) fn configure(&self, options: ClusterOptions<'_>) -> Result<laneway_rig::Cluster> {
+        laneway_rig::Cluster::write(self.dir.path(), options)
+    }
+
+    pub(crate) fn add(&mut self, node: Process) {
+        self.nodes.push(node);
+    }
+
+    #[cfg_attr(
+        not(feature = "compare"),
+        allow(dead_code, reason = "it starts the compared brokers")
+    )]
     pub(crate) fn spawn(&mut self, command: &mut Command) -> Result<()> {
         self.nodes.push(Process::spawn(command, &self.path("log"))?);
         Ok(())

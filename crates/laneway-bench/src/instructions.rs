@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
-use laneway_rig::{cluster_file, free_port};
+use laneway_rig::ClusterOptions;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -139,33 +139,28 @@ impl Counter {
             .clone()
             .unwrap_or_else(|| cluster.path("profiles"));
         fs::create_dir_all(&folder)?;
-        let address = || anyhow::Ok(format!("127.0.0.1:{}", free_port()?));
-        let peers = (1..=nodes).map(|node| Ok((node, address()?)));
-        let members = cluster_file(SLOW_CLUSTER, peers.collect::<Result<Vec<_>>>()?);
-        fs::write(cluster.path("cluster.toml"), members)?;
-        let (mut addresses, mut profiles) = (Vec::new(), Vec::new());
-        for node in 1..=nodes {
-            let (listen, profile) = (address()?, folder.join(format!("node-{node}-of-{nodes}")));
+        let numbers = Vec::from_iter(1..=nodes);
+        let rig = cluster.configure(ClusterOptions {
+            nodes: &numbers,
+            standalone: nodes == 1,
+            // A lone node runs with its defaults.
+            cluster_settings: if nodes == 1 { "" } else { SLOW_CLUSTER },
+            ..ClusterOptions::default()
+        })?;
+        let mut profiles = Vec::new();
+        for node in numbers {
+            let profile = folder.join(format!("node-{node}-of-{nodes}"));
             let mut command = Command::new("valgrind");
             command
                 .args(["--tool=callgrind", "--fair-sched=yes", "--instr-atstart=no"])
                 .arg(format!("--callgrind-out-file={}", profile.display()))
                 .arg(&args.binary)
-                .args(["serve", "--listen", &listen, "--data-dir"])
-                .arg(cluster.path(&node.to_string()));
-            // A lone node runs with its defaults.
-            if nodes > 1 {
-                let file = cluster.path(&format!("{node}.toml"));
-                fs::write(&file, format!("node = {node}\n"))?;
-                command.arg("--config").arg(file);
-            }
-            cluster
-                .spawn(&mut command)
-                .context("this benchmark needs valgrind")?;
-            addresses.push(listen);
+                .arg("serve");
+            let process = rig.start(node, &mut command);
+            cluster.add(process.context("this benchmark needs valgrind")?);
             profiles.push(profile);
         }
-        let client = Laneway::new(addresses);
+        let client = Laneway::new(rig.addresses());
         for node in 0..usize::from(nodes) {
             cluster
                 .wait_for(async || client.get(node, "/readyz").await)

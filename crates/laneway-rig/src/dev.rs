@@ -1,18 +1,13 @@
 //! `laneway dev --nodes`: a parent process that starts nodes and restarts those that die.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{Process, WAIT_MAX};
-
-const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
+use crate::{Process, WAIT_MAX, is_ready};
 
 /// Nodes on free loopback ports, stopped when dropped.
 #[derive(Debug)]
@@ -98,24 +93,6 @@ fn parse_start(line: &str) -> Option<DevNode> {
         url: url.to_owned(),
         pid,
     })
-}
-
-/// Whether the node at `http://host:port` responds to `/readyz` with 200.
-pub fn is_ready(url: &str) -> bool {
-    get_readyz(url).is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
-}
-
-fn get_readyz(url: &str) -> io::Result<String> {
-    let address = url.trim_start_matches("http://");
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(RESPONSE_WAIT_MAX))?;
-    write!(
-        stream,
-        "GET /readyz HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
-    )?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    Ok(response)
 }
 
 #[cfg(test)]

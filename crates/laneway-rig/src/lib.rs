@@ -5,8 +5,9 @@
 //! block.
 
 mod cases;
-mod config;
+mod cluster;
 mod dev;
+mod http;
 mod log;
 mod minio;
 mod ports;
@@ -15,8 +16,9 @@ mod usage;
 mod wait;
 
 pub use cases::{FULL_TESTS, cases};
-pub use config::{cluster_file, write_cluster};
-pub use dev::{DevCluster, DevNode, is_ready};
+pub use cluster::{Cluster, ClusterOptions, MASTER_KEY_BYTE, cluster_file, write_cluster};
+pub use dev::{DevCluster, DevNode};
+pub use http::{Request, Response, is_ready};
 pub use log::Log;
 pub use minio::Minio;
 pub use ports::{free_cluster_port, free_port, port_is_free};

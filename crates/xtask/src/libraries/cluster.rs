@@ -1,22 +1,23 @@
 //! Three nodes with API keys, and the driver's own requests to them.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use laneway_rig::{Process, WAIT_MAX, free_port, is_ready, wait_for, write_cluster};
+use laneway_rig::{ClusterOptions, Process, Request, WAIT_MAX, wait_for};
 use serde_json::Value;
 
 use crate::repo;
 
 pub(super) const NODES: [u16; 3] = [1, 2, 3];
 
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
 pub(super) struct Cluster {
     pub(super) api: Api,
     binary: PathBuf,
-    folder: PathBuf,
+    rig: laneway_rig::Cluster,
     nodes: Vec<Process>,
 }
 
@@ -32,19 +33,26 @@ pub(super) struct Api {
 
 impl Cluster {
     pub(super) fn start(binary: &Path, folder: &Path) -> Result<Self> {
-        let master_key = folder.join("master.key");
-        fs::write(&master_key, "07".repeat(32))?;
-        let settings = "cluster_file = 'cluster.toml'\nmaster_key_file = 'master.key'\nhttp.api_keys = true";
-        write_cluster(folder, &NODES, "partitions = 3", settings)?;
-        let urls = NODES.map(|_| Ok(format!("http://127.0.0.1:{}", free_port()?)));
+        let options = ClusterOptions {
+            nodes: &NODES,
+            api_keys: true,
+            small_wal_segments: true,
+            cluster_settings: "partitions = 3",
+            ..ClusterOptions::default()
+        };
+        let rig = laneway_rig::Cluster::write(folder, options)?;
+        let urls = rig
+            .addresses()
+            .into_iter()
+            .map(|address| format!("http://{address}"));
         let mut cluster = Self {
             api: Api {
-                urls: urls.into_iter().collect::<Result<_>>()?,
+                urls: urls.collect(),
                 token: String::new(),
                 agent_token: String::new(),
             },
             binary: binary.to_owned(),
-            folder: folder.to_owned(),
+            rig,
             nodes: Vec::new(),
         };
         cluster.restart_all()?;
@@ -65,7 +73,7 @@ impl Cluster {
     /// Starts a node that has exited, and waits until all are ready.
     pub(super) fn restart(&mut self, node: u16) -> Result<()> {
         *self.node(node) = self.spawn(node)?;
-        self.wait_until_ready()
+        self.rig.wait_until_ready(&mut self.nodes)
     }
 
     pub(super) fn restart_all(&mut self) -> Result<()> {
@@ -74,30 +82,19 @@ impl Cluster {
             .iter()
             .map(|node| self.spawn(*node))
             .collect::<Result<_>>()?;
-        self.wait_until_ready()
+        self.rig.wait_until_ready(&mut self.nodes)
     }
 
     /// `laneway ctl` with the master key.
     pub(super) fn ctl(&self) -> Command {
         let mut command = without_settings(&self.binary);
         command.args(["ctl", "--url", &self.api.urls[0], "--master-key-file"]);
-        command.arg(self.folder.join("master.key"));
+        command.arg(self.rig.path("master.key"));
         command
     }
 
     fn spawn(&self, node: u16) -> Result<Process> {
-        let address = self.api.urls[usize::from(node - 1)].trim_start_matches("http://");
-        let mut command = without_settings(&self.binary);
-        command.args(["serve", "--until-input-ends", "--listen", address, "--config"]);
-        command.arg(self.folder.join(format!("{node}.toml")));
-        Process::spawn(&mut command, &self.folder.join(format!("node-{node}.log")))
-    }
-
-    fn wait_until_ready(&mut self) -> Result<()> {
-        for (process, url) in self.nodes.iter_mut().zip(&self.api.urls) {
-            process.wait_until(&format!("{url} to be ready"), |_| is_ready(url).then_some(()))?;
-        }
-        Ok(())
+        self.rig.start(node, without_settings(&self.binary).arg("serve"))
     }
 }
 
@@ -122,23 +119,27 @@ impl Api {
 
     /// Retries while the cluster is unavailable, under one idempotency key.
     pub(super) fn call(&self, method: &str, path: &str, body: &str) -> Result<Value> {
-        let url = format!("{}{path}", self.urls[0]);
-        let authorization = format!("authorization: Bearer {}", self.token);
-        let key = format!("idempotency-key: {}", std::time::UNIX_EPOCH.elapsed()?.as_nanos());
-        let mut args = vec!["-X", method, "-H", &authorization, &url];
-        if !body.is_empty() {
-            args.extend(["-H", &key, "--data-raw", body]);
-        }
+        let key = std::time::UNIX_EPOCH.elapsed()?.as_nanos().to_string();
+        let request = Request {
+            method,
+            path,
+            body,
+            token: &self.token,
+            idempotency_key: (!body.is_empty()).then_some(key.as_str()),
+        };
         let mut last = None;
         wait_for(WAIT_MAX, || {
-            let response = last.insert(curl(&args));
-            if matches!(response, Ok((0 | 429 | 503, _))) {
+            let response = last.insert(request.send(&self.urls[0], REQUEST_TIMEOUT));
+            if matches!(response.as_ref().map(|it| it.status), Ok(429 | 503) | Err(_)) {
                 std::thread::sleep(Duration::from_millis(200));
                 return None;
             }
             Some(())
         });
-        match last.expect("it was tried once")? {
+        let response = last
+            .expect("it was tried once")
+            .with_context(|| format!("{method} {path}"))?;
+        match (response.status, response.body) {
             (204, _) => Ok(Value::Null),
             (200..300, text) => Ok(serde_json::from_str(&text)?),
             (status, text) => bail!("{method} {path}: {status} {text}"),
@@ -155,24 +156,4 @@ pub(crate) fn without_settings(program: &Path) -> Command {
         }
     }
     command
-}
-
-/// The status, which is 0 without a response, and the body.
-fn curl(args: &[&str]) -> Result<(u16, String)> {
-    let output = Command::new("curl")
-        .args([
-            "-qs",
-            "--noproxy",
-            "*",
-            "--max-time",
-            "20",
-            "-w",
-            "\n%{http_code}",
-        ])
-        .args(args)
-        .output()
-        .context("curl is needed")?;
-    let text = String::from_utf8(output.stdout)?;
-    let (body, status) = text.rsplit_once('\n').context("curl printed no status")?;
-    Ok((status.parse()?, body.to_owned()))
 }
