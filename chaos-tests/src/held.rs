@@ -9,7 +9,7 @@ use crate::cluster::probe::probe_message;
 use crate::workload::client::Client;
 
 /// A lease that has not ended by then never does.
-pub(crate) const END_MAX: Duration = Duration::from_secs(60);
+const END_MAX: Duration = Duration::from_secs(60);
 
 /// Between two pops of one who waits for the end of another's lease.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
@@ -37,7 +37,6 @@ pub(crate) const HELD: QueuePlan = QueuePlan {
 /// A message claimed by a client.
 #[derive(Debug)]
 pub(crate) struct Held {
-    pub(crate) lane: String,
     pub(crate) claim: Claim,
     /// Just before its push was first sent, and just after it was answered with success, in ms since 1970.
     pub(crate) pushed_ms: (u64, u64),
@@ -65,7 +64,6 @@ pub(crate) async fn hold(client: &mut Client, lane: &str, lease: Duration) -> an
         match client.pop(&query(lane, lease)).await {
             Ok(claim) if !claim.lanes.is_empty() => {
                 return Ok(Held {
-                    lane: lane.to_owned(),
                     claim,
                     pushed_ms,
                     asked,
@@ -99,7 +97,7 @@ pub(crate) async fn wait_for_end(
 }
 
 /// A pop of one lane for the group that holds.
-pub(crate) fn query(lane: &str, lease: Duration) -> Pop<'_> {
+fn query(lane: &str, lease: Duration) -> Pop<'_> {
     Pop {
         lane: Some(lane),
         batch: 10,

@@ -1,12 +1,12 @@
 //! Laneway under fault and under load: real processes, killed, measured and judged.
 //!
 //! The commands of the binary `chaos`: [`kill9`] kills a broker in mid-work and judges the history of its
-//! clients with the oracle of `laneway-sim`; [`cluster`] does that and more to several nodes; [`leases`]
-//! watches leases over changes of leadership; [`clock`] gives one node a wrong time of day; [`messages`] runs
-//! message queues while leaders are killed, and [`state`] does the same for KV, locks and timers, [`jobs`]
-//! for job controls, [`topics`] for topics and [`workflows`] for workflows. [`failover`] measures faults
-//! through the client libraries. [`ageing`] checks that nothing grows over a year, and [`worst_day`] that a
-//! queue whose workers are away or broken loses nothing and stops no other.
+//! clients with the oracle of `laneway-sim`; [`cluster`] does that and more to several nodes; [`clock`]
+//! gives one node a wrong time of day; [`messages`] runs message queues while leaders are killed, and
+//! [`state`] does the same for KV, locks and timers, [`jobs`] for job controls, [`topics`] for topics and
+//! [`workflows`] for workflows. [`failover`] measures faults through the client libraries. [`ageing`] checks
+//! that nothing grows over a year, and [`worst_day`] that a queue whose workers are away or broken loses
+//! nothing and stops no other.
 //!
 //! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the
 //! directory it was given, and ends only processes that it started. Requests and answers are written from the
@@ -27,7 +27,6 @@ pub mod jobs;
 pub mod journals;
 mod judge;
 pub mod kill9;
-pub mod leases;
 pub mod matrix;
 pub mod messages;
 mod platform;
@@ -37,7 +36,6 @@ pub mod scale;
 pub mod sched;
 pub mod server;
 pub mod sleeping;
-pub mod split_pause;
 pub mod state;
 pub mod stats;
 pub mod topics;

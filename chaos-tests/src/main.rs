@@ -12,8 +12,8 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    ageing, backup, clock, cluster, failover, injected, jobs, kill9, leases, matrix, messages, scale,
-    sleeping, split_pause, state, topics, workflows, worst_day,
+    ageing, backup, clock, cluster, failover, injected, jobs, kill9, matrix, messages, scale, sleeping,
+    state, topics, workflows, worst_day,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -50,8 +50,6 @@ enum Command {
     Workflows(WorkflowsArgs),
     /// Lets jobs sleep and wakes them at random moments, under the faults of `state`.
     Sleeping(SleepingArgs),
-    /// Watches leases over deaths and changes of leaders.
-    LeaseOverFailover(LeaseArgs),
     /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs
     /// libfaketime.
     Clock(ClockArgs),
@@ -61,8 +59,6 @@ enum Command {
     /// Upgrades three nodes from --from-binary one at a time under the same load, rolls back, upgrades again
     /// and finalizes.
     Upgrade(ScaleArgs),
-    /// Measures how long a split pauses a partition with many lanes.
-    SplitPause(SplitPauseArgs),
     /// Takes a backup under load while a leader is killed, restores it to one node and to five, and checks
     /// the histories.
     Backup {
@@ -298,19 +294,6 @@ struct NodesArg {
 }
 
 #[derive(Debug, Args)]
-struct LeaseArgs {
-    #[command(flatten)]
-    common: Common,
-    /// How often each part is done.
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    rounds: u32,
-    #[command(flatten)]
-    nodes: NodesArg,
-    #[command(flatten)]
-    run: RunArgs,
-}
-
-#[derive(Debug, Args)]
 struct ClockArgs {
     #[command(flatten)]
     common: Common,
@@ -335,14 +318,6 @@ struct ScaleArgs {
     from_binary: Option<PathBuf>,
     #[command(flatten)]
     run: RunArgs,
-}
-
-#[derive(Debug, Args)]
-struct SplitPauseArgs {
-    #[command(flatten)]
-    common: Common,
-    #[command(flatten)]
-    options: split_pause::Options,
 }
 
 fn main() -> ExitCode {
@@ -385,16 +360,12 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         ),
         Command::Workflows(args) => run_workflows(&args.common, args.smoke, args.run),
         Command::Sleeping(args) => run_sleeping(&args),
-        Command::LeaseOverFailover(args) => run_leases(&args),
         Command::Clock(args) => run_clock(&args),
         Command::Scale(args) => run_scale(&args, false),
         Command::Upgrade(args) => run_scale(&args, true),
         Command::Injected { common, seed } => in_folder(&common, |dir, binary| {
             say(format_args!("injected --seed {seed}"));
             until_stopped(injected::run(&binary, seed, dir))
-        }),
-        Command::SplitPause(args) => in_folder(&args.common, |dir, binary| {
-            until_stopped(split_pause::run(&args.options, &binary, dir))
         }),
         Command::Backup { common, run } => run_backup(&common, run),
         Command::Ageing { common, options } => in_folder(&common, |dir, binary| {
@@ -572,22 +543,6 @@ fn run_scale(args: &ScaleArgs, is_upgrade: bool) -> anyhow::Result<bool> {
     in_folder(&args.common, |dir, binary| {
         let work = scale::run(&binary, change, args.run.storage.settings(), args.run.seed, dir);
         until_stopped(Box::pin(work))
-    })
-}
-
-fn run_leases(args: &LeaseArgs) -> anyhow::Result<bool> {
-    let (rounds, run) = (args.rounds, args.run);
-    say(format_args!("lease-over-failover --rounds {rounds} {run}"));
-    in_folder(&args.common, |dir, binary| {
-        let options = leases::Options {
-            binary,
-            settings: run.storage.settings(),
-            nodes: args.nodes.nodes,
-            rounds,
-            seed: run.seed,
-            dir: dir.to_owned(),
-        };
-        until_stopped(leases::run(&options))
     })
 }
 

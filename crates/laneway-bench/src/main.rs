@@ -7,7 +7,6 @@ mod cluster;
 mod compare;
 mod history;
 mod instructions;
-mod jobs;
 mod laneway;
 mod library;
 mod library_jobs;
@@ -17,7 +16,6 @@ mod overload;
 mod partitions;
 mod records;
 mod resources;
-mod single;
 mod sizing;
 mod state;
 mod table;
@@ -44,8 +42,8 @@ struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `archive`, `compare`, `jobs`, `messages`, `nodes`, `partitions`, `single`, `tls`,
-    /// `start` and `topics`, which report the median.
+    /// Rounds of `archive`, `compare`, `messages`, `nodes`, `partitions`, `tls`, `start` and `topics`,
+    /// which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -63,8 +61,6 @@ enum Benchmark {
     Compare(compare::Options),
     /// The workloads of `compare` on a message queue (`/v1`) and on a lane queue.
     Messages,
-    /// Time, CPU and context switches of one push at a time, on one node and on three.
-    Single,
     /// The instructions that the nodes spend on common requests, counted by callgrind. It needs valgrind.
     Instructions(instructions::Options),
     /// The load for a profile-guided build. It reports no figures, and tolerates some failures.
@@ -103,13 +99,6 @@ enum Benchmark {
         #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
         timers: u32,
     },
-    /// The share of a rate limit that is reached, the delay of an urgent message, and the cost of scheduled
-    /// messages.
-    Jobs {
-        /// The backlog that urgent messages overtake, and the number of scheduled messages.
-        #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
-        messages: u32,
-    },
     /// The memory of finished jobs, and the time of a page of their listing at a hundredth of them and at
     /// all.
     Records {
@@ -126,19 +115,12 @@ enum Benchmark {
         #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u32).range(100..=1_000_000))]
         publishes: u32,
     },
-    /// Time to drain a backlog and a tenth of it, and the WAL's size after the queue is deleted.
-    Backlog {
-        #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(8_000..))]
-        messages: u64,
-    },
     /// Throughput with and without the archive, memory with its store down, a standby under load, and the
     /// time of a promotion.
     Archive(archive::Options),
     /// The jobs that a fixed number of workers finish on one slowed node, at up to three times the load that
     /// it can bear. It needs an open-file limit above `--connections`.
     Overload(overload::Options),
-    /// The cost of an HTTP request that does nothing, and of one sync.
-    Floor,
     /// Throughput and CPU with TLS on all ports and without it, in alternating rounds.
     Tls {
         /// Messages per push and per pop.
@@ -161,7 +143,6 @@ async fn main() -> Result<()> {
             #[cfg(feature = "compare")]
             Benchmark::Compare(options) => compare::run(&args, options).await,
             Benchmark::Messages => messages::run(&args).await,
-            Benchmark::Single => single::run(&args).await,
             Benchmark::Instructions(options) => instructions::run(&args, options).await,
             Benchmark::Train => train::run(&args).await,
             Benchmark::Nodes => nodes::efficiency(&args).await,
@@ -173,14 +154,11 @@ async fn main() -> Result<()> {
             }
             Benchmark::Start { messages } => history::start::run(&args, *messages as usize).await,
             Benchmark::State { timers } => state::run(&args, *timers).await,
-            Benchmark::Jobs { messages } => jobs::run(&args, *messages).await,
             Benchmark::Records { jobs } => records::run(&args, *jobs).await,
             Benchmark::JobBacklog(options) => history::jobs::run(&args, options).await,
             Benchmark::Topics { publishes } => topics::run(&args, *publishes).await,
-            Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
             Benchmark::Archive(options) => archive::run(&args, options).await,
             Benchmark::Overload(options) => overload::run(&args, options).await,
-            Benchmark::Floor => resources::floor(&args).await,
             Benchmark::Tls { batch } => tls::run(&args, *batch).await,
         }
     };

@@ -6,7 +6,14 @@ use crate::cluster::Cluster;
 use crate::library::Library;
 use crate::messages::MessageQueues;
 use crate::table::WORKLOADS;
-use crate::{Args, single, state, tls, topics};
+use crate::workload::Workload;
+use crate::{Args, state, tls, topics};
+
+/// Each push has a log entry and a sync of its own.
+const LONE_PUSH: Workload = Workload::Push {
+    batch: 1,
+    in_flight: 1,
+};
 
 pub(crate) async fn run(args: &Args) -> Result<String> {
     let mut training = Training::default();
@@ -17,8 +24,14 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
         training.record(name, workload.run(&cluster, &messages, args.window()).await);
         training.record(name, workload.run(&cluster, &library, args.window()).await);
     }
+    training.record(
+        "lone pushes",
+        LONE_PUSH.run(&cluster, &lanes, args.window()).await,
+    );
     drop(cluster);
-    training.record("one push at a time", single::run(args).await);
+    let (cluster, lanes) = Cluster::dev(&args.binary, 1, None).await?;
+    training.record("one node", LONE_PUSH.run(&cluster, &lanes, args.window()).await);
+    drop(cluster);
     training.record("TLS and authentication", tls::run(args, 10).await);
     training.record("topics", topics::run(args, 2_000).await);
     training.record("KV and timers", state::run(args, 10_000).await);

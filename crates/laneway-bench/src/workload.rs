@@ -52,7 +52,6 @@ pub(crate) struct Sample {
     pub(crate) latency_ms: f64,
     /// Of all nodes, per message.
     pub(crate) cpu_us: f64,
-    pub(crate) context_switches: f64,
     pub(crate) resident_mib: f64,
     pub(crate) proportional_mib: f64,
     /// Of the node that used the most, per message.
@@ -172,11 +171,9 @@ impl Sample {
         };
         let cpu_us = per_message(|usage| usage.cpu_seconds * 1e6);
         let written = per_message(|usage| usage.written_bytes as f64);
-        let switches = per_message(|usage| usage.context_switches as f64);
         Ok(Self {
             per_second: done / started.elapsed().as_secs_f64(),
             cpu_us: cpu_us.clone().sum(),
-            context_switches: switches.sum(),
             busiest_cpu_us: cpu_us.fold(0.0, f64::max),
             busiest_written_bytes: written.fold(0.0, f64::max),
             resident_mib: cluster.resident_mib()?,

@@ -10,8 +10,6 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub struct Usage {
     /// User and system time.
     pub cpu_seconds: f64,
-    /// Voluntary and involuntary, of the threads that are alive.
-    pub context_switches: u64,
     /// Bytes sent to disks.
     pub written_bytes: u64,
     /// Resident bytes now.
@@ -51,12 +49,6 @@ impl Usage {
         self.rss_bytes += field(&status, "VmRSS:")? * 1024;
         self.rss_bytes_peak += field(&status, "VmHWM:")? * 1024;
         self.data_bytes += field(&status, "VmData:")? * 1024;
-        for thread in std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten() {
-            let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
-            for key in ["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"] {
-                self.context_switches += field(&status, key).unwrap_or(0);
-            }
-        }
         Some(())
     }
 }
@@ -83,9 +75,7 @@ mod tests {
         assert_eq!(cpu_ticks(stat), Some(400.0));
         assert_eq!(cpu_ticks("nothing"), None);
         assert_eq!(field("Name:\tx\nVmRSS:\t  2048 kB\n", "VmRSS:"), Some(2048));
-        std::thread::sleep(std::time::Duration::from_millis(1));
         let own = Usage::of([std::process::id()]).unwrap();
-        assert!(own.context_switches > 0);
         assert!(
             own.rss_bytes > 0 && own.rss_bytes.is_multiple_of(1024) && own.rss_bytes_peak >= own.rss_bytes
         );
