@@ -62,6 +62,9 @@ pub struct Options {
     /// Give the clients one address, behind this HAProxy binary with the Helm chart's readiness probe.
     #[arg(long, value_name = "PATH")]
     haproxy: Option<PathBuf>,
+    /// Set no bound on the times, as on a busy machine. Every send and every job must still succeed.
+    #[arg(long)]
+    pub untimed: bool,
     #[command(flatten)]
     libraries: Libraries,
 }
@@ -187,6 +190,7 @@ async fn run_cluster(options: &Options, faults: &[Fault], binary: &Path, dir: &P
         })?;
     }
     let outcome = inject_faults(options, faults, &mut nodes, &mut nats, &mut load).await;
+    let target = if options.untimed { Target::Untimed } else { target };
     conclude(outcome, &nodes, &load, target, dir)
 }
 

@@ -93,7 +93,7 @@ enum Command {
     },
     /// Times sends and job starts through each library and Celery, while each node in turn has each fault.
     /// A send may take 2 s and a start 5 s, or a second more with --haproxy, `deaf` or `disk-hang`.
-    /// The logs are always kept.
+    /// The logs of a timed run are always kept.
     Failover {
         #[command(flatten)]
         common: Common,
@@ -375,7 +375,8 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
             until_stopped(Box::pin(worst_day::run(&options, &binary, dir))).map(|()| true)
         }),
         Command::Failover { common, options } => {
-            in_folder(&Common { keep: true, ..common }, |dir, binary| {
+            let keep = common.keep || !options.untimed;
+            in_folder(&Common { keep, ..common }, |dir, binary| {
                 until_stopped(Box::pin(failover::run(&options, &binary, dir))).map(|()| true)
             })
         }

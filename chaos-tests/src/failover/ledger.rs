@@ -28,6 +28,7 @@ const HEADER: &str = "| Fault | Client | Jobs | Slowest send, s | Slowest start,
 pub(super) enum Target {
     Latency,
     OneAddress,
+    Untimed,
     ExactlyOnce,
 }
 
@@ -185,7 +186,7 @@ fn summarize(jobs: &[&Job], target: Target) -> (String, Vec<&'static str>) {
     let repeated = count(|job| job.starts.len() > 1);
     let is_hidden = count(|job| matches!(job.fault, Some(Fault::Deaf | Fault::DiskHang))) > 0;
     let allowance = ALLOWANCE * u32::from(target == Target::OneAddress || is_hidden);
-    let is_timed = target != Target::ExactlyOnce;
+    let is_timed = !matches!(target, Target::Untimed | Target::ExactlyOnce);
     let checks = [
         (is_timed && send > SEND_MAX + allowance).then_some("send"),
         (is_timed && start > START_MAX + allowance).then_some("start"),
@@ -217,6 +218,7 @@ mod tests {
             summarize(&[&ledger.jobs[0]], target).1.join(", ")
         };
         assert_eq!(missed(&["sent 0 id", "start 0"], Target::Latency), "send, start");
+        assert_eq!(missed(&["sent 0 id"], Target::Untimed), "missing");
         for (lines, expected) in [
             (&["start 0", "sent 0 id"][..], ""),
             (&["sent 0 id"], "missing"),

@@ -11,8 +11,8 @@ use crate::repo::{binary, release_binary, run, say};
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
     /// As `chaos matrix` takes them: --fault F, --workload W, --minutes M, --smoke, --list, --seed N, --nodes
-    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE. Or `ageing`, `sleeping` or `worst-day`,
-    /// which have their own --help.
+    /// N, --hosts loopback|own, --every-pair, --keep, --binary FILE. Or a scenario, which has its own --help:
+    /// `ageing`, `backup`, `clock`, `failover`, `scale`, `sleeping` or `worst-day`.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
     options: Vec<String>,
 }
@@ -20,11 +20,7 @@ pub(crate) struct ChaosArgs {
 /// Fails when a run does, or when a fault that was asked for by name cannot be done here.
 pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
     let chaos = binary("chaos-tests", "chaos", &[])?;
-    if args
-        .options
-        .first()
-        .is_some_and(|first| first == "ageing" || first == "sleeping" || first == "worst-day")
-    {
+    if args.options.first().is_some_and(|first| !first.starts_with('-')) {
         return run_scenario(Command::new(chaos), &args.options);
     }
     let mut matrix = Command::new(&chaos);

@@ -15,23 +15,30 @@ use crate::repo::{self, run};
 pub(crate) const PREVIOUS: &str = "53947839";
 const PREVIOUS_VERSION: &str = "0.6.0";
 
+/// The commit of 0.2, the oldest release that can be upgraded one node at a time.
+const OLDEST_ROLLING: &str = "3da74542";
+
 /// Unpacks the previous release under the target directory, once, and returns its root.
 pub(crate) fn source() -> Result<PathBuf> {
+    source_of(PREVIOUS)
+}
+
+fn source_of(commit: &str) -> Result<PathBuf> {
     let releases = repo::target_dir().join("releases");
-    let root = releases.join(PREVIOUS);
+    let root = releases.join(commit);
     if !root.exists() {
-        let partial = releases.join("partial");
-        unpack(&partial)?;
+        let partial = root.with_extension("partial");
+        unpack(commit, &partial)?;
         fs::rename(partial, &root)?;
     }
     Ok(root)
 }
 
-fn unpack(folder: &Path) -> Result<()> {
+fn unpack(commit: &str, folder: &Path) -> Result<()> {
     let archive = folder.join("source.tar");
     fs::create_dir_all(folder)?;
     run(repo::command("git")
-        .args(["archive", PREVIOUS, "--output"])
+        .args(["archive", commit, "--output"])
         .arg(&archive))
     .context("this task needs the git history: in a shallow clone, run git fetch --unshallow")?;
     run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(folder))?;
@@ -45,19 +52,22 @@ fn cargo() -> Command {
     cargo
 }
 
-/// The previous release's `laneway`, optimized.
-fn binary() -> Result<PathBuf> {
-    program("release/laneway", "--release --package laneway-server")
+/// A release's `laneway`.
+fn binary(commit: &str) -> Result<PathBuf> {
+    program(commit, "release/laneway", "--release --package laneway-server")
 }
 
-/// The path of one of the previous release's programs. It is built only if it is missing, because its source
-/// never changes.
-fn program(path_in_target: &str, build_options: &str) -> Result<PathBuf> {
-    let root = source()?;
+/// The path of one of a release's programs. It is built only if it is missing, because its source never
+/// changes.
+fn program(commit: &str, path_in_target: &str, build_options: &str) -> Result<PathBuf> {
+    let root = source_of(commit)?;
     let path = root.join("target").join(path_in_target);
     if !path.exists() {
         let mut cargo = cargo();
         cargo.args(["build", "--locked", "--target-dir", "target"]);
+        // As in the shared build. No check measures these programs.
+        cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
+        cargo.env("CARGO_PROFILE_RELEASE_LTO", "off");
         run(cargo.args(build_options.split(' ')).current_dir(&root))?;
     }
     Ok(path)

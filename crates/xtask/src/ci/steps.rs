@@ -20,6 +20,17 @@ pub(crate) const CI: &[Step] = &[
     Step::new("deploy", Light, Xtask("deploy-check")),
     Step::new("clients", Light, Xtask("clients --nodes 1")),
     Step::new("console", Light, Xtask("console")),
+    // Short forms of two release checks. Neither bounds a time, because other steps load the machine.
+    Step::new(
+        "failover",
+        Light,
+        Xtask("chaos failover --untimed --client rust --node 1 --fault kill,freeze,restart --seconds 3"),
+    ),
+    Step::new(
+        "worst-day",
+        Light,
+        Xtask("chaos worst-day --memory-mib 4 --attempts 2 --handlers 25"),
+    ),
     // Fixed seeds, so that a failure comes from the change and not from the draw. The step `test` simulates
     // topics and the archive.
     simulation(
@@ -40,13 +51,20 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("test", Heavy, FullTest("--no-fail-fast")),
     Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")),
     Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")),
-    Step::new("clients", Heavy, Xtask("clients")),
+    Step::new("clients", Heavy, Xtask("clients --nodes 3")),
     Step::new("celery", Heavy, Xtask("celery")),
     Step::new("frameworks", Heavy, Xtask("frameworks")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("rotations", Heavy, Xtask("libraries --only rotations")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
-    Step::new("worst-day", Heavy, Xtask("chaos worst-day")),
+    Step::new("worst-day", Heavy, Xtask("chaos worst-day --handlers 25")),
+    Step::new(
+        "exactly-once",
+        Heavy,
+        Xtask("bench exactly-once --jobs 3000 --kills 9"),
+    ),
+    Step::new("scale", Heavy, Xtask("chaos scale")),
+    Step::new("backup", Heavy, Xtask("chaos backup")),
     Step::new("monitoring", Light, Xtask("monitoring")),
     Step::new("sleeping", Heavy, Xtask("chaos sleeping")),
     Step::new("ageing", Light, Xtask("chaos ageing")),
@@ -92,7 +110,8 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("instructions", Lint, Measure("bench instructions --check")),
     Step::new("flood", Lint, Measure("flood")),
     Step::new("mutants", Lint, Xtask("mutants")),
-    // Late, because its bounds need a quiet machine.
+    // These two are late, because their bounds need a quiet machine.
+    Step::new("clock", Lint, Measure("chaos clock")),
     Step::new(
         "failover",
         Lint,

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::broker::scratch;
-use crate::release::{self, PREVIOUS_VERSION};
+use crate::release::{self, OLDEST_ROLLING, PREVIOUS, PREVIOUS_VERSION};
 use crate::repo::{self, run, say};
 use crate::walkthrough;
 
@@ -97,6 +97,8 @@ enum Check {
     Rolling,
     /// The chaos tests of state, jobs and topics, with one of the three nodes on the previous release.
     Mixed,
+    /// The rolling upgrade from release 0.2.
+    Oldest,
 }
 
 /// Runs every chosen check, also after one has failed.
@@ -106,7 +108,7 @@ pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
         Some(path) => path
             .canonicalize()
             .with_context(|| format!("no binary {}", path.display())),
-        None => release::binary(),
+        None => release::binary(PREVIOUS),
     };
     let mut faults = Vec::new();
     for &check in Check::value_variants() {
@@ -129,6 +131,7 @@ pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
             Check::Typescript => suites::typescript(&newer),
             Check::Rust => suites::rust(),
             Check::Rolling => roll(&older()?, &newer).map(|()| Vec::new()),
+            Check::Oldest => roll(&release::binary(OLDEST_ROLLING)?, &newer).map(|()| Vec::new()),
             Check::Mixed => mix(&older()?, &newer).map(|()| Vec::new()),
         };
         let found = match differences {

@@ -96,7 +96,7 @@ pub(super) fn rust() -> Result<Vec<String>> {
 /// TypeScript library, which Python's tests use too, and no Python library that could shadow today's.
 fn tree_with_current_libraries() -> Result<PathBuf> {
     let root = scratch("upgrade-suites")?;
-    release::unpack(&root)?;
+    release::unpack(release::PREVIOUS, &root)?;
     for package in [PYTHON, TYPESCRIPT] {
         fs::remove_dir_all(root.join(package).join("src"))?;
     }
