@@ -12,73 +12,10 @@ mod records;
 mod revocation;
 mod transactions;
 
-use std::fs;
-
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use crate::broker::{Broker, StartNode, start_with_api_keys, temp_dir};
+use crate::cluster::Cluster;
 use crate::http::Http;
-
-const JWT_SECRET: &str = "a secret of the tests, long enough";
-
-/// Nodes that accept API keys and JWTs.
-struct Cluster {
-    brokers: Vec<Broker>,
-    /// The holder of the master key, on the first node.
-    admin: Http,
-    dir: TempDir,
-}
-
-impl Cluster {
-    /// Starts them in the test's process.
-    async fn start(nodes: u16) -> Self {
-        Self::start_with(nodes, "", "").await
-    }
-
-    /// With further lines in the cluster file and in each node file.
-    async fn start_with(nodes: u16, cluster_lines: &str, node_lines: &str) -> Self {
-        Self::start_as(Broker::node_in_process, nodes, cluster_lines, node_lines).await
-    }
-
-    /// Starts processes, which the test can kill.
-    async fn spawn(nodes: u16) -> Self {
-        Self::start_as(Broker::node, nodes, "", "").await
-    }
-
-    async fn start_as(start: StartNode, nodes: u16, cluster_lines: &str, node_lines: &str) -> Self {
-        let dir = temp_dir();
-        fs::write(dir.path().join("jwt.key"), JWT_SECRET).unwrap();
-        let node_lines = format!("http.jwt_key_file = 'jwt.key'\n{node_lines}");
-        let (brokers, token) = start_with_api_keys(dir.path(), nodes, [cluster_lines, &node_lines], start);
-        for broker in &brokers {
-            Http::ready(&broker.url, "").await;
-        }
-        let admin = Http::new(&brokers[0].url, &token);
-        Self { brokers, admin, dir }
-    }
-
-    /// Creates a key that is named after its role. `spec` holds further fields.
-    async fn key(&self, role: &str, mut spec: Value) -> Http {
-        spec["name"] = json!(role);
-        spec["roles"] = json!([role]);
-        let created = self.admin.until(201, "", &format!("POST /v1/keys {spec}")).await;
-        Http::new(&self.admin.url, created["token"].as_str().unwrap())
-    }
-
-    fn jwt(&self, role: &str) -> Http {
-        let key = jsonwebtoken::EncodingKey::from_secret(JWT_SECRET.as_bytes());
-        let claims = json!({"sub": "ops", "role": role, "exp": 32_503_680_000u64});
-        Http::new(
-            &self.admin.url,
-            &jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap(),
-        )
-    }
-}
-
-fn serve(dir: &TempDir, node: u16) -> Broker {
-    Broker::node(dir.path(), node)
-}
 
 fn key_id(key: &Http) -> &str {
     key.token.split('_').nth(1).unwrap()
@@ -104,10 +41,10 @@ fn every_route() -> impl Iterator<Item = String> {
     })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_health_metrics_and_the_schema_are_public() {
-    let cluster = Cluster::start(1).await;
-    let (anonymous, guest) = (Http::new(&cluster.admin.url, ""), cluster.jwt("guest"));
+    let cluster = Cluster::simulate(1).await;
+    let (anonymous, guest) = (cluster.admin.with_token(""), cluster.jwt("guest"));
     let tenant = cluster.key("admin", json!({"project": "shop"})).await;
     let mut public = Vec::new();
     for line in every_route() {
@@ -133,9 +70,9 @@ async fn only_health_metrics_and_the_schema_are_public() {
     assert_eq!(public, expected.map(|path| format!("GET /{path}")));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn roles_grant_the_same_to_keys_and_jwts() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let requests = [
         ("push", "POST /api/v1/push"),
         ("pop", "GET /api/v1/pop/queue/q"),

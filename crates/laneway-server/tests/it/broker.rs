@@ -4,12 +4,10 @@ use std::fmt::Display;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use laneway_core::time::WallTime;
-use laneway_node::access::{MasterKey, bootstrap_token};
 pub(crate) use laneway_rig::WAIT_MAX;
-use laneway_rig::{Process, Signal, wait_for, write_cluster};
+use laneway_rig::{Process, Signal, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -194,7 +192,7 @@ impl Broker {
         Self::serve_as(laneway(), file, data, environment)
     }
 
-    /// Starts a node whose files [`write_cluster`] wrote to `dir`.
+    /// Starts a node whose files [`laneway_rig::Cluster::write`] wrote to `dir`.
     #[track_caller]
     pub(crate) fn node(dir: &Path, node: u16) -> Self {
         let data = dir.join(node.to_string());
@@ -321,31 +319,6 @@ fn write_files(data: &Path, storage: &str) -> PathBuf {
 
 /// [`Broker::node`] or [`Broker::node_in_process`].
 pub(crate) type StartNode = fn(&Path, u16) -> Broker;
-
-/// Starts two partitions on nodes that require API keys. Also returns an admin's token.
-pub(crate) fn start_with_api_keys(
-    dir: &Path,
-    nodes: u16,
-    [cluster_lines, node_lines]: [&str; 2],
-    start: StartNode,
-) -> (Vec<Broker>, String) {
-    std::fs::write(dir.join("master.key"), "07".repeat(32)).unwrap();
-    let node_lines = format!(
-        "listen = 'localhost:0'\nmaster_key_file = 'master.key'\nlimits.leader_wait_ms = '30s'\n\
-         http.api_keys = true\n{node_lines}"
-    );
-    let nodes = Vec::from_iter(1..=nodes);
-    write_cluster(
-        dir,
-        &nodes,
-        &format!("partitions = 2\n{PATIENT_ELECTIONS}{cluster_lines}"),
-        &node_lines,
-    )
-    .unwrap();
-    let brokers = nodes.iter().map(|node| start(dir, *node)).collect();
-    let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed().unwrap().as_secs());
-    (brokers, bootstrap_token(&MasterKey::new([7; 32]), now))
-}
 
 /// Waits for a process to end.
 #[track_caller]

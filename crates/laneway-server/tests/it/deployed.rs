@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use laneway_client::wire::PushStatus;
 use laneway_client::{Client, ClientError, Downloader, Pop, Push};
-use laneway_rig::{cases, free_cluster_port};
+use laneway_rig::{Cluster, cases};
 use tempfile::TempDir;
 
 use crate::broker::{Broker, WAIT_MAX, assert_no_internal_error, eventually, laneway, ok_or_retry, temp_dir};
@@ -46,25 +46,21 @@ pub(crate) fn assert_fails(result: Result<String, String>, expected: &str) {
 
 pub(crate) struct Deployed {
     pub(crate) nodes: BTreeMap<u16, Broker>,
-    port: u16,
+    rig: Cluster,
     dir: TempDir,
     size: u16,
 }
 
 impl Deployed {
     pub(crate) fn init(size: u16) -> Self {
-        let port = free_cluster_port().unwrap();
-        let hosts = vec!["127.0.0.1"; size.into()].join(",");
-        let cluster = Self {
+        let dir = temp_dir();
+        let rig = Cluster::init(laneway().args(["init", "--partitions", "1"]), dir.path(), size).unwrap();
+        Self {
             nodes: BTreeMap::new(),
-            port,
-            dir: temp_dir(),
+            rig,
+            dir,
             size,
-        };
-        cluster
-            .run(&format!("init . --partitions 1 --port {port} --hosts {hosts}"))
-            .unwrap();
-        cluster
+        }
     }
 
     pub(crate) fn path(&self, file: &str) -> PathBuf {
@@ -110,7 +106,7 @@ impl Deployed {
     }
 
     pub(crate) fn url(&self, scheme: &str, node: u16) -> String {
-        format!("{scheme}://127.0.0.1:{}", self.port + node - 1)
+        format!("{scheme}://{}", self.rig.address(node))
     }
 
     /// A new client, which therefore makes a new connection.

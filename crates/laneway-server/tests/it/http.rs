@@ -2,11 +2,14 @@
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use laneway_rig::{Request, Response};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::broker::{WAIT_MAX, expect_exit, laneway};
+use crate::simulated::{Gateway, in_real_time};
 
 /// A client for plain HTTP on loopback.
 pub(crate) fn client() -> reqwest::Client {
@@ -48,8 +51,14 @@ fn key_for_retries(line: &str) -> Option<String> {
 }
 
 #[derive(Clone)]
+enum Transport {
+    Tcp(reqwest::Client),
+    Simulated(Gateway),
+}
+
+#[derive(Clone)]
 pub(crate) struct Http {
-    client: reqwest::Client,
+    transport: Transport,
     pub(crate) url: String,
     pub(crate) token: String,
     pub(crate) idempotency_key: Option<&'static str>,
@@ -59,11 +68,31 @@ pub(crate) struct Http {
 impl Http {
     pub(crate) fn new(url: &str, token: &str) -> Self {
         Self {
-            client: client(),
+            transport: Transport::Tcp(client()),
             url: url.to_owned(),
             token: token.to_owned(),
             idempotency_key: None,
             retried_statuses: vec![503],
+        }
+    }
+
+    /// Nothing delays a simulated node, so a 503 that the test does not expect fails it.
+    pub(crate) fn simulated(gateway: Gateway, token: &str) -> Self {
+        Self {
+            url: gateway.url(),
+            transport: Transport::Simulated(gateway),
+            token: token.to_owned(),
+            idempotency_key: None,
+            retried_statuses: Vec::new(),
+        }
+    }
+
+    /// Another caller of the same node.
+    pub(crate) fn with_token(&self, token: &str) -> Self {
+        Self {
+            token: token.to_owned(),
+            idempotency_key: None,
+            ..self.clone()
         }
     }
 
@@ -92,12 +121,19 @@ impl Http {
         command
     }
 
+    /// Like the function [`ctl`], which would block a simulated node.
+    pub(crate) async fn run_ctl(&self, line: &str, code: i32, expected: &'static str) -> String {
+        let mut command = self.ctl(line);
+        let mut run = move || expect_exit(&mut command, code, expected);
+        match self.transport {
+            Transport::Tcp(_) => run(),
+            Transport::Simulated(_) => in_real_time(run).await,
+        }
+    }
+
     /// Gets a page that is not JSON.
     pub(crate) async fn page(&self, path: &str) -> String {
-        let request = self.client.get(format!("{}{path}", self.url));
-        let response = request.bearer_auth(&self.token).send().await.unwrap();
-        assert_ne!(response.status(), 500, "{path}");
-        response.text().await.unwrap()
+        self.exchange(&format!("GET {path}"), None).await.body
     }
 
     /// The sum of the samples that start with `name` on `/metrics/{page}`, if there are any.
@@ -117,24 +153,29 @@ impl Http {
     }
 
     async fn send_with_key(&self, line: &str, key: Option<&str>) -> (u16, Value) {
-        let (method, rest) = line.split_once(' ').unwrap();
-        let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
-        let mut request = self
-            .client
-            .request(method.parse().unwrap(), format!("{}{path}", self.url));
-        if let Some(key) = self.idempotency_key.or(key) {
-            request = request.header("idempotency-key", key);
-        }
-        let response = request
-            .bearer_auth(&self.token)
-            .body(body.to_owned())
-            .send()
-            .await
-            .unwrap();
-        let status = response.status().as_u16();
-        let body: Value = response.json().await.unwrap_or_default();
-        assert!(status != 500, "{line}: internal error: {body}");
-        (status, body)
+        let response = self.exchange(line, key).await;
+        (
+            response.status,
+            serde_json::from_str(&response.body).unwrap_or_default(),
+        )
+    }
+
+    async fn exchange(&self, line: &str, key: Option<&str>) -> Response {
+        let request = Request {
+            token: &self.token,
+            idempotency_key: self.idempotency_key.or(key),
+            ..Request::from_line(line)
+        };
+        let response = match &self.transport {
+            Transport::Tcp(client) => Box::pin(send_over_tcp(client, &self.url, request)).await,
+            Transport::Simulated(gateway) => Box::pin(gateway.send(request)).await,
+        };
+        assert!(
+            response.status != 500,
+            "{line}: internal error: {}",
+            response.body
+        );
+        response
     }
 
     /// The request must get `status`. It is repeated only after `no_leader`, because then nothing was done.
@@ -143,7 +184,8 @@ impl Http {
         loop {
             let (found, body) = self.send(line).await;
             let lacks_leader = body["code"] == "no_leader" || body["error"]["code"] == "no_leader";
-            if found == status || !lacks_leader || started.elapsed() > WAIT_MAX {
+            let may_repeat = lacks_leader && self.may_repeat(line, found);
+            if found == status || !may_repeat || started.elapsed() > WAIT_MAX {
                 assert_eq!(found, status, "{line}: {body}");
                 return body;
             }
@@ -165,10 +207,10 @@ impl Http {
         self.poll(200, &format!("GET {path}"), condition).await
     }
 
-    fn may_repeat(&self, line: &str, status: u16) -> bool {
+    pub(crate) fn may_repeat(&self, line: &str, status: u16) -> bool {
         // A pop is a GET that writes, unless it finds nothing.
         let is_read = line.starts_with("GET ") && (!line.starts_with("GET /api/v1/pop") || status == 204);
-        is_read || self.retried_statuses.contains(&status)
+        (is_read && status != 503) || self.retried_statuses.contains(&status)
     }
 
     async fn poll(&self, status: u16, line: &str, condition: impl Fn(&Value) -> bool) -> Value {
@@ -197,5 +239,23 @@ impl Http {
             let pause = (started.elapsed() / 8).clamp(Duration::from_millis(20), Duration::from_millis(500));
             tokio::time::sleep(pause).await;
         }
+    }
+}
+
+/// Unlike [`Request::send`], this keeps connections open as real clients do, and blocks no thread.
+async fn send_over_tcp(client: &reqwest::Client, url: &str, request: Request<'_>) -> Response {
+    let mut builder = client.request(request.method.parse().unwrap(), format!("{url}{}", request.path));
+    if let Some(key) = request.idempotency_key {
+        builder = builder.header("idempotency-key", key);
+    }
+    let builder = builder.bearer_auth(request.token).body(request.body.to_owned());
+    let response = builder.send().await.unwrap();
+    let status = response.status();
+    // A node that refuses a large request may reset its connection before the body has arrived.
+    let body = response.text().await;
+    assert!(body.is_ok() || !status.is_success(), "{}: {body:?}", request.path);
+    Response {
+        status: status.as_u16(),
+        body: body.unwrap_or_default(),
     }
 }

@@ -13,6 +13,7 @@ mod build_notice;
 #[cfg(target_os = "linux")]
 mod capped;
 mod clients_page;
+mod cluster;
 mod compatibility;
 mod controls;
 mod ctl;
@@ -68,6 +69,7 @@ mod restart;
 mod retention;
 mod rolling;
 mod security;
+mod simulated;
 mod site;
 mod strictness;
 mod stuck;

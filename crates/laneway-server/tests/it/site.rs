@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use laneway_rig::write_cluster;
+use laneway_rig::{Cluster, ClusterOptions};
 use tempfile::TempDir;
 
 use crate::broker::{Broker, PATIENT_ELECTIONS, expect_exit, laneway, outcome, temp_dir};
@@ -13,18 +13,17 @@ pub(crate) struct Site(TempDir);
 impl Site {
     pub(crate) fn new(nodes: &[u16], cluster_lines: &str, node_lines: &str) -> Self {
         let site = Self(temp_dir());
-        let node_lines = format!("listen = '127.0.0.1:0'\n{node_lines}");
-        write_cluster(
-            site.dir(),
+        let standalone = nodes.len() == 1;
+        let elections = if standalone { "" } else { PATIENT_ELECTIONS };
+        let options = ClusterOptions {
             nodes,
-            &format!("{PATIENT_ELECTIONS}{cluster_lines}"),
-            &node_lines,
-        )
-        .unwrap();
-        if nodes.len() == 1 {
-            // A standalone node has no `[[nodes]]`.
-            std::fs::write(site.path("cluster.toml"), cluster_lines).unwrap();
-        }
+            standalone,
+            small_wal_segments: true,
+            cluster_settings: &format!("{elections}{cluster_lines}"),
+            node_settings: &format!("listen = '127.0.0.1:0'\n{node_lines}"),
+            ..ClusterOptions::default()
+        };
+        Cluster::write(site.dir(), options).unwrap();
         site
     }
 

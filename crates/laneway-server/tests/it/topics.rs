@@ -6,44 +6,18 @@ mod lanes;
 mod management;
 mod numbers;
 
-use std::time::Instant;
-
 use serde_json::{Value, json};
-use tempfile::TempDir;
+use tokio::time::Instant;
 
-use crate::broker::{Broker, StartNode, WAIT_MAX, start_with_api_keys, temp_dir, until};
-use crate::http::{Http, total};
-
-struct Cluster {
-    brokers: Vec<Broker>,
-    /// One for each node.
-    admins: Vec<Http>,
-    dir: TempDir,
-}
+use crate::broker::{WAIT_MAX, until};
+use crate::cluster::Cluster;
+use crate::http::total;
 
 impl Cluster {
-    /// Starts nodes in the test's process.
-    async fn start(nodes: u16, topic: &str, queues: &[&str]) -> Self {
-        Self::start_as(Broker::node_in_process, nodes, topic, queues).await
-    }
-
-    /// Starts processes, which the test can kill.
-    async fn spawn(nodes: u16, topic: &str, queues: &[&str]) -> Self {
-        Self::start_as(Broker::node, nodes, topic, queues).await
-    }
-
-    /// Starts nodes with API keys and an encryption key, and creates the topic and the queues.
-    async fn start_as(start: StartNode, nodes: u16, topic: &str, queues: &[&str]) -> Self {
-        let dir = temp_dir();
-        std::fs::write(dir.path().join("data.key"), "09".repeat(32)).unwrap();
-        let settings = "webhooks.allow = '127.0.0.1'\nencryption_key_file = 'data.key'";
-        let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", settings], start);
-        let admins = Vec::from_iter(brokers.iter().map(|broker| Http::new(&broker.url, &token)));
-        for admin in &admins {
-            admin.until(200, "", "GET /readyz").await;
-        }
+    /// Creates a topic, and queues that could subscribe to it.
+    async fn create_topic(&self, topic: &str, queues: &[&str]) {
         let topic = json!({"name": topic});
-        admins[0]
+        self.admin
             .until(201, "", &format!("POST /v1/topics {topic}"))
             .await;
         for name in queues {
@@ -53,19 +27,16 @@ impl Cluster {
                 "standard"
             };
             let queue = json!({"name": name, "type": kind});
-            admins[0]
+            self.admin
                 .until(201, "", &format!("POST /v1/queues {queue}"))
                 .await;
         }
-        Self { brokers, admins, dir }
     }
 
     /// Returns the subscription's path.
     async fn subscribe(&self, topic: &str, spec: Value) -> String {
         let path = format!("/v1/topics/{topic}/subscriptions");
-        let created = self.admins[0]
-            .until(201, "", &format!("POST {path} {spec}"))
-            .await;
+        let created = self.admin.until(201, "", &format!("POST {path} {spec}")).await;
         format!("{path}/{}", created["id"].as_str().unwrap())
     }
 
@@ -80,7 +51,7 @@ impl Cluster {
 
     /// Receives and acknowledges at least `count` messages.
     async fn receive(&self, queue: &str, count: usize) -> Vec<Value> {
-        let (admin, deadline, mut all) = (&self.admins[0], Instant::now() + WAIT_MAX, Vec::new());
+        let (admin, deadline, mut all) = (&self.admin, Instant::now() + WAIT_MAX, Vec::new());
         while all.len() < count {
             assert!(Instant::now() < deadline, "{queue} has only {all:?}");
             let line = format!(r#"POST /v1/queues/{queue}/receive {{"maxMessages":100,"waitTime":1}}"#);

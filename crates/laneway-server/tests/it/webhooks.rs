@@ -6,41 +6,26 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use crate::broker::{
-    Broker, StartNode, eventually, laneway, occurrences, start_with_api_keys, temp_dir, until,
-};
+use crate::broker::{Broker, StartNode, eventually, laneway, occurrences, until};
+use crate::cluster::Cluster;
 use crate::http::{Http, total};
 
 const FAILED: &str = "webhook delivery failed";
 
-struct Cluster {
-    brokers: Vec<Broker>,
-    /// One for each node.
-    admins: Vec<Http>,
-    dir: TempDir,
+/// Starts nodes with further `settings`, and the queue `q`.
+async fn start(nodes: u16, settings: &str, start_node: StartNode) -> Cluster {
+    let cluster = Cluster::start_as(start_node, nodes, "", settings).await;
+    cluster
+        .admin
+        .until(201, "", r#"POST /v1/queues {"name":"q"}"#)
+        .await;
+    cluster
 }
 
 impl Cluster {
-    /// Starts nodes with API keys, further `settings`, and the queue `q`.
-    async fn start(nodes: u16, settings: &str, start: StartNode) -> Self {
-        let dir = temp_dir();
-        let settings = format!("webhooks.allow = '127.0.0.1'\n{settings}");
-        let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", &settings], start);
-        let admins: Vec<_> = brokers
-            .iter()
-            .map(|broker| Http::new(&broker.url, &token))
-            .collect();
-        for admin in &admins {
-            admin.until(200, "", "GET /readyz").await;
-        }
-        admins[0].until(201, "", r#"POST /v1/queues {"name":"q"}"#).await;
-        Self { brokers, admins, dir }
-    }
-
     /// Returns the subscription's path.
-    async fn subscribe(&self, spec: Value) -> String {
+    async fn add_webhook(&self, spec: Value) -> String {
         let created = self.admins[0]
             .until(201, "", &format!("POST /v1/queues/q/subscriptions {spec}"))
             .await;
@@ -97,9 +82,9 @@ fn respond(mut stream: TcpStream, status: u16) {
 
 #[tokio::test]
 async fn failing_subscription_shows_on_every_node_in_metrics_and_in_one_log_line() {
-    let (mut cluster, receiver) = (Cluster::start(3, "", Broker::node).await, Receiver::start());
+    let (mut cluster, receiver) = (start(3, "", Broker::node).await, Receiver::start());
     cluster.admins[0].idempotency_key = Some("one subscription");
-    let path = cluster.subscribe(json!({"url": receiver.url()})).await;
+    let path = cluster.add_webhook(json!({"url": receiver.url()})).await;
     cluster.admins[0].idempotency_key = None;
     // Leadership, which the subscription follows, is balanced shortly after the start. So this repeats until
     // it holds still.
@@ -158,7 +143,7 @@ async fn failing_subscription_shows_on_every_node_in_metrics_and_in_one_log_line
 
 #[tokio::test]
 async fn tokens_reach_the_receiver_and_no_reader() {
-    let (cluster, receiver) = (Cluster::start(1, "", Broker::node).await, Receiver::start());
+    let (cluster, receiver) = (start(1, "", Broker::node).await, Receiver::start());
     let url = format!("{}path-token?key=query-token", receiver.url());
     cluster.ctl(&[
         "create",
@@ -181,7 +166,7 @@ async fn tokens_reach_the_receiver_and_no_reader() {
     assert_eq!((&own["url"], &own["signed"]), (&json!(url), &json!(false)));
     assert_eq!(own["headerNames"], json!(["authorization"]));
     assert!(!list.to_string().contains("header-token"));
-    assert_eq!(occurrences(cluster.dir.path(), "header-token"), 0);
+    assert_eq!(occurrences(cluster.dir(), "header-token"), 0);
     assert!(
         !cluster.brokers[0]
             .wait_for_log(FAILED)
@@ -192,7 +177,7 @@ async fn tokens_reach_the_receiver_and_no_reader() {
     let key = admin
         .expect(201, r#"POST /v1/keys {"name":"r","roles":["read-only"]}"#)
         .await;
-    let reader = Http::new(&admin.url, key["token"].as_str().unwrap());
+    let reader = admin.with_token(key["token"].as_str().unwrap());
     let one = format!("/v1/queues/q/subscriptions/{}", own["id"].as_str().unwrap());
     for path in [&one, "/v1/queues/q/subscriptions"] {
         let seen = reader.expect(200, &format!("GET {path}")).await.to_string();
@@ -205,13 +190,13 @@ async fn tokens_reach_the_receiver_and_no_reader() {
 
 #[tokio::test]
 async fn headers_wait_for_the_feature_level() {
-    let cluster = Cluster::start(1, "feature_level_max = 2", Broker::node_in_process).await;
+    let cluster = start(1, "feature_level_max = 2", Broker::node_in_process).await;
     let url = Receiver::start().url();
     let spec = json!({"url": url, "headers": {"a": "b"}});
     cluster.admins[0]
         .expect(409, &format!("POST /v1/queues/q/subscriptions {spec}"))
         .await;
-    let path = cluster.subscribe(json!({"url": url, "secret": "s"})).await;
+    let path = cluster.add_webhook(json!({"url": url, "secret": "s"})).await;
     let details = cluster.admins[0].expect(200, &format!("GET {path}")).await;
     assert_eq!(
         (&details["signed"], &details["state"]),
@@ -230,7 +215,7 @@ async fn silent_receiver_stays_within_its_files_and_the_shared_budget() {
         Broker::serve_as(shell, &dir.join("1.toml"), &dir.join("1"), &[])
     };
     let (cluster, silent) = (
-        Cluster::start(1, "http.connections_max = 100", limited).await,
+        start(1, "http.connections_max = 100", limited).await,
         Receiver::start(),
     );
     for _ in 0..15 {
@@ -238,7 +223,7 @@ async fn silent_receiver_stays_within_its_files_and_the_shared_budget() {
     }
     for _ in 0..2 {
         cluster
-            .subscribe(json!({"url": silent.url(), "maxInFlight": 750, "timeout": 900}))
+            .add_webhook(json!({"url": silent.url(), "maxInFlight": 750, "timeout": 900}))
             .await;
     }
     // 236 files are spare, which is 118 requests. Two subscriptions of one project get between a half and two
@@ -259,8 +244,8 @@ async fn silent_receiver_stays_within_its_files_and_the_shared_budget() {
 async fn lack_of_files_costs_no_receive() {
     use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
-    let (cluster, receiver) = (Cluster::start(1, "", Broker::node).await, Receiver::start());
-    let path = cluster.subscribe(json!({"url": receiver.url()})).await;
+    let (cluster, receiver) = (start(1, "", Broker::node).await, Receiver::start());
+    let path = cluster.add_webhook(json!({"url": receiver.url()})).await;
     cluster.send("first!", 1).await;
     respond(receiver.next().1, 200);
     let (admin, pid) = (&cluster.admins[0], Some(cluster.brokers[0].pid()));
@@ -283,10 +268,10 @@ async fn lack_of_files_costs_no_receive() {
 
 #[tokio::test]
 async fn shutdown_waits_for_a_slow_delivery() {
-    let mut cluster = Cluster::start(1, "http.shutdown_timeout_ms = '50s'", Broker::node).await;
+    let mut cluster = start(1, "http.shutdown_timeout_ms = '50s'", Broker::node).await;
     let receiver = Receiver::start();
     cluster
-        .subscribe(json!({"url": receiver.url(), "timeout": 900}))
+        .add_webhook(json!({"url": receiver.url(), "timeout": 900}))
         .await;
     cluster.send("a!", 1).await;
     let (_, stream) = receiver.next();
@@ -298,7 +283,7 @@ async fn shutdown_waits_for_a_slow_delivery() {
     cluster.brokers.remove(0).stop();
     slow.join().unwrap();
 
-    let broker = Broker::node(cluster.dir.path(), 1);
+    let broker = Broker::node(cluster.dir(), 1);
     let admin = Http::new(&broker.url, &cluster.admins[0].token);
     let counts = &admin.until(200, "approximate", "GET /v1/queues/q").await["approximate"];
     assert_eq!((&counts["visible"], &counts["inFlight"]), (&json!(0), &json!(0)));

@@ -34,7 +34,7 @@ async fn only_an_unlimited_admin_reaches_admin_routes_from_elsewhere() {
         (cluster.key("admin", json!({"project": "shop"})).await, 403),
         (cluster.key("admin", json!({"queues": ["*"]})).await, 403),
         (cluster.key("operator", json!({})).await, 403),
-        (Http::new(&cluster.admin.url, ""), 401),
+        (cluster.admin.with_token(""), 401),
         (Http::new(&open.url, ""), 403),
     ] {
         for path in ["/admin/v1/status", "/admin/v1/cluster", "/admin/v1/backup"] {
@@ -78,9 +78,7 @@ async fn without_a_quorum_a_key_reads_the_status_and_nothing_else() {
     // The node's own replica must have the revocation.
     admin.until(201, "", r#"POST /v1/queues {"name":"q"}"#).await;
     cluster.brokers.pop().unwrap().kill();
-    Http::new(&admin.url, "")
-        .until(503, "catalog", "GET /readyz")
-        .await;
+    admin.with_token("").until(503, "catalog", "GET /readyz").await;
     let (backup, stranger) = tokio::join!(
         admin.until(503, "--master-key-file", "GET /admin/v1/backup"),
         revoked.send("GET /api/v1/cluster/placement"),
@@ -99,7 +97,7 @@ async fn admin_of_the_default_project_works_in_every_project() {
     let cluster = Cluster::start(1).await;
     let admin = &cluster.admin;
     let token = ctl(admin, "keys create shop --role admin --project shop").unwrap();
-    let tenant = Http::new(&admin.url, token.trim());
+    let tenant = admin.with_token(token.trim());
     ctl(&tenant, "queue create jobs").unwrap();
     ctl(&tenant, "queue send jobs theirs").unwrap();
     ctl(admin, "queue create jobs").unwrap();
@@ -143,13 +141,13 @@ async fn restore_drops_authentication_only_when_told_to() {
         if has_key {
             cluster.key("consumer", json!({})).await;
         }
-        let file = cluster.dir.path().join("backup");
+        let file = cluster.dir().join("backup");
         retry_write(&[], || {
             ctl(&cluster.admin, &format!("backup create {}", file.display()))
         });
         let restore = |flags: &str| {
             let line = format!("restore backup --partitions 2 --data-dir {flags}");
-            run(laneway().current_dir(&cluster.dir).args(line.split(' ')))
+            run(laneway().current_dir(cluster.dir()).args(line.split(' ')))
         };
         assert_fails(restore("open"), "--without-authentication");
         restore("open --without-authentication").unwrap();

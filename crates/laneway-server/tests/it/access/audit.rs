@@ -5,9 +5,9 @@ use serde_json::json;
 use super::{Cluster, column};
 use crate::http::Http;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fetches_pops_and_receives_are_data_events_once_per_caller_and_queue() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let admin = &cluster.admin;
     let push = r#"POST /api/v1/push {"items":[{"queue":"a","payload":1},{"queue":"b","payload":1}]}"#;
     admin.expect(201, push).await;
@@ -121,9 +121,9 @@ async fn each_change_leaves_one_event_and_everyday_traffic_none() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn repeated_setting_writes_nothing() {
-    let cluster = Cluster::start_with(3, "", "webhooks.allow = '127.0.0.1'").await;
+    let cluster = Cluster::simulate(3).await;
     let admin = &cluster.admin;
     admin.until(201, "", r#"POST /v1/queues {"name":"q"}"#).await;
     admin.expect(201, r#"POST /v1/topics {"name":"t"}"#).await;

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::{Cluster, column};
-use crate::broker::laneway;
+use crate::broker::{Broker, laneway};
 use crate::http::Http;
 
 const D: &str = "/v1/dead-letters";
@@ -163,9 +163,9 @@ async fn ctl_runs_filtered_tasks_on_a_message_queue_by_either_name() {
     assert_eq!(column(&events(admin, "redrive.cancel").await, "target"), ["dead"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tasks_are_visible_only_within_their_project_and_patterns() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let shop = cluster.key("admin", json!({"project": "shop"})).await;
     let narrow = cluster
         .key("operator", json!({"project": "shop", "queues": ["jobs"]}))
@@ -205,7 +205,7 @@ async fn an_edit_needs_the_right_to_send_and_must_fit_its_queue_and_quota() {
     };
     let replayer = json!({"name": "r", "permissions": ["queues.redrives.start"]});
     let replayer = admin.expect(201, &format!("POST /v1/keys {replayer}")).await;
-    let replayer = Http::new(&admin.url, replayer["token"].as_str().unwrap());
+    let replayer = admin.with_token(replayer["token"].as_str().unwrap());
     for line in [&edit("x"), r#"POST /api/v1/dlq/1/replay {"payload":1}"#] {
         replayer.expect(403, line).await;
     }
@@ -232,9 +232,9 @@ async fn an_edit_needs_the_right_to_send_and_must_fit_its_queue_and_quota() {
     assert!(column(&events, "detail")[0].ends_with("with an edited payload"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lane_replay_is_held_to_quotas_only_for_what_it_adds() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let admin = &cluster.admin;
     let row = fail_in_lane(admin, "g", json!("0123456789")).await;
     admin
@@ -281,7 +281,7 @@ async fn a_replay_can_go_to_the_failed_group_alone() {
     );
 
     cluster.brokers.pop().unwrap().kill();
-    let broker = super::serve(&cluster.dir, 1);
+    let broker = Broker::node(cluster.dir(), 1);
     let admin = &Http::ready(&broker.url, &cluster.admin.token).await;
     assert_eq!(consume(admin, "q", "billing").await, json!([10, 1, 2, 3]));
     assert_eq!(consume(admin, "q", "mail").await, json!([1]));
@@ -337,9 +337,9 @@ async fn a_retried_replay_gets_its_first_response_even_if_it_was_redirected_or_e
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dry_runs_are_not_audited() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let admin = &cluster.admin;
     create(admin, &["jobs"]).await;
     fail_in_lane(admin, "g", json!(1)).await;

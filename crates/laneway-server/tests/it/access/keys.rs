@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Cluster, column, key_id, serve};
+use super::{Cluster, column, key_id};
 use crate::broker::{Broker, occurrences, output, temp_dir};
 use crate::http::Http;
 
@@ -24,7 +24,7 @@ async fn keys_revocations_and_the_trail_hold_on_every_node_and_after_a_crash() {
         Http::new(&broker.url, &revoked.token).expect(401, LIST).await;
     }
     cluster.brokers.drain(..).for_each(Broker::kill);
-    let data = cluster.dir.path().join("1");
+    let data = cluster.dir().join("1");
     assert!(occurrences(&data, "operator") > 0);
     for secret in [
         kept.token.rsplit('_').next().unwrap(),
@@ -33,7 +33,7 @@ async fn keys_revocations_and_the_trail_hold_on_every_node_and_after_a_crash() {
     ] {
         assert_eq!(occurrences(&data, secret), 0);
     }
-    for broker in &[2, 3].map(|node| serve(&cluster.dir, node)) {
+    for broker in &[2, 3].map(|node| Broker::node(cluster.dir(), node)) {
         let trail = Http::new(&broker.url, &kept.token)
             .until(200, "", "GET /v1/audit?limit=2")
             .await;
@@ -46,9 +46,9 @@ async fn keys_revocations_and_the_trail_hold_on_every_node_and_after_a_crash() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn project_admin_manages_only_its_project() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let reader = cluster.key("read-only", json!({})).await;
     let shop = cluster.key("admin", json!({"project": "shop"})).await;
     shop.expect(201, r#"POST /v1/keys {"name":"a","roles":["Producer"]}"#)
@@ -82,9 +82,9 @@ async fn project_admin_manages_only_its_project() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_and_retried_requests_create_no_extra_key() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::simulate(1).await;
     let admin = &mut cluster.admin;
     for (field, value) in [
         ("name", json!("")),
@@ -156,7 +156,7 @@ async fn ctl_bootstraps_lists_and_revokes_keys() {
             Err(text(output.stderr))
         }
     };
-    let master = cluster.dir.path().join("master.key");
+    let master = cluster.dir().join("master.key");
     let token = ctl(
         ["--master-key-file", master.to_str().unwrap()],
         "keys create ops --role admin",

@@ -126,9 +126,9 @@ async fn prepare(admin: &Http, queue: &str) -> impl Fn(&str) -> String {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn patterns_hold_for_paths_queries_bodies_and_ids() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let admin = &cluster.admin;
     let (mine, theirs) = (prepare(admin, "mine.a").await, prepare(admin, "theirs").await);
     let key = cluster.key("admin", json!({"queues": ["mine.*"]})).await;
@@ -170,9 +170,9 @@ async fn patterns_hold_for_paths_queries_bodies_and_ids() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn routes_that_span_queues_deny_a_key_with_patterns() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let key = cluster.key("admin", json!({"queues": ["mine.*"]})).await;
     for line in every_route().filter(|line| line.contains("/v1/") && !line.contains(" /v1/queues")) {
         // A schedule names its queue in its definition, so `laneway-http` tests these routes.

@@ -1,5 +1,6 @@
 //! Single permissions and the other names of roles.
 
+use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
 use super::{Cluster, allowed};
@@ -36,14 +37,14 @@ async fn create(cluster: &Cluster, mut spec: Value) -> (Http, Value) {
     spec["name"] = json!("k");
     let created = cluster.admin.expect(201, &format!("POST /v1/keys {spec}")).await;
     (
-        Http::new(&cluster.admin.url, created["token"].as_str().unwrap()),
+        cluster.admin.with_token(created["token"].as_str().unwrap()),
         created,
     )
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn single_permission_allows_only_its_routes_and_a_403_names_the_missing_one() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let guest = cluster.jwt("guest");
     for (permission, line) in REQUESTS {
         let denied = guest.expect(403, line).await.to_string();
@@ -81,9 +82,9 @@ async fn single_permission_allows_only_its_routes_and_a_403_names_the_missing_on
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hosted_role_names_mean_the_read_only_roles() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     for (name, role) in [
         ("QueuesReadOnlyAccess", "queues-read-only"),
         ("ReadOnlyAccess", "read-only"),
@@ -97,9 +98,9 @@ async fn hosted_role_names_mean_the_read_only_roles() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_write_deletes_no_dead_letters() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let requests = [
         ("one", "DELETE /api/v1/messages/x/x"),
         ("all", "DELETE /api/v1/dlq"),
@@ -113,9 +114,9 @@ async fn read_write_deletes_no_dead_letters() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn before_the_upgrade_is_finalized_nothing_new_is_stored() {
-    let cluster = Cluster::start_with(1, "", "feature_level_max = 2").await;
+    let cluster = Cluster::simulate_at(1, FeatureLevel(2)).await;
     let admin = &cluster.admin;
     admin
         .expect(409, r#"POST /v1/keys {"name":"k","permissions":["queues.list"]}"#)
@@ -134,9 +135,9 @@ async fn before_the_upgrade_is_finalized_nothing_new_is_stored() {
     assert_eq!(super::column(&trail["events"], "action"), ["peek"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn role_is_no_permission() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     cluster
         .admin
         .expect(400, r#"POST /v1/keys {"name":"k","permissions":["admin"]}"#)
@@ -165,9 +166,9 @@ async fn ctl_does_not_guess_the_kind_of_a_queue_that_it_cannot_see() {
     cluster.admin.expect(200, "GET /api/v1/pop/queue/same").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn carried_acks_need_both_permissions_and_routing_needs_send_or_receive() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let requests = [
         ("receive", r#"POST /v1/queues/x/receive {"ack":["r"]}"#),
         ("pop", r#"POST /api/v1/pop/queue/x {"acknowledgments":[]}"#),

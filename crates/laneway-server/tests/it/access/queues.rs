@@ -47,9 +47,9 @@ fn requests_for(queue: &str, webhook: &str) -> Vec<String> {
     with_body.collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn queues_outside_the_project_or_the_patterns_are_out_of_reach() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let admin = &cluster.admin;
     let theirs = create(admin, "theirs").await;
     admin
@@ -99,9 +99,9 @@ async fn queues_outside_the_project_or_the_patterns_are_out_of_reach() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_route_needs_its_role() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let requests = [
         ("create", "POST /v1/queues"),
         ("list", "GET /v1/queues"),
@@ -138,9 +138,9 @@ async fn each_route_needs_its_role() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn peeks_redrives_purges_and_deletions_are_audited_by_queue_name() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let caller = cluster.key("operator", json!({"project": "shop"})).await;
     let (source, dead) = (create(&caller, "source").await, create(&caller, "dead").await);
     caller.expect(200, &set_dead_letter_queue(&source, &dead)).await;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Cluster, column, serve};
+use super::{Cluster, column};
 use crate::broker::{Broker, output};
 use crate::http::Http;
 
@@ -121,7 +121,7 @@ async fn byte_quota_holds_on_every_node_and_after_a_restart() {
     assert!((90_000..91_000).contains(&used), "{used}");
 
     cluster.brokers.drain(..).for_each(Broker::kill);
-    let brokers = [1, 2, 3].map(|node| serve(&cluster.dir, node));
+    let brokers = [1, 2, 3].map(|node| Broker::node(cluster.dir(), node));
     let shops = brokers
         .each_ref()
         .map(|broker| Http::new(&broker.url, &shop.token));
@@ -135,7 +135,7 @@ async fn byte_quota_holds_on_every_node_and_after_a_restart() {
 
 #[tokio::test]
 async fn queue_and_subscription_quotas_free_up_on_deletion() {
-    let cluster = Cluster::start_with(1, "", "webhooks.allow = ['127.0.0.1/32']").await;
+    let cluster = Cluster::start(1).await;
     let shop = cluster.key("admin", json!({"project": "shop"})).await;
     cluster
         .admin
@@ -155,9 +155,9 @@ async fn queue_and_subscription_quotas_free_up_on_deletion() {
     shop.expect(201, &subscribe).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quotas_of_the_default_project_cover_lane_queues() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let admin = &cluster.admin;
     admin
         .expect(200, r#"PATCH /v1/quotas/default {"queues":1,"lanes":2}"#)
@@ -256,9 +256,9 @@ async fn only_the_clusters_admins_set_quotas_and_see_all_projects() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lane_quota_does_not_reject_sends_to_a_standard_queue() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     cluster
         .admin
         .expect(200, r#"PATCH /v1/quotas/default {"lanes":2}"#)

@@ -1,8 +1,9 @@
 //! The records of jobs and workflows: their quota, their deletion, and who may list them.
 
+use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
-use super::{Cluster, column, serve};
+use super::{Cluster, column};
 use crate::broker::Broker;
 use crate::http::Http;
 
@@ -107,7 +108,7 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
     }
 
     cluster.brokers.drain(..).for_each(Broker::kill);
-    let broker = serve(&cluster.dir, 1);
+    let broker = Broker::node(cluster.dir(), 1);
     let shop = Http::new(&broker.url, &shop.token);
     used(&shop, 100 * JOB_BYTES + 2 * 1_536 + 10 * MEMBER_BYTES).await;
     assert_eq!(
@@ -158,9 +159,9 @@ async fn finished_jobs_of_a_deleted_queue_are_deleted_on_a_full_node() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deletion_takes_only_the_finished_records_that_it_names() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let (shop, other) = (project(&cluster, "shop").await, project(&cluster, "other").await);
     let second = shop.expect(201, r#"POST /v1/queues {"name":"r"}"#).await;
     let (open, finished) = (send_job(&shop, "q").await, send_job(&shop, "q").await);
@@ -230,9 +231,9 @@ async fn deletion_takes_only_the_finished_records_that_it_names() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn key_that_only_sends_cannot_list_workflows() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let shop = project(&cluster, "shop").await;
     for role in ["write-only", "producer"] {
         let sender = cluster.key(role, json!({"project": "shop"})).await;
@@ -254,9 +255,9 @@ async fn key_that_only_sends_cannot_list_workflows() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelling_a_job_or_workflow_is_audited() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let shop = project(&cluster, "shop").await;
     let id = shop.expect(201, &start_workflow("a", 1)).await["id"].take();
     for (record, action, target) in [
@@ -273,9 +274,9 @@ async fn cancelling_a_job_or_workflow_is_audited() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn before_level_5_records_are_not_deleted_and_cancels_store_no_new_event() {
-    let cluster = Cluster::start_with(1, "", "feature_level_max = 4").await;
+    let cluster = Cluster::simulate_at(1, FeatureLevel(4)).await;
     let shop = project(&cluster, "shop").await;
     let job = send_job(&shop, "q").await;
     shop.expect(200, &format!("POST {job}/cancel")).await;
@@ -288,10 +289,10 @@ async fn before_level_5_records_are_not_deleted_and_cancels_store_no_new_event()
     shop.expect(200, &format!("GET {job}")).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_limited_key_cannot_reuse_the_id_of_a_job_in_another_queue() {
     const ID: &str = "0b0e7f0c-52a1-4a3e-9a57-3f1b6c2d8e47";
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     for queue in [json!({"name": "x"}), json!({"name": "y", "type": "fifo"})] {
         let create = format!("POST /v1/queues {queue}");
         cluster.admin.until(201, "", &create).await;

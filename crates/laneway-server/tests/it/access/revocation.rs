@@ -11,9 +11,9 @@ use crate::http::Http;
 const PUSH: &str = r#"POST /api/v1/push {"items":[{"queue":"lanes","payload":1}]}"#;
 const SEND: &str = r#"POST /v1/queues/name:q/messages {"messages":[{"body":"a"}]}"#;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_polls_end_with_their_key_on_another_node_and_cost_no_attempt() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::simulate(3).await;
     let admin = &cluster.admin;
     admin.until(201, "", r#"POST /v1/queues {"name":"q"}"#).await;
     admin
@@ -24,7 +24,7 @@ async fn long_polls_end_with_their_key_on_another_node_and_cost_no_attempt() {
         )
         .await;
     admin.until(201, "", r#"POST /v1/queues {"name":"other"}"#).await;
-    let elsewhere = |key: &Http| Http::new(&cluster.brokers[1].url, &key.token);
+    let elsewhere = |key: &Http| cluster.admins[1].with_token(&key.token);
     let revoked = elsewhere(&cluster.key("operator", json!({})).await);
     let kept = elsewhere(&cluster.key("consumer", json!({})).await);
     let poll = |key: &Http, line: &'static str| {

@@ -9,9 +9,9 @@ fn send(queue: &str, rest: &str) -> String {
     format!(r#"POST /api/v1/transaction {{"operations":[{send}]{rest}}}"#)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transaction_reaches_only_the_callers_message_queues() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::simulate(1).await;
     let admin = &cluster.admin;
     let theirs: Value = admin.expect(201, r#"POST /v1/queues {"name":"theirs"}"#).await;
     let theirs_id = theirs["id"].as_str().unwrap();

@@ -6,9 +6,9 @@ use laneway_rig::WAIT_MAX;
 
 use super::postgres::{self, PASSWORD, VERIFIER};
 use super::shop::{IS_EMPTY, Shop, insert, numbers};
-use crate::broker::{Broker, laneway, start_with_api_keys, temp_dir};
+use crate::broker::laneway;
+use crate::cluster::Cluster;
 use crate::deployed::{assert_fails, block_on, run};
-use crate::http::Http;
 
 #[track_caller]
 pub(super) fn assert_exits(shop: &Shop, flags: &str, cause: &str) {
@@ -55,10 +55,9 @@ fn wrong_settings_end_the_start_and_the_least_privileges_suffice() {
     assert_exits(&shop, "--table shop.Events", "permission denied");
     session.run("GRANT DELETE ON shop.\"Events\" TO relay");
 
-    let dir = temp_dir();
-    let (brokers, admin) = start_with_api_keys(dir.path(), 1, ["", ""], Broker::node);
-    shop.broker_url.clone_from(&brokers[0].url);
-    block_on(Http::ready(&shop.broker_url, &admin));
+    let cluster = block_on(Cluster::spawn(1));
+    let admin = cluster.admin.token.clone();
+    shop.broker_url.clone_from(&cluster.admin.url);
     assert_exits(&shop, "--table shop.Events", "LANEWAY_TOKEN");
     let mut create = laneway();
     create

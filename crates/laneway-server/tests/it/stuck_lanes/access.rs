@@ -1,19 +1,18 @@
 //! Permissions, the audit trail and the feature level.
 
+use laneway_node::FeatureLevel;
 use serde_json::json;
 
 use super::{CONTROLS, create_parking_queue, fail, push};
-use crate::broker::{Broker, start_with_api_keys, temp_dir};
-use crate::http::Http;
+use crate::cluster::Cluster;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn actions_need_their_permissions_and_are_audited() {
-    let dir = temp_dir();
-    let (brokers, token) = start_with_api_keys(dir.path(), 1, ["", ""], Broker::node_in_process);
-    let admin = Http::ready(&brokers[0].url, &token).await;
-    create_parking_queue(&admin).await;
-    push(&admin, &["a"], 0..3).await;
-    fail(&admin, "a", "g", "Bad total").await;
+    let cluster = Cluster::simulate(1).await;
+    let admin = &cluster.admin;
+    create_parking_queue(admin).await;
+    push(admin, &["a"], 0..3).await;
+    fail(admin, "a", "g", "Bad total").await;
     let requests = [
         "GET /v1/lanes/stuck",
         "GET /v1/lanes/head?queue=q&lane=a",
@@ -27,9 +26,7 @@ async fn actions_need_their_permissions_and_are_audited() {
         ("read-write", 3),
         ("operator", 5),
     ] {
-        let spec = json!({"name": role, "roles": [role]});
-        let key = admin.until(201, "", &format!("POST /v1/keys {spec}")).await;
-        let caller = Http::new(&admin.url, key["token"].as_str().unwrap());
+        let caller = cluster.key(role, json!({})).await;
         for (index, request) in requests.into_iter().enumerate() {
             caller
                 .expect(if index < allowed { 200 } else { 403 }, request)
@@ -42,17 +39,11 @@ async fn actions_need_their_permissions_and_are_audited() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn parking_and_actions_wait_for_feature_level_3() {
-    let dir = temp_dir();
-    let (brokers, token) = start_with_api_keys(
-        dir.path(),
-        1,
-        ["", "feature_level_max = 2"],
-        Broker::node_in_process,
-    );
-    let http = Http::ready(&brokers[0].url, &token).await;
-    push(&http, &["a"], 0..1).await;
+    let cluster = Cluster::simulate_at(1, FeatureLevel(2)).await;
+    let http = &cluster.admin;
+    push(http, &["a"], 0..1).await;
     http.until(201, "", r#"POST /v1/queues {"name":"dead","type":"fifo"}"#)
         .await;
     let redrive = json!({"deadLetterQueue": "dead", "maxReceiveCount": 1});

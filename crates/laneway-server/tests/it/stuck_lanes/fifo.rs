@@ -9,17 +9,18 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use super::{column, create_fifo, ctl, nack, pick, receive, send, start};
-use crate::broker::{Broker, WAIT_MAX, start_with_api_keys, temp_dir};
+use crate::broker::{WAIT_MAX, temp_dir};
+use crate::cluster::Cluster;
 use crate::http::Http;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn blocked_group_is_retried_released_skipped_and_dead_lettered() {
-    let dir = temp_dir();
-    let (_broker, http) = start(&dir, &[]).await;
+    let cluster = Cluster::simulate(1).await;
+    let http = &cluster.admin;
     let retry = json!({"delay": "1h", "backoff": "fixed", "maxDelay": "1h"});
-    create_fifo(&http, 5, json!({"retry": retry})).await;
-    send(&http, "a", &["m0", "m1", "m2", "m3", "m4"]).await;
-    let failed = nack(&http, "f", "Card declined").await;
+    create_fifo(http, 5, json!({"retry": retry})).await;
+    send(http, "a", &["m0", "m1", "m2", "m3", "m4"]).await;
+    let failed = nack(http, "f", "Card declined").await;
     let listed = http.expect(200, "GET /v1/lanes/stuck?kind=message&queue=f").await;
     assert_eq!(
         pick(
@@ -35,54 +36,50 @@ async fn blocked_group_is_retried_released_skipped_and_dead_lettered() {
             "Card declined"
         ])
     );
-    ctl(&http, "lane retry f a", 0, "ended the backoff");
-    assert_eq!(column(&receive(&http, "f", 1, 50).await, "body"), json!(["m0"]));
-    ctl(&http, "lane release f a", 0, "released");
+    http.run_ctl("lane retry f a", 0, "ended the backoff").await;
+    assert_eq!(column(&receive(http, "f", 1, 50).await, "body"), json!(["m0"]));
+    http.run_ctl("lane release f a", 0, "released").await;
 
     let skip = format!("POST /v1/lanes/skip?queue=f&lane=a&offset={}", failed["seq"]);
     http.expect(200, &skip).await;
     http.expect(409, &skip).await;
-    ctl(&http, "lane dead-letter f a", 0, "dead-lettered");
-    assert_eq!(
-        column(&receive(&http, "dead", 9, 50).await, "body"),
-        json!(["m1"])
-    );
+    http.run_ctl("lane dead-letter f a", 0, "dead-lettered").await;
+    assert_eq!(column(&receive(http, "dead", 9, 50).await, "body"), json!(["m1"]));
 
     let peeked = http.expect(200, "GET /v1/queues/f/messages").await;
     let delete = format!(
         "message delete f {}",
         peeked["messages"][1]["messageId"].as_str().unwrap()
     );
-    ctl(&http, &delete, 0, "deleted 1 message");
-    ctl(&http, &delete, 1, "no such message");
+    http.run_ctl(&delete, 0, "deleted 1 message").await;
+    http.run_ctl(&delete, 1, "no such message").await;
     assert_eq!(
-        column(&receive(&http, "f", 9, 50).await, "body"),
+        column(&receive(http, "f", 9, 50).await, "body"),
         json!(["m2", "m4"])
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn message_of_a_standard_queue_is_named_by_its_id() {
-    let dir = temp_dir();
-    let (_broker, http) = start(&dir, &[]).await;
+    let cluster = Cluster::simulate(1).await;
+    let http = &cluster.admin;
     http.expect(400, r#"POST /v1/queues {"name":"s","onExhausted":"park"}"#)
         .await;
     let create = r#"POST /v1/queues {"name":"s","retry":{"delay":"1h","backoff":"fixed","maxDelay":"1h"}}"#;
     http.expect(201, create).await;
-    ctl(&http, "queues send s job", 0, "");
-    let failed = nack(&http, "s", "No memory").await;
+    http.run_ctl("queues send s job", 0, "").await;
+    let failed = nack(http, "s", "No memory").await;
     let id = failed["messageId"].as_str().unwrap();
-    ctl(
-        &http,
-        &format!("message dead-letter s {id}"),
-        1,
-        "no dead-letter queue",
-    );
-    ctl(&http, &format!("message retry s {id}"), 0, "ended the backoff");
-    assert_eq!(column(&receive(&http, "s", 1, 50).await, "body"), json!(["job"]));
-    ctl(&http, &format!("message release s {id}"), 0, "released");
-    ctl(&http, &format!("message delete s {id}"), 0, "deleted 1 message");
-    assert_eq!(receive(&http, "s", 1, 0).await, json!([]));
+    http.run_ctl(&format!("message dead-letter s {id}"), 1, "no dead-letter queue")
+        .await;
+    http.run_ctl(&format!("message retry s {id}"), 0, "ended the backoff")
+        .await;
+    assert_eq!(column(&receive(http, "s", 1, 50).await, "body"), json!(["job"]));
+    http.run_ctl(&format!("message release s {id}"), 0, "released")
+        .await;
+    http.run_ctl(&format!("message delete s {id}"), 0, "deleted 1 message")
+        .await;
+    assert_eq!(receive(http, "s", 1, 0).await, json!([]));
 }
 
 async fn receive_through_sqs(http: &Http) -> Value {
@@ -149,10 +146,8 @@ async fn serve_webhook(listener: TcpListener, fails: Arc<AtomicBool>, accepted: 
 
 #[tokio::test]
 async fn failing_webhook_is_retried_now_then_parks_its_group_and_resumes_in_order() {
-    let dir = temp_dir();
-    let (brokers, token) =
-        start_with_api_keys(dir.path(), 1, ["", "webhooks.allow = '127.0.0.1'"], Broker::node);
-    let http = Http::ready(&brokers[0].url, &token).await;
+    let cluster = Cluster::spawn(1).await;
+    let http = cluster.admin.clone();
     let retry = json!({"delay": "1h", "backoff": "fixed", "maxDelay": "1h"});
     create_fifo(&http, 2, json!({"onExhausted": "park", "retry": retry})).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

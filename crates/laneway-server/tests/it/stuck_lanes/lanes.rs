@@ -4,16 +4,17 @@ use serde_json::json;
 
 use super::{CONTROLS, ack, column, create_parking_queue, ctl, fail, pick, pop, push, start};
 use crate::broker::{Broker, occurrences, output, temp_dir};
+use crate::cluster::Cluster;
 use crate::http::Http;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stuck_lane_is_retried_released_skipped_and_dead_lettered() {
-    let dir = temp_dir();
-    let (_broker, http) = start(&dir, &[]).await;
-    push(&http, &["a"], 0..4).await;
+    let cluster = Cluster::simulate(1).await;
+    let http = &cluster.admin;
+    push(http, &["a"], 0..4).await;
     http.expect(200, &format!(r#"PATCH {CONTROLS} {{"retryBackoffMs":"1h"}}"#))
         .await;
-    fail(&http, "a", "g", "Card declined").await;
+    fail(http, "a", "g", "Card declined").await;
     http.expect(204, &pop("a", "g", 1)).await;
     let listed = http.expect(200, "GET /v1/lanes/stuck").await;
     assert_eq!(
@@ -23,15 +24,16 @@ async fn stuck_lane_is_retried_released_skipped_and_dead_lettered() {
         ),
         json!(["lane", "q", "a", "g", "backoff", 0, "t0", 4, 1, "Card declined"])
     );
-    ctl(&http, "lane list q", 0, "Card declined");
+    http.run_ctl("lane list q", 0, "Card declined").await;
 
-    ctl(&http, "lane retry q a", 0, "ended the backoff of message t0");
+    http.run_ctl("lane retry q a", 0, "ended the backoff of message t0")
+        .await;
     http.expect(200, &pop("a", "g", 1)).await;
     let head = http.expect(200, "GET /v1/lanes/head?queue=q&lane=a").await;
     assert_eq!(pick(&head, "/head/state /payload"), json!(["leased", "0"]));
     assert!(head["head"]["leaseExpiresAt"].is_string());
-    ctl(&http, "lane release q a", 0, "released message t0");
-    ctl(&http, "lane release q a", 0, "nothing to do");
+    http.run_ctl("lane release q a", 0, "released message t0").await;
+    http.run_ctl("lane release q a", 0, "nothing to do").await;
 
     let skip = "POST /v1/lanes/skip?queue=q&lane=a&offset=0";
     assert_eq!(
@@ -44,12 +46,8 @@ async fn stuck_lane_is_retried_released_skipped_and_dead_lettered() {
         .await;
     http.expect(400, "POST /v1/lanes/skip?queue=q&lane=a&offset=")
         .await;
-    ctl(
-        &http,
-        "lane dead-letter q a --group g --offset 1",
-        0,
-        "message t1",
-    );
+    http.run_ctl("lane dead-letter q a --group g --offset 1", 0, "message t1")
+        .await;
     let dead = http.until(200, "t1", "GET /api/v1/dlq").await;
     assert_eq!(pick(&dead, "/total /messages/0/data"), json!([1, 1]));
 
@@ -57,26 +55,23 @@ async fn stuck_lane_is_retried_released_skipped_and_dead_lettered() {
         let popped = http.until(200, "", &pop("a", group, 10)).await;
         assert_eq!(column(&popped["messages"], "data"), expected);
     }
-    ctl(&http, "lane skip q a", 1, "several consumer groups");
+    http.run_ctl("lane skip q a", 1, "several consumer groups").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deleting_a_lane_message_takes_earlier_ones_only_on_request() {
-    let dir = temp_dir();
-    let (_broker, http) = start(&dir, &[]).await;
-    push(&http, &["a"], 0..5).await;
-    ctl(&http, "message delete q t0 --lane a", 0, "deleted 1 message");
+    let cluster = Cluster::simulate(1).await;
+    let http = &cluster.admin;
+    push(http, &["a"], 0..5).await;
+    http.run_ctl("message delete q t0 --lane a", 0, "deleted 1 message")
+        .await;
     let delete = "POST /v1/messages/delete?queue=q&lane=a";
     http.expect(404, &format!("{delete}&messageId=t0")).await;
     http.expect(409, &format!("{delete}&messageId=t2")).await;
     let counted = http.expect(200, &format!("{delete}&offset=3&dryRun=true")).await;
     assert_eq!(counted["deleted"], 3);
-    ctl(
-        &http,
-        "message delete q t2 --lane a --with-earlier",
-        0,
-        "1 earlier",
-    );
+    http.run_ctl("message delete q t2 --lane a --with-earlier", 0, "1 earlier")
+        .await;
     let popped = http.until(200, "", &pop("a", "g", 10)).await;
     assert_eq!(column(&popped["messages"], "data"), json!([3, 4]));
 }
@@ -111,17 +106,17 @@ async fn parked_lane_outlasts_configure_and_a_kill_and_resumes_with_an_encrypted
     assert_eq!(column(&popped["messages"], "data"), json!([0, 1]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lease_expiries_park_a_lane_and_switching_off_resumes_it() {
-    let dir = temp_dir();
-    let (_broker, http) = start(&dir, &[]).await;
-    push(&http, &["a"], 0..2).await;
-    ctl(
-        &http,
+    let cluster = Cluster::simulate(1).await;
+    let http = &cluster.admin;
+    push(http, &["a"], 0..2).await;
+    http.run_ctl(
         "queue update q --on-exhausted park --lease-expiry-limit 1",
         0,
         "park",
-    );
+    )
+    .await;
     for _ in 0..2 {
         let pop = "GET /api/v1/pop/queue/q?leaseSeconds=1&batch=1";
         http.until(200, "t0", pop).await;
@@ -129,12 +124,8 @@ async fn lease_expiries_park_a_lane_and_switching_off_resumes_it() {
     http.until(200, "Lease expired", "GET /v1/lanes/parked").await;
     http.expect(204, "GET /api/v1/pop/queue/q").await;
     assert_eq!(http.expect(200, "GET /api/v1/dlq").await["total"], 0);
-    ctl(
-        &http,
-        "queue update q --on-exhausted dead-letter",
-        0,
-        "deadLetter",
-    );
+    http.run_ctl("queue update q --on-exhausted dead-letter", 0, "deadLetter")
+        .await;
     http.until(200, "t0", "GET /api/v1/pop/queue/q?batch=1").await;
 }
 
@@ -170,12 +161,12 @@ async fn backup_keeps_the_option_parked_lanes_and_corrections() {
     http.expect(204, &pop("b", "g", 1)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn healthy_head_is_not_removed_for_the_failure_of_a_later_message() {
-    let dir = temp_dir();
-    let (_broker, http) = start(&dir, &[]).await;
-    push(&http, &["a"], 0..3).await;
-    ctl(&http, "queue update q --retry-delay 1h", 0, "");
+    let cluster = Cluster::simulate(1).await;
+    let http = &cluster.admin;
+    push(http, &["a"], 0..3).await;
+    http.run_ctl("queue update q --retry-delay 1h", 0, "").await;
     let popped = http.until(200, "", &pop("a", "g", 3)).await;
     let settle = async |message, status| {
         let mut ack = ack(message, status, "second");
@@ -183,24 +174,28 @@ async fn healthy_head_is_not_removed_for_the_failure_of_a_later_message() {
         http.expect(200, &format!("POST /api/v1/ack {ack}")).await;
     };
     settle(&popped["messages"][1], "failed").await;
-    ctl(&http, "lane list q", 0, "offset 1, later in the batch");
-    ctl(&http, "lane skip q a", 1, "the failed message is at offset 1");
-    ctl(&http, "lane dead-letter q a", 1, "retry the lane");
+    http.run_ctl("lane list q", 0, "offset 1, later in the batch")
+        .await;
+    http.run_ctl("lane skip q a", 1, "the failed message is at offset 1")
+        .await;
+    http.run_ctl("lane dead-letter q a", 1, "retry the lane").await;
 
-    ctl(&http, "lane retry q a", 0, "ended the backoff");
+    http.run_ctl("lane retry q a", 0, "ended the backoff").await;
     let popped = http.expect(200, &pop("a", "g", 3)).await;
     assert_eq!(column(&popped["messages"], "transactionId"), json!(["t0"]));
     settle(&popped["messages"][0], "completed").await;
-    ctl(&http, "lane skip q a", 0, "skipped message t1");
+    http.run_ctl("lane skip q a", 0, "skipped message t1").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn mistakes_are_rejected_and_change_nothing() {
-    let dir = temp_dir();
-    let (_broker, http) = start(&dir, &[]).await;
-    ctl(&http, "queue create q --kind lane --retry-delay 9d", 2, "1 day");
-    ctl(&http, "lane list q", 1, "there is no queue");
-    ctl(&http, "lane resume --all q --yes", 1, "there is no queue");
-    ctl(&http, "queue create s", 0, "");
-    ctl(&http, "lane list s", 1, "standard queue");
+    let cluster = Cluster::simulate(1).await;
+    let http = &cluster.admin;
+    http.run_ctl("queue create q --kind lane --retry-delay 9d", 2, "1 day")
+        .await;
+    http.run_ctl("lane list q", 1, "there is no queue").await;
+    http.run_ctl("lane resume --all q --yes", 1, "there is no queue")
+        .await;
+    http.run_ctl("queue create s", 0, "").await;
+    http.run_ctl("lane list s", 1, "standard queue").await;
 }

@@ -34,8 +34,9 @@ async fn replay(admin: &Http, queue: &str, letter: &Value, body: Value) {
 
 #[tokio::test]
 async fn dead_letter_has_a_reason_and_returns_only_to_its_subscription() {
-    let cluster = Cluster::start(3, "t", &["ok", "dead"]).await;
-    let admin = &cluster.admins[0];
+    let cluster = Cluster::start(3).await;
+    cluster.create_topic("t", &["ok", "dead"]).await;
+    let admin = &cluster.admin;
     let small = r#"POST /v1/queues {"name":"small","maxMessageBytes":1024,"encryptionEnabled":true}"#;
     admin.until(201, "", small).await;
     cluster
@@ -85,13 +86,14 @@ async fn dead_letter_has_a_reason_and_returns_only_to_its_subscription() {
     );
     cluster.await_total("laneway_topic_delivered_total", 2).await;
     assert!(letters(admin, "dead", 0).await.is_empty());
-    assert_eq!(occurrences(cluster.dir.path(), "a secret text"), 0);
+    assert_eq!(occurrences(cluster.dir(), "a secret text"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn redrive_returns_a_fifo_topic_s_dead_letters_in_order_to_both_kinds_of_queue() {
-    let cluster = Cluster::start(1, "t.fifo", &["q.fifo", "dead.fifo"]).await;
-    let admin = &cluster.admins[0];
+    let cluster = Cluster::simulate(1).await;
+    cluster.create_topic("t.fifo", &["q.fifo", "dead.fifo"]).await;
+    let admin = &cluster.admin;
     create_lane_queue(admin, "l", json!({})).await;
     for (field, name) in [("queue", "q.fifo"), ("laneQueue", "l")] {
         let spec = json!({field: name, "raw": true, "deadLetterQueue": "dead.fifo"});
@@ -120,8 +122,9 @@ async fn redrive_returns_a_fifo_topic_s_dead_letters_in_order_to_both_kinds_of_q
 
 #[tokio::test]
 async fn edited_dead_letter_is_posted_to_its_url_with_the_first_id() {
-    let cluster = Cluster::start(1, "t", &["dead"]).await;
-    let admin = &cluster.admins[0];
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic("t", &["dead"]).await;
+    let admin = &cluster.admin;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());

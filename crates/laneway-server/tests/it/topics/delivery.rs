@@ -7,8 +7,7 @@ use std::ops::Range;
 use serde_json::{Value, json};
 
 use super::{Cluster, column};
-use crate::broker::{Broker, eventually, occurrences};
-use crate::http::Http;
+use crate::broker::{eventually, occurrences};
 
 pub(super) fn numbered(numbers: Range<u32>) -> Value {
     let message = |n: u32| json!({"body": n.to_string(), "groupId": "g", "dedupId": n.to_string()});
@@ -34,9 +33,10 @@ pub(super) fn answer(listener: &TcpListener, status: u16) -> String {
     String::from_utf8(request).unwrap().to_lowercase()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn publish_through_another_node_reaches_the_matching_queues_once() {
-    let cluster = Cluster::start(3, "t", &["all", "red", "big"]).await;
+    let cluster = Cluster::simulate(3).await;
+    cluster.create_topic("t", &["all", "red", "big"]).await;
     let all = cluster.subscribe("t", json!({"queue": "all"})).await;
     let red = json!({"queue": "red", "raw": true, "filter": {"colour": ["red"]}});
     cluster.subscribe("t", red).await;
@@ -91,9 +91,10 @@ async fn publish_through_another_node_reaches_the_matching_queues_once() {
     cluster.await_total("laneway_topic_delivered_total", 4).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fifo_topic_deduplicates_without_subscribers() {
-    let cluster = Cluster::start(1, "t.fifo", &["q.fifo"]).await;
+    let cluster = Cluster::simulate(1).await;
+    cluster.create_topic("t.fifo", &["q.fifo"]).await;
     let first = cluster.publish("t.fifo", numbered(0..1)).await;
     cluster
         .subscribe("t.fifo", json!({"queue": "q.fifo", "raw": true}))
@@ -108,12 +109,11 @@ async fn fifo_topic_deduplicates_without_subscribers() {
     cluster.await_total("laneway_topic_published_total", 2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn standard_topic_drops_a_repeated_dedup_id_of_its_own() {
-    let cluster = Cluster::start(1, "t", &["q"]).await;
-    cluster.admins[0]
-        .expect(201, r#"POST /v1/topics {"name":"u"}"#)
-        .await;
+    let cluster = Cluster::simulate(1).await;
+    cluster.create_topic("t", &["q"]).await;
+    cluster.admin.expect(201, r#"POST /v1/topics {"name":"u"}"#).await;
     cluster.publish("t", numbered(0..1)).await;
     for topic in ["t", "u"] {
         cluster.subscribe(topic, json!({"queue": "q", "raw": true})).await;
@@ -135,7 +135,8 @@ async fn standard_topic_drops_a_repeated_dedup_id_of_its_own() {
 
 #[tokio::test]
 async fn full_fifo_queue_delays_no_other_and_catches_up_in_order_after_a_crash() {
-    let mut cluster = Cluster::spawn(1, "t.fifo", &["ok.fifo", "full.fifo"]).await;
+    let mut cluster = Cluster::spawn(1).await;
+    cluster.create_topic("t.fifo", &["ok.fifo", "full.fifo"]).await;
     cluster
         .subscribe("t.fifo", json!({"queue": "ok.fifo", "raw": true}))
         .await;
@@ -143,7 +144,7 @@ async fn full_fifo_queue_delays_no_other_and_catches_up_in_order_after_a_crash()
         .subscribe("t.fifo", json!({"queue": "full.fifo", "raw": true}))
         .await;
     // The project's only lane is that of the group in `ok.fifo`, so the other queue can take nothing.
-    let admin = &cluster.admins[0];
+    let admin = &cluster.admin;
     let send = json!({"messages": numbered(0..1)});
     admin
         .expect(201, &format!("POST /v1/queues/ok.fifo/messages {send}"))
@@ -161,10 +162,8 @@ async fn full_fifo_queue_delays_no_other_and_catches_up_in_order_after_a_crash()
     let is_backlog = |line: &str| line.starts_with("laneway_topic_backlog{") && line.ends_with(" 150");
     assert!(page.lines().any(is_backlog), "{page}");
 
-    cluster.brokers.remove(0).kill();
-    cluster.brokers.push(Broker::node(cluster.dir.path(), 1));
-    cluster.admins[0] = Http::new(&cluster.brokers[0].url, &cluster.admins[0].token);
-    let admin = &cluster.admins[0];
+    cluster.crash_and_restart().await;
+    let admin = &cluster.admin;
     admin
         .until(200, "", r#"PATCH /v1/quotas/default {"lanes":null}"#)
         .await;
@@ -184,7 +183,10 @@ async fn full_fifo_queue_delays_no_other_and_catches_up_in_order_after_a_crash()
 
 #[tokio::test]
 async fn copies_for_a_missing_queue_are_dead_lettered_or_counted() {
-    let cluster = Cluster::start(1, "t", &["q", "dead", "gone", "lost", "picky"]).await;
+    let cluster = Cluster::start(1).await;
+    cluster
+        .create_topic("t", &["q", "dead", "gone", "lost", "picky"])
+        .await;
     let kept = json!({"queue": "gone", "raw": true, "deadLetterQueue": "dead"});
     let kept = cluster.subscribe("t", kept).await;
     cluster.subscribe("t", json!({"queue": "lost"})).await;
@@ -193,7 +195,8 @@ async fn copies_for_a_missing_queue_are_dead_lettered_or_counted() {
         .subscribe("t", json!({"queue": "picky", "filter": {"a": ["b"]}}))
         .await;
     for queue in ["gone", "lost"] {
-        cluster.admins[0]
+        cluster
+            .admin
             .expect(204, &format!("DELETE /v1/queues/{queue}"))
             .await;
     }
@@ -208,7 +211,8 @@ async fn copies_for_a_missing_queue_are_dead_lettered_or_counted() {
         .await_total(r#"laneway_topic_failed_total{result="dropped"}"#, 1)
         .await;
     cluster.await_total("laneway_topic_filtered_total", 1).await;
-    cluster.admins[0]
+    cluster
+        .admin
         .until(200, "queue gone: ", &format!("GET {kept}"))
         .await;
     cluster.brokers[0].wait_for_log("topic delivery failed");
@@ -216,7 +220,8 @@ async fn copies_for_a_missing_queue_are_dead_lettered_or_counted() {
 
 #[tokio::test]
 async fn url_is_retried_as_its_policy_says() {
-    let cluster = Cluster::start(1, "t", &["dead"]).await;
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic("t", &["dead"]).await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -244,16 +249,18 @@ async fn url_is_retried_as_its_policy_says() {
     }
     assert_eq!(column(&cluster.receive("dead", 1).await, "body"), ["second!"]);
     cluster.await_total("laneway_topic_delivered_total", 1).await;
-    cluster.admins[0]
+    cluster
+        .admin
         .until(200, "status 500", &format!("GET {path}"))
         .await;
 }
 
 #[tokio::test]
 async fn message_for_an_encrypted_queue_is_never_stored_in_plain_text() {
-    let cluster = Cluster::start(1, "t", &["plain", "dead"]).await;
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic("t", &["plain", "dead"]).await;
     let queue = r#"POST /v1/queues {"name":"sealed","encryptionEnabled":true,"maxMessageBytes":1024}"#;
-    cluster.admins[0].expect(201, queue).await;
+    cluster.admin.expect(201, queue).await;
     for (queue, body) in [("sealed", "a secret text"), ("plain", "a public text")] {
         cluster
             .subscribe(
@@ -270,18 +277,19 @@ async fn message_for_an_encrypted_queue_is_never_stored_in_plain_text() {
     let message = json!({"body": too_large, "attributes": {"to": "sealed"}});
     cluster.publish("t", json!([message])).await;
     assert_eq!(column(&cluster.receive("dead", 1).await, "body"), [too_large]);
-    assert!(occurrences(cluster.dir.path(), "a public text") > 0);
-    assert_eq!(occurrences(cluster.dir.path(), "a secret text"), 0);
+    assert!(occurrences(cluster.dir(), "a public text") > 0);
+    assert_eq!(occurrences(cluster.dir(), "a secret text"), 0);
 }
 
 #[tokio::test]
 async fn envelope_for_a_url_names_the_project_of_its_topic() {
-    let cluster = Cluster::start(1, "t", &[]).await;
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic("t", &[]).await;
     let key = r#"POST /v1/keys {"name":"k","roles":["admin"],"project":"shop"}"#;
-    let key = cluster.admins[0].expect(201, key).await;
-    let shop = Http::new(&cluster.admins[0].url, key["token"].as_str().unwrap());
+    let key = cluster.admin.expect(201, key).await;
+    let shop = cluster.admin.with_token(key["token"].as_str().unwrap());
     shop.expect(201, r#"POST /v1/topics {"name":"t"}"#).await;
-    for (admin, project) in [(&cluster.admins[0], "default"), (&shop, "shop")] {
+    for (admin, project) in [(&cluster.admin, "default"), (&shop, "shop")] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let url = json!({"url": format!("http://{}/", listener.local_addr().unwrap())});

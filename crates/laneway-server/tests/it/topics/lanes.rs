@@ -1,15 +1,15 @@
 //! Subscribed lane queues.
 
-use std::time::Instant;
-
 use laneway_client::Client;
 use laneway_client::wire::Given;
 use laneway_client::wire::topics::TopicSubscriptionRequest;
+use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::delivery::numbered;
 use super::{Cluster, column};
-use crate::broker::{Broker, WAIT_MAX, occurrences, start_with_api_keys, temp_dir};
+use crate::broker::{WAIT_MAX, occurrences};
 use crate::ctl_lanes::Ctl;
 use crate::http::Http;
 
@@ -27,16 +27,20 @@ pub(super) async fn pop(admin: &Http, queue: &str, count: usize) -> Vec<Value> {
         assert!(Instant::now() < deadline, "{queue} has only {all:?}");
         let line = format!("GET /api/v1/pop/queue/{queue}?batch=100&autoAck=true&wait=true&timeout=1000");
         let (status, page) = admin.send(&line).await;
-        assert!(matches!(status, 200 | 204 | 503), "{status} {page}");
+        assert!(
+            matches!(status, 200 | 204) || admin.may_repeat(&line, status),
+            "{status} {page}"
+        );
         all.extend(page["messages"].as_array().into_iter().flatten().cloned());
     }
     all
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn group_is_the_lane_and_any_body_arrives() {
-    let cluster = Cluster::start(3, "t", &["dead"]).await;
-    let admin = &cluster.admins[0];
+    let cluster = Cluster::simulate(3).await;
+    cluster.create_topic("t", &["dead"]).await;
+    let admin = &cluster.admin;
     create_lane_queue(admin, "l", json!({})).await;
     let bare = r#"POST /v1/topics/t/subscriptions {"queue":"l"}"#;
     admin.until(400, "give it as laneQueue", bare).await;
@@ -71,8 +75,9 @@ async fn group_is_the_lane_and_any_body_arrives() {
 
 #[tokio::test]
 async fn fifo_topic_fills_a_lane_in_order_and_once_across_a_quota_and_a_crash() {
-    let mut cluster = Cluster::spawn(1, "t.fifo", &[]).await;
-    let admin = &cluster.admins[0];
+    let mut cluster = Cluster::spawn(1).await;
+    cluster.create_topic("t.fifo", &[]).await;
+    let admin = &cluster.admin;
     create_lane_queue(admin, "l", json!({})).await;
     let path = cluster
         .subscribe("t.fifo", json!({"laneQueue": "l", "raw": true}))
@@ -88,10 +93,8 @@ async fn fifo_topic_fills_a_lane_in_order_and_once_across_a_quota_and_a_crash() 
     let first = cluster.publish("t.fifo", numbered(0..100)).await;
     admin.until(200, r#""backlog":100"#, &format!("GET {path}")).await;
 
-    cluster.brokers.remove(0).kill();
-    cluster.brokers.push(Broker::node(cluster.dir.path(), 1));
-    cluster.admins[0] = Http::new(&cluster.brokers[0].url, &cluster.admins[0].token);
-    let admin = &cluster.admins[0];
+    cluster.crash_and_restart().await;
+    let admin = &cluster.admin;
     admin
         .until(200, "", r#"PATCH /v1/quotas/default {"lanes":null}"#)
         .await;
@@ -108,8 +111,9 @@ async fn fifo_topic_fills_a_lane_in_order_and_once_across_a_quota_and_a_crash() 
 
 #[tokio::test]
 async fn message_for_an_encrypted_lane_queue_is_never_stored_in_plain_text() {
-    let cluster = Cluster::start(1, "t", &["plain"]).await;
-    let admin = &cluster.admins[0];
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic("t", &["plain"]).await;
+    let admin = &cluster.admin;
     create_lane_queue(admin, "sealed", json!({"encryptionEnabled": true})).await;
     create_lane_queue(admin, "open", json!({})).await;
     for spec in [
@@ -124,21 +128,15 @@ async fn message_for_an_encrypted_lane_queue_is_never_stored_in_plain_text() {
         assert_eq!(pop(admin, queue, 1).await[0]["data"]["Message"], "a secret text");
     }
     cluster.receive("plain", 1).await;
-    assert_eq!(occurrences(cluster.dir.path(), "a secret text"), 0);
+    assert_eq!(occurrences(cluster.dir(), "a secret text"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lane_queue_cannot_subscribe_before_the_upgrade_is_finalized() {
-    let dir = temp_dir();
-    let (brokers, token) = start_with_api_keys(
-        dir.path(),
-        1,
-        ["", "feature_level_max = 3"],
-        Broker::node_in_process,
-    );
-    let admin = Http::new(&brokers[0].url, &token);
+    let cluster = Cluster::simulate_at(1, FeatureLevel(3)).await;
+    let admin = &cluster.admin;
     admin.until(201, "", r#"POST /v1/topics {"name":"t"}"#).await;
-    create_lane_queue(&admin, "l", json!({})).await;
+    create_lane_queue(admin, "l", json!({})).await;
     let subscribe = r#"POST /v1/topics/t/subscriptions {"laneQueue":"l"}"#;
     admin.until(409, "feature level 4", subscribe).await;
 }

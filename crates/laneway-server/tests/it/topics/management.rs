@@ -1,6 +1,6 @@
 //! Settings, bad input, rights and quotas.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Cluster, column};
 use crate::http::Http;
@@ -16,15 +16,10 @@ async fn check(caller: &Http, table: &str) {
     }
 }
 
-async fn key(admin: &Http, role: &str, mut spec: Value) -> Http {
-    (spec["name"], spec["roles"]) = (json!(role), json!([role]));
-    let created = admin.expect(201, &format!("POST /v1/keys {spec}")).await;
-    Http::new(&admin.url, created["token"].as_str().unwrap())
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn topics_and_subscriptions_are_managed_and_bad_input_changes_nothing() {
-    let cluster = Cluster::start(1, "t", &["q", "q.fifo"]).await;
+    let cluster = Cluster::simulate(1).await;
+    cluster.create_topic("t", &["q", "q.fifo"]).await;
     let path = cluster
         .subscribe("t", json!({"queue": "q", "filter": {"a": ["b"]}}))
         .await;
@@ -71,13 +66,14 @@ async fn topics_and_subscriptions_are_managed_and_bad_input_changes_nothing() {
         201 "subscriptions":0 POST /v1/topics {"name":"t"}
         404 subscription_not_found DELETE $S
     "#;
-    check(&cluster.admins[0], &table.replace("$S", &path)).await;
+    check(&cluster.admin, &table.replace("$S", &path)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_are_held_to_their_role_patterns_and_project() {
-    let cluster = Cluster::start(1, "mine", &["mine-q"]).await;
-    let admin = &cluster.admins[0];
+    let cluster = Cluster::simulate(1).await;
+    cluster.create_topic("mine", &["mine-q"]).await;
+    let admin = &cluster.admin;
     admin.expect(201, r#"POST /v1/topics {"name":"theirs"}"#).await;
     let hook = json!({"url": "http://127.0.0.1:1/token", "filter": {"never": [1]}});
     let hook = cluster.subscribe("mine", hook).await;
@@ -87,7 +83,7 @@ async fn keys_are_held_to_their_role_patterns_and_project() {
         403 error POST /v1/topics/mine/subscriptions {"queue":"mine-q"}
         403 error GET /v1/topics
     "#;
-    check(&key(admin, "producer", json!({})).await, table).await;
+    check(&cluster.key("producer", json!({})).await, table).await;
 
     let table = r#"
         201 mine-q POST /v1/topics/mine/subscriptions {"queue":"mine-q"}
@@ -101,7 +97,7 @@ async fn keys_are_held_to_their_role_patterns_and_project() {
         403 error DELETE /v1/topics/mine
         200 127.0.0.1:1/*** GET $S
     "#;
-    let writer = key(admin, "read-write", json!({"queues": ["mine*"]})).await;
+    let writer = cluster.key("read-write", json!({"queues": ["mine*"]})).await;
     check(&writer, &table.replace("$S", &hook)).await;
     let listed = writer.expect(200, "GET /v1/topics").await;
     assert_eq!(column(listed["topics"].as_array().unwrap(), "name"), ["mine"]);
@@ -112,7 +108,7 @@ async fn keys_are_held_to_their_role_patterns_and_project() {
         403 error POST /v1/topics/mine/subscriptions {"laneQueue":"mine-l"}
         404 subscription_not_found DELETE $S
     "#;
-    let tenant = key(admin, "operator", json!({"project": "acme"})).await;
+    let tenant = cluster.key("operator", json!({"project": "acme"})).await;
     check(&tenant, &table.replace("$S", &hook)).await;
 
     admin.expect(204, "DELETE /v1/topics/mine").await;
@@ -121,10 +117,11 @@ async fn keys_are_held_to_their_role_patterns_and_project() {
     assert_eq!(actions, ["delete", "subscribe", "subscribe"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn backlogs_count_against_the_quota_and_go_with_their_subscription() {
-    let cluster = Cluster::start(1, "t", &["q", "r"]).await;
-    let admin = &cluster.admins[0];
+    let cluster = Cluster::simulate(1).await;
+    cluster.create_topic("t", &["q", "r"]).await;
+    let admin = &cluster.admin;
     let path = cluster.subscribe("t", json!({"queue": "q"})).await;
     let quotas = json!({"storedBytes": 10_000, "subscriptions": 1});
     admin

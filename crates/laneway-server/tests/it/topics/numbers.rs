@@ -8,7 +8,8 @@ use super::{Cluster, column};
 
 #[tokio::test]
 async fn numbers_match_a_numeric_filter_and_keep_every_digit() {
-    let cluster = Cluster::start(1, "t", &["all", "dear"]).await;
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic("t", &["all", "dear"]).await;
     cluster.subscribe("t", json!({"queue": "all"})).await;
     let filter = json!({"price": [{"numeric": [">", 100]}]});
     cluster
@@ -27,7 +28,7 @@ async fn numbers_match_a_numeric_filter_and_keep_every_digit() {
         priced("18446744073709551615", u64::MAX.into()),
         priced(long, long.parse().unwrap()),
     ];
-    let admin = &cluster.admins[0];
+    let admin = &cluster.admin;
     let client = Client::new(&admin.url).unwrap().with_token(&admin.token);
     client.topic("t").publish(messages).await.unwrap();
 
@@ -44,10 +45,11 @@ async fn numbers_match_a_numeric_filter_and_keep_every_digit() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_bad_number_attribute_fails_only_its_message() {
-    let cluster = Cluster::start(1, "t", &[]).await;
-    let admin = &cluster.admins[0];
+    let cluster = Cluster::simulate(1).await;
+    cluster.create_topic("t", &[]).await;
+    let admin = &cluster.admin;
     let publish = |messages: &str| format!(r#"POST /v1/topics/t/messages {{"messages":[{messages}]}}"#);
     let good = r#"{"body":"b","numberAttributes":{"n":-1e-128}}"#;
     for (fields, problem) in [
