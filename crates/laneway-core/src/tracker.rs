@@ -1,8 +1,12 @@
 //! Cutting a checkpoint out of a machine that goes on: copy-on-write over keyed rows.
 
+mod changes;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use self::changes::Changes;
+pub(crate) use self::changes::TrackedKey;
 use crate::memory::Gauge;
 use crate::rows::{Row, RowKey};
 
@@ -21,8 +25,8 @@ pub struct CheckpointStep<K = RowKey, R = Row> {
 /// Knows which rows changed since the last cut, and keeps what a cut in progress still has to see.
 #[derive(Debug)]
 pub(crate) struct Tracker<K, R> {
-    /// Rows touched since the last cut; the value tells whether the row was there at that cut.
-    changed: BTreeMap<K, bool>,
+    /// Rows touched since the last cut.
+    changed: Changes<K>,
     cut: Option<Cut<K, R>>,
     /// A few of the keys touched since the last cut: touching them again changes nothing.
     recent: [Option<K>; RECENT],
@@ -35,7 +39,7 @@ pub(crate) struct Tracker<K, R> {
 struct Cut<K, R> {
     full: bool,
     /// What was `changed` when the cut was made.
-    keys: BTreeMap<K, bool>,
+    keys: Changes<K>,
     /// The steps have handed out all rows up to this one.
     done_to: Option<K>,
     /// All rows were handed out; `keys` stays, in case they cannot be written.
@@ -47,7 +51,7 @@ struct Cut<K, R> {
 impl<K: Copy, R> Default for Tracker<K, R> {
     fn default() -> Self {
         Self {
-            changed: BTreeMap::new(),
+            changed: Changes::default(),
             cut: None,
             recent: [None; RECENT],
             recent_next: 0,
@@ -56,11 +60,11 @@ impl<K: Copy, R> Default for Tracker<K, R> {
     }
 }
 
-impl<K: Copy + Ord, R> Cut<K, R> {
+impl<K: TrackedKey, R> Cut<K, R> {
     fn awaits(&self, key: K) -> bool {
         !self.finished
             && self.done_to.is_none_or(|done_to| done_to < key)
-            && (self.full || self.keys.contains_key(&key))
+            && (self.full || self.keys.get(key).is_some())
     }
 
     fn after(&self) -> (Bound<K>, Bound<K>) {
@@ -71,7 +75,7 @@ impl<K: Copy + Ord, R> Cut<K, R> {
     }
 }
 
-impl<K: Copy + Ord, R> Tracker<K, R> {
+impl<K: TrackedKey, R> Tracker<K, R> {
     /// Must be called before a row is made, changed or removed; `row` gives it as it is.
     pub(crate) fn touch(&mut self, key: K, exists: impl FnOnce() -> bool, row: impl FnOnce() -> Option<R>) {
         if self.recent.contains(&Some(key)) {
@@ -84,13 +88,12 @@ impl<K: Copy + Ord, R> Tracker<K, R> {
         {
             cut.saved.entry(key).or_insert_with(row);
         }
-        self.changed.entry(key).or_insert_with(exists);
+        self.changed.add(key, exists);
     }
 
     /// May be called after a row was removed: one made and removed between two cuts is no change.
     pub(crate) fn removed(&mut self, key: K) {
-        if self.changed.get(&key) == Some(&false) {
-            self.changed.remove(&key);
+        if self.changed.remove_if_new(key) {
             self.recent = [None; RECENT];
         }
     }
@@ -119,9 +122,7 @@ impl<K: Copy + Ord, R> Tracker<K, R> {
     /// Takes the last cut back, also one that had handed out all of its rows.
     pub(crate) fn abandon(&mut self) {
         let Some(cut) = self.cut.take() else { return };
-        for (key, existed) in cut.keys {
-            self.changed.insert(key, existed); // the older cut is the one that counts
-        }
+        self.changed.merge_older(cut.keys);
     }
 
     /// The next `rows_max` rows. `live_after` lists the keys of present rows beyond a key, ascending.
@@ -144,18 +145,14 @@ impl<K: Copy + Ord, R> Tracker<K, R> {
                 .take(rows_max)
                 .collect()
         } else {
-            cut.keys
-                .range(cut.after())
-                .take(rows_max)
-                .map(|(key, _)| *key)
-                .collect()
+            cut.keys.keys_after(cut.done_to).take(rows_max).collect()
         };
         let done = keys.len() < rows_max;
         cut.done_to = keys.last().copied().or(cut.done_to);
         let mut rows = Vec::with_capacity(keys.len());
         for key in keys {
             let value = cut.saved.remove(&key).unwrap_or_else(|| row(key));
-            let was_there = !cut.full && cut.keys.get(&key) == Some(&true);
+            let was_there = !cut.full && cut.keys.get(key) == Some(true);
             if value.is_some() || was_there {
                 rows.push((key, value));
             }
@@ -201,9 +198,16 @@ impl<K: Copy + Ord, A: Iterator<Item = K>, B: Iterator<Item = K>> Iterator for M
 mod tests {
     use super::*;
 
+    /// Two blocks of keys, and then keys that stand alone.
+    impl TrackedKey for u64 {
+        fn sequence(&mut self) -> Option<&mut u64> {
+            (*self < 32).then_some(self)
+        }
+    }
+
     struct Store {
-        rows: BTreeMap<u32, u32>,
-        tracker: Tracker<u32, u32>,
+        rows: BTreeMap<u64, u64>,
+        tracker: Tracker<u64, u64>,
     }
 
     impl Store {
@@ -214,7 +218,7 @@ mod tests {
             }
         }
 
-        fn set(&mut self, key: u32, value: Option<u32>) {
+        fn set(&mut self, key: u64, value: Option<u64>) {
             let rows = &self.rows;
             self.tracker
                 .touch(key, || rows.contains_key(&key), || rows.get(&key).copied());
@@ -229,7 +233,7 @@ mod tests {
             }
         }
 
-        fn step(&mut self, rows_max: usize) -> CheckpointStep<u32, u32> {
+        fn step(&mut self, rows_max: usize) -> CheckpointStep<u64, u64> {
             let rows = &self.rows;
             self.tracker.step(
                 rows_max,
@@ -246,7 +250,7 @@ mod tests {
     fn cut(
         store: &mut Store,
         full: bool,
-        onto: &mut BTreeMap<u32, u32>,
+        onto: &mut BTreeMap<u64, u64>,
         between: &mut dyn FnMut(&mut Store),
     ) {
         store.tracker.begin(full);
@@ -270,23 +274,23 @@ mod tests {
 
     #[test]
     fn cuts_show_the_moment_of_their_begin() {
-        let mut state = 7u32;
-        let mut random = move |below: u32| {
+        let mut state = 7u64;
+        let mut random = move |below: u64| {
             state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            (state >> 8) % below
+            ((state >> 8) & 0xff_ffff) % below
         };
         let mut store = Store::new();
         let mut onto = BTreeMap::new();
         for round in 0..300 {
             for _ in 0..random(8) {
                 let value = random(4);
-                store.set(random(20), (value > 0).then_some(value));
+                store.set(random(40), (value > 0).then_some(value));
             }
             if random(5) == 0 {
                 store.tracker.begin(random(2) == 0);
                 for _ in 0..random(12) {
                     store.step(2);
-                    store.set(random(20), Some(9));
+                    store.set(random(40), Some(9));
                 }
                 store.tracker.abandon();
             }
@@ -294,7 +298,7 @@ mod tests {
             let full = round == 0 || random(4) == 0;
             cut(&mut store, full, &mut onto, &mut |store| {
                 let value = random(4);
-                store.set(random(20), (value > 0).then_some(value));
+                store.set(random(40), (value > 0).then_some(value));
             });
             assert_eq!(onto, want, "round {round}");
         }

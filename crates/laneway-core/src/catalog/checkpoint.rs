@@ -15,7 +15,7 @@ use crate::parking::ParkingRow;
 use crate::registry::{RegistryKey, RegistryRow};
 use crate::settings::{GroupRow, QueueRow};
 use crate::time::Stamps;
-use crate::tracker::CheckpointStep;
+use crate::tracker::{CheckpointStep, TrackedKey};
 
 /// Which row. Variants are numbered by their order and only ever appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -46,6 +46,8 @@ pub enum CatalogRowKey {
     #[doc(hidden)]
     Parking(QueueId),
 }
+
+impl TrackedKey for CatalogRowKey {}
 
 /// A row. Variants are numbered by their order and only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
