@@ -325,8 +325,8 @@ impl PartitionMachine {
 
     pub(super) fn finish_bundle(&mut self, finish: &FinishBundle) -> Outcome {
         let key = reply_key(finish.id);
-        if let Some(reply) = self.kept_answer(&key) {
-            return Outcome::reply(reply.clone());
+        if let Some(reply) = self.kept_reply(&key) {
+            return Outcome::reply(reply);
         }
         let ended = |end| Outcome::reply(Reply::BundleFinished(end));
         let prepared = match self.tables.bundles.get(&finish.id).map(|row| &row.state) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::PartitionMachine;
-use super::index::{GroupNumber, Index, name_hash, request_hash};
+use super::index::{GroupNumber, Index, name_hash};
 use crate::digest;
 use crate::ids::{DeadLetterId, LANE_SEQUENCE_BITS, LaneId, PartitionId, QueueId};
 use crate::rows::{LaneRow, Row, RowKey, Standing};
@@ -143,7 +143,8 @@ impl PartitionMachine {
         self.index_packs()?;
         self.index_dead_letters()?;
         self.check_addressees()?;
-        self.index_kept()?;
+        self.index_kept()
+            .map_err(|number| LoadError::KeptAnswer { number })?;
         self.check_parking()?;
         self.tables.messages.finish_load()?;
         self.tables.state.finish_load(self.tables.messages.values())?;
@@ -227,30 +228,6 @@ impl PartitionMachine {
                 .get_mut(&row.queue)
                 .or_else(|| self.index.dead.get_mut(&row.queue));
             queue.map(|queue| queue.dead_letters.insert(id));
-        }
-        Ok(())
-    }
-
-    fn index_kept(&mut self) -> Result<(), LoadError> {
-        let next = self.tables.meta.kept_next;
-        let last = self
-            .tables
-            .requests
-            .keys()
-            .next_back()
-            .max(self.tables.settled.keys().next_back());
-        if let Some(&number) = last.filter(|last| **last >= next) {
-            return Err(LoadError::KeptAnswer { number });
-        }
-        for (&number, row) in &self.tables.requests {
-            self.index.requests.insert((request_hash(&row.request), number));
-        }
-        for (&number, row) in &self.tables.settled {
-            let key = row.key();
-            if self.settled_number(&key).is_some() {
-                return Err(LoadError::KeptAnswer { number });
-            }
-            self.index.settled.insert((key.short_hash(), number));
         }
         Ok(())
     }

@@ -87,11 +87,8 @@ impl Tables {
             RowKey::DeadLetter(id) => self.dead_letters.get(&id).map_or_else(Weight::default, |row| {
                 Weight::of_queue(row.queue, Stage::Dead, row_bytes(Some(row)) + 2 * ROW_BYTES)
             }),
-            RowKey::Request(number) => Weight::unowned(row_bytes(self.requests.get(&number))),
-            RowKey::Settled(number) => {
-                let row = self.settled.get(&number);
-                Weight::unowned(row_bytes(row) + row.map_or(0, |row| count(row.boxed_bytes())))
-            }
+            RowKey::Request(number) => Weight::unowned(self.requests.bytes_of(number)),
+            RowKey::Settled(number) => Weight::unowned(self.settled.bytes_of(number)),
             RowKey::Bundle(id) => Weight::unowned(row_bytes(self.bundles.get(&id))),
             RowKey::NackContexts(id) => Weight::unowned(row_bytes(self.nack_contexts.get(&id))),
             RowKey::OffsetFloor(queue, slot) => Weight::of_queue(

@@ -135,7 +135,7 @@ impl PartitionMachine {
             RowKey::Messages(MessageKey::DormantPack(number)) => Some(self.messages().dormant_slot(number)),
             RowKey::Controls(ControlKey::History(key)) => Some(key.lane().slot()),
             RowKey::DeadLetter(id) => Some(self.tables.dead_letters[&id].lane.slot()),
-            RowKey::Settled(number) => Some(self.tables.settled[&number].lane.slot()),
+            RowKey::Settled(number) => self.tables.settled.get(number).map(|row| row.lane.slot()),
             RowKey::Meta
             | RowKey::Split
             | RowKey::Queue(_)

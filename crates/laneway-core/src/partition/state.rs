@@ -53,8 +53,8 @@ impl PartitionMachine {
         Transaction { lanes, state, frames }: Transaction,
         mut parts: Vec<MessagePart>,
     ) -> Outcome {
-        if let Some(reply) = state.request.as_ref().and_then(|key| self.kept_answer(key)) {
-            return Outcome::reply(reply.clone());
+        if let Some(reply) = state.request.as_ref().and_then(|key| self.kept_reply(key)) {
+            return Outcome::reply(reply);
         }
         let mut outcome = Outcome::reply(Reply::Ticked);
         self.apply_piggybacked_rows(lanes.bundle(), &mut outcome.effects);

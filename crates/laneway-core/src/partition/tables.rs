@@ -6,13 +6,13 @@ use std::ops::Bound;
 use super::MessageTables;
 use super::controls::ControlTable;
 use super::dormant::PackKey;
-use super::settled::Settled;
+use super::kept_table::KeptTable;
 use super::state::StateTable;
 use crate::command::NackContext;
 use crate::ids::{BundleId, DeadLetterId, LaneId, Offset, QueueId, Slot};
 use crate::lane_pack::LanePack;
 use crate::reply::DeadLetter;
-use crate::rows::{BundleRow, LaneRow, MetaRow, RequestRow, Row, RowKey, SlotRow, TombstoneRow};
+use crate::rows::{BundleRow, LaneRow, MetaRow, RequestRow, Row, RowKey, SettledRow, SlotRow, TombstoneRow};
 use crate::settings::{GroupRow, QueueRow};
 use crate::slots::Split;
 
@@ -31,8 +31,8 @@ pub(super) struct Tables {
     pub(super) lanes: BTreeMap<LaneId, LaneRow>,
     pub(super) packs: BTreeMap<PackKey, Box<LanePack>>,
     pub(super) dead_letters: BTreeMap<DeadLetterId, DeadLetter>,
-    pub(super) requests: BTreeMap<u64, RequestRow>,
-    pub(super) settled: BTreeMap<u64, Settled>,
+    pub(super) requests: KeptTable<RequestRow>,
+    pub(super) settled: KeptTable<SettledRow>,
     pub(super) bundles: BTreeMap<BundleId, BundleRow>,
     pub(super) nack_contexts: BTreeMap<BundleId, Vec<NackContext>>,
     pub(super) offset_floors: BTreeMap<(QueueId, Slot), Offset>,
@@ -56,8 +56,8 @@ impl Tables {
             lanes: BTreeMap::new(),
             packs: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
-            requests: BTreeMap::new(),
-            settled: BTreeMap::new(),
+            requests: KeptTable::new(),
+            settled: KeptTable::new(),
             bundles: BTreeMap::new(),
             nack_contexts: BTreeMap::new(),
             offset_floors: BTreeMap::new(),
@@ -79,8 +79,8 @@ impl Tables {
             RowKey::Tombstone(queue) => self.tombstones.contains_key(&queue),
             RowKey::Lane(lane) => self.lanes.contains_key(&lane),
             RowKey::DeadLetter(id) => self.dead_letters.contains_key(&id),
-            RowKey::Request(number) => self.requests.contains_key(&number),
-            RowKey::Settled(number) => self.settled.contains_key(&number),
+            RowKey::Request(number) => self.requests.contains(number),
+            RowKey::Settled(number) => self.settled.contains(number),
             RowKey::Bundle(id) => self.bundles.contains_key(&id),
             RowKey::NackContexts(id) => self.nack_contexts.contains_key(&id),
             RowKey::OffsetFloor(queue, slot) => self.offset_floors.contains_key(&(queue, slot)),
@@ -113,13 +113,12 @@ impl Tables {
                 .map(|row| Row::DeadLetter(Box::new(row))),
             RowKey::Request(number) => self
                 .requests
-                .get(&number)
-                .cloned()
-                .map(|row| Row::Request(Box::new(row))),
+                .get(number)
+                .map(|row| Row::Request(Box::new(row.into_owned()))),
             RowKey::Settled(number) => self
                 .settled
-                .get(&number)
-                .map(|row| Row::Settled(Box::new(row.to_row()))),
+                .get(number)
+                .map(|row| Row::Settled(Box::new(row.into_owned()))),
             RowKey::Bundle(id) => self
                 .bundles
                 .get(&id)
@@ -172,7 +171,7 @@ impl Tables {
                 self.requests.insert(number, *row);
             }
             (RowKey::Settled(number), Row::Settled(row)) => {
-                self.settled.insert(number, Settled::from_row(&row));
+                self.settled.insert(number, *row);
             }
             (RowKey::Bundle(id), Row::Bundle(row)) => {
                 self.bundles.insert(id, *row);
@@ -210,8 +209,8 @@ impl Tables {
             RowKey::Tombstone(queue) => drop(self.tombstones.remove(&queue)),
             RowKey::Lane(lane) => drop(self.lanes.remove(&lane)),
             RowKey::DeadLetter(id) => drop(self.dead_letters.remove(&id)),
-            RowKey::Request(number) => drop(self.requests.remove(&number)),
-            RowKey::Settled(number) => drop(self.settled.remove(&number)),
+            RowKey::Request(number) => self.requests.remove(number),
+            RowKey::Settled(number) => self.settled.remove(number),
             RowKey::Bundle(id) => drop(self.bundles.remove(&id)),
             RowKey::NackContexts(id) => drop(self.nack_contexts.remove(&id)),
             RowKey::OffsetFloor(queue, slot) => drop(self.offset_floors.remove(&(queue, slot))),
@@ -265,20 +264,8 @@ impl Tables {
                     None
                 }
             }))
-            .chain(beyond(&self.requests, after, RowKey::Request, |key| {
-                if let RowKey::Request(number) = key {
-                    Some(number)
-                } else {
-                    None
-                }
-            }))
-            .chain(beyond(&self.settled, after, RowKey::Settled, |key| {
-                if let RowKey::Settled(number) = key {
-                    Some(number)
-                } else {
-                    None
-                }
-            }))
+            .chain(self.requests.keys_after(after))
+            .chain(self.settled.keys_after(after))
             .chain(beyond(&self.bundles, after, RowKey::Bundle, |key| {
                 if let RowKey::Bundle(id) = key {
                     Some(id)

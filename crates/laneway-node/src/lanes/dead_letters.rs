@@ -569,7 +569,7 @@ async fn kept_answer(
 ) -> Result<Option<Reply>, RequestError> {
     let Some(request) = request else { return Ok(None) };
     partition
-        .look_linear(move |running| running.machine.kept_answer(&request).cloned())
+        .look_linear(move |running| running.machine.kept_reply(&request))
         .await
 }
 

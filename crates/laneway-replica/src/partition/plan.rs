@@ -186,7 +186,7 @@ impl Running {
     }
 
     fn has_kept_answer(&self, request: Option<&RequestKey>) -> bool {
-        request.is_some_and(|key| self.machine.kept_answer(key).is_some() || self.overlay.in_flight(key))
+        request.is_some_and(|key| self.machine.kept_reply(key).is_some() || self.overlay.in_flight(key))
     }
 
     /// Decides for each item whether it is a duplicate. `None` if that depends on an unfinished transaction
