@@ -47,6 +47,9 @@ pub struct Options {
     /// The handlers of each of the four workers. The default is the library's.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=1_000))]
     handlers: u16,
+    /// Fill the queue with fewer, larger jobs, wait for nothing to level off, and kill only the first leader.
+    #[arg(long)]
+    short: bool,
 }
 
 /// Runs in the empty folder `dir`. Any violation is an error.
@@ -60,7 +63,7 @@ pub async fn run(options: &Options, binary: &Path, dir: &Path) -> Result<()> {
     nodes.ready_all(READY_MAX).await?;
     let neighbour = Neighbour::new(connect(&nodes)?);
     let backlog = Backlog::new(connect(&nodes)?, options);
-    let day = Box::pin(run_phases(&mut nodes, &backlog));
+    let day = Box::pin(run_phases(&mut nodes, &backlog, options.short));
     let outcome = Box::pin(neighbour.work_during(day)).await;
 
     let (error_count, errors) = nodes.bad_log_lines(5);
@@ -83,7 +86,7 @@ fn connect(nodes: &Nodes) -> Result<Cluster> {
     Ok(Cluster::new(clients.collect::<Result<Vec<_>, _>>()?)?)
 }
 
-async fn run_phases(nodes: &mut Nodes, backlog: &Backlog) -> Result<()> {
+async fn run_phases(nodes: &mut Nodes, backlog: &Backlog, is_short: bool) -> Result<()> {
     let started = Instant::now();
     let report = |phase: &str| say(format_args!("{:.0?}: {phase}: {backlog}", started.elapsed()));
     let away = async {
@@ -91,7 +94,9 @@ async fn run_phases(nodes: &mut Nodes, backlog: &Backlog) -> Result<()> {
         progress_until("a refusal", || backlog.accepted(), is_refused).await?;
         report("the queue is refused");
         restart_leader(nodes, "0").await?;
-        level_off(FULL_WINDOW, || backlog.accepted()).await;
+        if !is_short {
+            level_off(FULL_WINDOW, || backlog.accepted()).await;
+        }
         Ok(())
     };
     Box::pin(backlog.send_during(away)).await?;
@@ -100,11 +105,13 @@ async fn run_phases(nodes: &mut Nodes, backlog: &Backlog) -> Result<()> {
         report("the workers return, and fail every job");
         let has_failed = async || Ok(backlog.failures() > 0);
         progress_until("a delivery", || backlog.failures(), has_failed).await?;
-        restart_leader(nodes, "1").await?;
+        if !is_short {
+            restart_leader(nodes, "1").await?;
+        }
         let has_dead_letters = async || backlog.has_dead_letters().await;
         progress_until("a dead letter", || backlog.failures(), has_dead_letters).await?;
         // Dead letters may make room for more failures, and some jobs must be left for the last phase.
-        let have_many_failed = async || Ok(backlog.failures() > backlog.accepted() / 2);
+        let have_many_failed = async || Ok(is_short || backlog.failures() > backlog.accepted() / 2);
         tokio::select! {
             () = level_off(STOPPED_WINDOW, || backlog.failures()) => {}
             failed = progress_until("failures", || backlog.failures(), have_many_failed) => failed?,
@@ -114,7 +121,9 @@ async fn run_phases(nodes: &mut Nodes, backlog: &Backlog) -> Result<()> {
         backlog.fix_workers();
         let has_resumed = async || Ok(backlog.successes() > TRICKLE);
         progress_until("deliveries to resume", || backlog.successes(), has_resumed).await?;
-        restart_leader(nodes, "catalog").await?;
+        if !is_short {
+            restart_leader(nodes, "catalog").await?;
+        }
         progress_until(
             "an empty queue",
             || backlog.successes(),

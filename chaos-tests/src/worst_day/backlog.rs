@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::{pending, ready};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use laneway_client::wire::workflows::JobState;
-use laneway_client::{Client, Cluster, Failure, JobQuery, NamedJob};
+use laneway_client::{Client, Cluster, Failure, JobQuery, NamedJob, NewMessage};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -20,6 +21,7 @@ use crate::stats::say;
 const QUEUE: &str = "reports";
 const SENDS_AT_ONCE: usize = 200;
 const WORKERS: usize = 4;
+const DAY: Duration = Duration::from_secs(86_400);
 
 /// The size of a job's arguments, and of an error.
 const TEXT_BYTES: usize = 200;
@@ -55,6 +57,7 @@ pub(super) struct Backlog {
     cluster: Cluster,
     job: NamedJob<(usize, String), usize>,
     handlers: usize,
+    is_short: bool,
     ledger: Arc<Mutex<Ledger>>,
 }
 
@@ -67,6 +70,7 @@ impl Backlog {
         Self {
             job,
             handlers: options.handlers.into(),
+            is_short: options.short,
             cluster,
             ledger: Arc::default(),
         }
@@ -111,7 +115,12 @@ impl Backlog {
     }
 
     async fn send(&self, number: usize) -> Result<()> {
-        let sent = self.job.send(&(number, "x".repeat(TEXT_BYTES))).await;
+        // A time to live more than triples the memory of a waiting job.
+        let options = |job: NewMessage| if self.is_short { job.ttl(DAY) } else { job };
+        let sent = self
+            .job
+            .send_with(&(number, "x".repeat(TEXT_BYTES)), options)
+            .await;
         let mut ledger = self.ledger.lock();
         match sent {
             Ok(job) => {

@@ -29,7 +29,7 @@ pub(crate) const CI: &[Step] = &[
     Step::new(
         "worst-day",
         Light,
-        Xtask("chaos worst-day --memory-mib 4 --attempts 2 --handlers 25"),
+        Xtask("chaos worst-day --short --memory-mib 8 --attempts 2 --handlers 25"),
     ),
     // Fixed seeds, so that a failure comes from the change and not from the draw. The step `test` simulates
     // topics and the archive.

@@ -8,6 +8,9 @@ use super::seeds::Seed;
 use super::tell_one;
 use crate::repo::say;
 
+/// The number of that rule in the history checker.
+const LEASE_SURVIVES_FAILOVER: u8 = 10;
+
 /// What the simulation reports of one run.
 #[derive(Debug, Deserialize)]
 pub(super) struct Report {
@@ -16,6 +19,9 @@ pub(super) struct Report {
     pub(super) trace_hash: String,
     pub(super) faults: BTreeMap<String, u64>,
     pub(super) counts: Counts,
+    /// How many cases each rule of the history checker judged.
+    #[serde(default)]
+    judged: BTreeMap<u8, u64>,
     failures: Vec<String>,
 }
 
@@ -43,6 +49,12 @@ pub(super) struct Outcome {
 
 impl Outcome {
     pub(super) fn of(mut report: Report) -> Self {
+        // Counted with the faults, so that a long run fails if it never judged one.
+        if let Some(&leases) = report.judged.get(&LEASE_SURVIVES_FAILOVER) {
+            report
+                .faults
+                .insert("lease held over a failover".to_owned(), leases);
+        }
         Self {
             failures: std::mem::take(&mut report.failures),
             report: Some(report),
