@@ -27,7 +27,7 @@ pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
     let needs = |flag| !shows_help && !has(flag);
     let mut bench;
     if let Some(name) = CHAOS_BENCHMARKS.into_iter().find(|name| has(name)) {
-        bench = Command::new(repo::binary("chaos-tests", "chaos", &[])?);
+        bench = Command::new(repo::chaos_binary()?);
         bench
             .arg(name)
             .args(options.iter().filter(|option| *option != name));

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 
 use crate::bench::install_python;
-use crate::repo::{binary, release_binary, run, say};
+use crate::repo::{chaos_binary, release_binary, run, say};
 
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
@@ -19,7 +19,7 @@ pub(crate) struct ChaosArgs {
 
 /// Fails when a run does, or when a fault that was asked for by name cannot be done here.
 pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
-    let chaos = binary("chaos-tests", "chaos", &[])?;
+    let chaos = chaos_binary()?;
     if args.options.first().is_some_and(|first| !first.starts_with('-')) {
         return run_scenario(Command::new(chaos), &args.options);
     }

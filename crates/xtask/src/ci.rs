@@ -226,6 +226,9 @@ impl Step {
             Xtask(arguments) | Inspect(arguments) | Measure(arguments) => {
                 if matches!(self.program, Measure(_)) {
                     command.env_remove(repo::PREBUILT);
+                    if self.needs_build() {
+                        command.env(repo::PREBUILT_CHAOS, build::folder().join("chaos"));
+                    }
                 }
                 command.arg(std::env::current_exe().context("cannot find the xtask binary")?);
                 command.args(arguments.split(' '));

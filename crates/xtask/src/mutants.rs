@@ -135,17 +135,27 @@ fn chosen(names: &[String]) -> Result<Vec<Mutant>> {
     Ok(mutants)
 }
 
+/// Unchanged files keep their modification time, so that a run in several parts builds the tests once.
 fn scratch_copy() -> Result<PathBuf> {
     let tree = repo::target_dir().join("mutants/tree");
-    if tree.exists() {
-        fs::remove_dir_all(&tree)?;
+    let earlier = tree.with_extension("earlier");
+    if earlier.exists() {
+        fs::remove_dir_all(&earlier)?;
     }
+    fs::create_dir_all(&tree)?;
+    fs::rename(&tree, &earlier)?;
     for path in repo::all_files()?.iter().filter(|path| !path.starts_with(".git")) {
         let copy = tree.join(path);
         fs::create_dir_all(copy.parent().expect("it is inside the tree"))?;
-        // Not `fs::copy`, which may keep the modification time and let cargo reuse the last run's mutant.
-        fs::write(copy, fs::read(repo::root().join(path))?)?;
+        let bytes = fs::read(repo::root().join(path))?;
+        if fs::read(earlier.join(path)).is_ok_and(|old| old == bytes) {
+            fs::rename(earlier.join(path), copy)?;
+        } else {
+            // Not `fs::copy`, which may keep the modification time and let cargo reuse the last run's mutant.
+            fs::write(copy, bytes)?;
+        }
     }
+    fs::remove_dir_all(earlier)?;
     Ok(tree)
 }
 

@@ -26,6 +26,9 @@ const SKIPPED_FOLDERS: [&str; 11] = [
 /// Names a folder of binaries that tasks use instead of building their own. `cargo xtask ci` sets it.
 pub(crate) const PREBUILT: &str = "XTASK_PREBUILT";
 
+/// Like [`PREBUILT`] for `chaos` alone, whose release build would compile the engine a second time.
+pub(crate) const PREBUILT_CHAOS: &str = "XTASK_PREBUILT_CHAOS";
+
 /// The repository's root.
 pub(crate) fn root() -> PathBuf {
     let xtask = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -133,6 +136,14 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 /// Builds the broker's release binary and returns its path.
 pub(crate) fn release_binary() -> Result<PathBuf> {
     binary("laneway-server", "laneway", &[])
+}
+
+/// The program of the chaos tests.
+pub(crate) fn chaos_binary() -> Result<PathBuf> {
+    match std::env::var_os(PREBUILT_CHAOS) {
+        Some(path) => Ok(path.into()),
+        None => binary("chaos-tests", "chaos", &[]),
+    }
 }
 
 /// The path of a package's binary: the prebuilt one, or else a release build made now.

@@ -111,10 +111,10 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("flood", Lint, Measure("flood")),
     Step::new("mutants", Lint, Xtask("mutants")),
     // These two are late, because their bounds need a quiet machine.
-    Step::new("clock", Lint, Measure("chaos clock")),
+    Step::new("clock", Background, Measure("chaos clock")),
     Step::new(
         "failover",
-        Lint,
+        Background,
         Measure("bench failover --haproxy haproxy --node 1 --fault freeze,cut-link,deaf,disk-hang"),
     ),
     // Last, because the brokers that record its profile need a quiet machine.

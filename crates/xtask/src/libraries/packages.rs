@@ -70,7 +70,7 @@ pub(super) fn check_under_faults(agents: &[Agent], binary: &Path) -> Result<()> 
     install_python()?;
     run(python_module("pip").args(PIP_INSTALL).arg("boto3==1.45.8"))?;
     run_with_agents("tests/slow_faults.py", agents, binary)?;
-    let chaos = repo::binary("chaos-tests", "chaos", &[])?;
+    let chaos = repo::chaos_binary()?;
     run(Command::new(chaos).args(["injected", "--binary"]).arg(binary))
 }
 

@@ -165,13 +165,13 @@ fn unexplained(check: Check, differences: &[String], accepted: &[(Check, &str, &
 }
 
 fn roll(older: &Path, newer: &Path) -> Result<()> {
-    let mut chaos = Command::new(repo::binary("chaos-tests", "chaos", &[])?);
+    let mut chaos = Command::new(repo::chaos_binary()?);
     chaos.args(["upgrade", "--from-binary"]).arg(older);
     run(chaos.arg("--binary").arg(newer))
 }
 
 fn mix(older: &Path, newer: &Path) -> Result<()> {
-    let program = repo::binary("chaos-tests", "chaos", &[])?;
+    let program = repo::chaos_binary()?;
     ["state", "jobs", "topics"].into_iter().try_for_each(|scenario| {
         let mut chaos = Command::new(&program);
         chaos.args([scenario, "--older-binary"]).arg(older);
