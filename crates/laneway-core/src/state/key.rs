@@ -1,5 +1,7 @@
 //! Keys of records, and the slots that own them.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,7 +35,7 @@ impl Kind {
 /// `kind ‖ scope ‖ NUL ‖ name`, so that the keys of a scope are adjacent and sorted by name. A scope has no
 /// NUL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Key(Box<str>);
+pub struct Key(Arc<str>);
 
 impl Key {
     pub fn new(kind: Kind, scope: &str, name: &str) -> Self {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use laneway_core::ids::BundleId;
 use laneway_core::internal::state::{CursorMove, Kind, Operation, Record, Verdict};
 use laneway_core::reply::AckedItem;
 use laneway_core::time::WallTime;
-use laneway_storage::codec;
+use laneway_storage::{Buffer, codec};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{PushReply, Rollback};
@@ -63,13 +63,14 @@ pub struct StateOp {
 impl StateOp {
     /// If `action` writes a frame, `value` is its content, and the range that the action names is ignored.
     pub fn new(mut operation: Operation, value: &[u8], fetch: Fetch) -> Self {
-        let mut frame = BytesMut::new();
+        let mut frame = Buffer::with_capacity(0);
         if operation.action.frame_mut().is_some() {
-            codec::push_frame(&mut frame, "", None, None, value);
+            frame.set_capacity(codec::FRAME_HEADER_BYTES + value.len());
+            frame.put(|mut out| codec::push_frame(&mut out, "", None, None, value));
         }
         Self {
             operation,
-            frame: frame.freeze(),
+            frame: frame.into(),
             fetch,
         }
     }

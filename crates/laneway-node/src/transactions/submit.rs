@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use laneway_core::command::{Block, RequestKey};
 use laneway_core::ids::{BundleId, PartitionId};
 use laneway_core::internal::state::{
@@ -11,6 +10,7 @@ use laneway_core::internal::state::{
 };
 use laneway_core::messages::Rejection::{KeyPending, Outdated, QueueGone};
 use laneway_core::reply::{Refusal, Reply};
+use laneway_storage::Buffer;
 use tokio::time::Instant;
 
 use super::lane_part::TransactPart;
@@ -213,27 +213,30 @@ fn lane_request(
 /// Adds the state operations and message queues to `lanes`, with all their payloads in one buffer.
 fn state_request(route: Route, lanes: TransactPart, plan: &Plan<'_>, part: &Part) -> StateTransact {
     let state = plan.state;
-    let (mut frames, mut operations) = (BytesMut::new(), Vec::with_capacity(part.operations.len()));
+    let mut operations = Vec::with_capacity(part.operations.len());
     let length = |bytes: usize| u32::try_from(bytes).expect("a request body is far below 4 GiB");
     let ops = part.operations.iter().map(|at| &state.operations[*at]);
+    let planned = plan.messages.by_route.get(&route);
+    let value_bytes: usize = ops.clone().map(|op| op.frame.len()).sum();
+    let mut frames = Buffer::with_capacity(value_bytes + planned.map_or(0, |planned| planned.frames.len()));
     for op in ops.clone() {
         let mut operation = op.operation.clone();
         if let Some(block) = operation.action.frame_mut() {
             *block = Block {
-                at: length(frames.len()),
+                at: length(frames.as_ref().len()),
                 bytes: length(op.frame.len()),
             };
-            frames.extend_from_slice(&op.frame);
+            frames.extend(&op.frame);
         }
         operations.push(operation);
     }
     let mut messages = Vec::new();
-    if let Some(planned) = plan.messages.by_route.get(&route) {
+    if let Some(planned) = planned {
         messages.clone_from(&planned.parts);
         messages
             .iter_mut()
-            .for_each(|of_queue| of_queue.shift(length(frames.len())));
-        frames.extend_from_slice(&planned.frames);
+            .for_each(|of_queue| of_queue.shift(length(frames.as_ref().len())));
+        frames.extend(&planned.frames);
     }
     let (moves, transaction_ids) = part.moves.iter().map(|at| state.moves[*at].clone()).unzip();
     StateTransact {
@@ -244,7 +247,7 @@ fn state_request(route: Route, lanes: TransactPart, plan: &Plan<'_>, part: &Part
             drops_duplicates: state.drops_duplicates,
             ..StatePart::default()
         },
-        frames: frames.freeze(),
+        frames: frames.into(),
         fetches: ops.map(|op| op.fetch).collect(),
         transaction_ids,
         room: state.room,
