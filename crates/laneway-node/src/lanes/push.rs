@@ -40,6 +40,9 @@ pub(super) const COMMAND_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// overload it alone.
 const PARTS_IN_FLIGHT_MAX: usize = 4_096;
 
+/// The most queues that one push creates at a time. Each call takes kilobytes.
+const QUEUES_IN_FLIGHT_MAX: usize = 1_024;
+
 /// A frame's header, trace id and the length of its producer's name.
 const FRAME_OVERHEAD_BYTES_MAX: usize = codec::FRAME_HEADER_BYTES + size_of::<u128>() + size_of::<u16>();
 
@@ -208,10 +211,19 @@ impl Lanes {
             return Ok(rows);
         }
         let names: HashSet<&Arc<str>> = runs().collect();
-        let rows = names
-            .into_iter()
-            .map(|name| async move { Ok((Arc::clone(name), self.queue_for_push(name).await?)) });
-        join_all(rows).await.into_iter().collect()
+        let names = Vec::from_iter(names);
+        let mut rows = HashMap::new();
+        for names in names.chunks(QUEUES_IN_FLIGHT_MAX) {
+            let mut calls = Vec::with_capacity(names.len());
+            for name in names {
+                calls.push(self.queue_for_push(name));
+            }
+            let found = join_all(calls).await;
+            for (name, row) in names.iter().zip(found) {
+                rows.insert(Arc::clone(name), row?);
+            }
+        }
+        Ok(rows)
     }
 
     /// The error for a request that was stored only in part and is safe to retry as a whole. Such a request
