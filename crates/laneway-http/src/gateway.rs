@@ -29,6 +29,7 @@ mod failure_log;
 mod hints;
 mod old_clients;
 pub(crate) mod pacing;
+pub(crate) mod peak;
 mod shedding;
 
 /// Marks a request that arrived over TLS.
@@ -184,6 +185,18 @@ impl Gateway {
         {
             return Err(ApiError::unauthenticated("the API key is invalid or revoked"));
         }
+        Ok((parts, received))
+    }
+
+    /// Like [`Self::receive`], and reserves the `peak` of a body of that size.
+    pub(crate) async fn receive_reserved(
+        &self,
+        request: Request,
+        peak: fn(usize) -> u64,
+    ) -> Result<(Parts, Received), ApiError> {
+        let (parts, mut received) = self.receive(request).await?;
+        let peak = peak(received.bytes.len());
+        self.bodies.reserve_peak(&mut received, peak).await?;
         Ok((parts, received))
     }
 }

@@ -2,6 +2,8 @@
 
 pub(crate) mod settings;
 
+use std::cell::Cell;
+
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -22,6 +24,26 @@ const PATH_STEPS_MAX: usize = 8;
 
 /// Bytes of a key that are shown.
 const KEY_BYTES_MAX: usize = 64;
+
+thread_local! {
+    /// See [`with_room_for`]. It is `None` once a body had more items.
+    static ITEMS_WITH_ROOM: Cell<Option<usize>> = const { Cell::new(Some(usize::MAX)) };
+}
+
+/// Runs `parse` with memory for so many items. Returns `None` if a body has more, and its route allows that.
+pub(crate) fn with_room_for<T>(items: usize, parse: impl FnOnce() -> T) -> Option<T> {
+    struct Reset;
+    impl Drop for Reset {
+        fn drop(&mut self) {
+            ITEMS_WITH_ROOM.set(Some(usize::MAX));
+        }
+    }
+
+    let _also_after_a_panic = Reset;
+    ITEMS_WITH_ROOM.set(Some(items));
+    let parsed = parse();
+    ITEMS_WITH_ROOM.get().map(|_| parsed)
+}
 
 pub(crate) fn response<T: Serialize>(status: StatusCode, body: &T) -> Response {
     response_of_size(status, body, 256)
@@ -96,7 +118,14 @@ pub(crate) fn parse_limited<'a, T: Deserialize<'a>>(
             )));
         }
     };
-    match with_item_limit(items_max, || serde_json::from_str(text)).ok_or_else(|| too_many(items_max))? {
+    let room = ITEMS_WITH_ROOM.get().unwrap_or(0);
+    let Some(parsed) = with_item_limit(items_max.min(room), || serde_json::from_str(text)) else {
+        if room < items_max {
+            ITEMS_WITH_ROOM.set(None);
+        }
+        return Err(too_many(items_max));
+    };
+    match parsed {
         Ok(Object(body)) => Ok(body),
         Err(error) if is_unsupported(&error) => Err(ApiError::not_supported(format!(
             "{}; nothing was done",

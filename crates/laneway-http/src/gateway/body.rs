@@ -1,6 +1,8 @@
 //! Receiving request bodies: bounded each, bounded together, and not for ever.
 
+mod line;
 mod room;
+mod work;
 
 use std::io::Read;
 use std::sync::Arc;
@@ -15,10 +17,11 @@ use http_body_util::BodyExt;
 use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::internal::{Buffer, offload_rest, requeue};
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::line::{Turn, try_grow};
 use self::room::Room;
 use crate::config::HttpConfig;
 use crate::error::ApiError;
@@ -27,7 +30,7 @@ use crate::json;
 /// Unit of the bound on all bodies together.
 const UNIT_BYTES: usize = 1024;
 
-/// A body that announces more waits for its turn.
+/// A larger body waits for its turn.
 const SMALL_BYTES_MAX: usize = 1024 * 1024;
 
 /// A large body that takes longer to arrive loses its reservation, so that a slow sender holds up no other.
@@ -57,7 +60,7 @@ pub(crate) struct BodyReader {
     read_timeout: Duration,
     units: Arc<Semaphore>,
     units_max: usize,
-    pub(crate) room: Room,
+    room: Room,
     reserve: Arc<Semaphore>,
     reserve_max: usize,
 }
@@ -75,10 +78,11 @@ pub(crate) struct Received {
 /// What one body has taken.
 #[derive(Debug)]
 struct Held {
-    units: Option<OwnedSemaphorePermit>,
-    reserve: Option<OwnedSemaphorePermit>,
+    units: Turn,
+    reserve: Turn,
     memory: MemoryCharge,
-    turn: Option<OwnedSemaphorePermit>,
+    turn: Turn,
+    work: Turn,
     /// Up to this size, the body may use the reserve.
     essential_bytes: usize,
 }
@@ -144,15 +148,17 @@ impl BodyReader {
             reserve: None,
             memory: self.room.memory.charge(MemoryKind::Requests, 0),
             turn: None,
+            work: None,
             essential_bytes,
         };
         let announced = announced.unwrap_or(0);
         let mut admitted = self.check_size(announced);
         if admitted.is_ok() && announced > SMALL_BYTES_MAX {
-            let turn = Box::pin(self.room.wait_for_turn(&mut held.memory, announced as u64)).await;
-            admitted = turn.map(|turn| held.turn = Some(turn));
+            let bytes = announced as u64;
+            admitted = Box::pin(self.room.wait_for_turn(&mut held, bytes, bytes)).await;
         }
         if let Err(error) = admitted {
+            drop(held);
             Box::pin(discard(headers, body)).await;
             return Err(error);
         }
@@ -168,7 +174,7 @@ impl BodyReader {
         if bytes > self.body_bytes_max {
             return Err(ApiError::payload_too_large(self.body_bytes_max));
         }
-        self.room.check_fits(bytes as u64)
+        self.room.check_fits(bytes)
     }
 
     /// Replaces a gzip body by its content, to which the limits apply.
@@ -178,11 +184,16 @@ impl BodyReader {
         let mut decoded = Buffer::with_capacity(0);
         let corrupt = |error| ApiError::bad_body(format!("the gzip body is corrupt: {error}"));
         while std::io::copy(&mut decoder.by_ref().take(GZIP_STEP_BYTES), &mut decoded).map_err(corrupt)? > 0 {
-            self.check_size(decoded.as_ref().len())?;
-            self.reserve(&mut received.held, decoded.as_ref().len(), 0)?;
+            let length = decoded.as_ref().len();
+            self.check_size(length)?;
+            if length > SMALL_BYTES_MAX {
+                self.room.extend_turn(&mut received.held, length as u64).await?;
+            }
+            self.reserve(&mut received.held, length, 0)?;
             tokio::task::yield_now().await;
         }
         received.length = decoded.as_ref().len();
+        line::shrink(&mut received.held.turn, self.room.cost(received.length as u64));
         received.bytes = decoded.into();
         offload_rest(received.length).await;
         Ok(())
@@ -191,6 +202,7 @@ impl BodyReader {
     async fn collect(&self, announced: usize, body: &mut Body, mut held: Held) -> Result<Received, ApiError> {
         let mut capacity = announced;
         let mut turn_ends = held.turn.as_ref().map(|_| Instant::now() + TURN_MAX);
+        let mut is_slow = false;
         let mut first = Bytes::new();
         let mut all = Buffer::with_capacity(0);
         let mut length = 0usize;
@@ -200,6 +212,7 @@ impl BodyReader {
                 None => Ok(self.next_frame(body).await),
             };
             let Ok(next) = next else {
+                is_slow = true;
                 turn_ends = None;
                 held.turn = None;
                 capacity = SMALL_BYTES_MAX;
@@ -220,6 +233,12 @@ impl BodyReader {
             let Ok(data) = frame.into_data() else { continue };
             length += data.len();
             self.check_size(length)?;
+            if length > announced.max(SMALL_BYTES_MAX)
+                && !is_slow
+                && Box::pin(self.room.extend_turn(&mut held, length as u64)).await?
+            {
+                turn_ends = Some(Instant::now() + TURN_MAX);
+            }
             self.reserve(&mut held, length, capacity)?;
             if first.is_empty() {
                 first = data;
@@ -236,6 +255,7 @@ impl BodyReader {
         } else {
             all.into()
         };
+        line::shrink(&mut held.turn, self.room.cost(length as u64));
         // Parsing a large body would delay Raft heartbeats.
         offload_rest(length).await;
         Ok(Received { bytes, length, held })
@@ -265,7 +285,7 @@ impl BodyReader {
         packed: &[u8],
         bytes: u32,
     ) -> Result<Bytes, ApiError> {
-        self.room.check_fits(u64::from(bytes))?;
+        self.room.check_fits(bytes as usize)?;
         self.charge(received, u64::from(bytes))?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let mut unpacked = Buffer::zeroed(bytes);
@@ -304,7 +324,7 @@ impl BodyReader {
             None => self.room.try_admit(&mut held.memory, size as u64),
         };
         let reserved = charged.and_then(|()| {
-            try_grow(&self.units, &mut held.units, bytes).then_some(()).ok_or_else(|| {
+            try_grow(&self.units, &mut held.units, bytes as u64).then_some(()).ok_or_else(|| {
                 let bound = self.units_max.saturating_mul(UNIT_BYTES);
                 ApiError::overloaded(format!(
                     "request bodies in progress would exceed {bound} bytes together (http.bodies_bytes_max); retry after a moment, or send smaller batches"
@@ -313,7 +333,7 @@ impl BodyReader {
         });
         if reserved.is_err()
             && size <= held.essential_bytes
-            && try_grow(&self.reserve, &mut held.reserve, size)
+            && try_grow(&self.reserve, &mut held.reserve, size as u64)
         {
             held.units = None;
             held.memory.resize(size as u64 * REQUEST_COPIES);
@@ -321,24 +341,6 @@ impl BodyReader {
         }
         reserved
     }
-}
-
-/// Takes units from `pool` until `held` covers `bytes`.
-fn try_grow(pool: &Arc<Semaphore>, held: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
-    let have = held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-    let more = bytes.div_ceil(UNIT_BYTES).saturating_sub(have);
-    if more == 0 {
-        return true;
-    }
-    let more = u32::try_from(more).unwrap_or(u32::MAX);
-    let Ok(permit) = Arc::clone(pool).try_acquire_many_owned(more) else {
-        return false;
-    };
-    match held {
-        Some(held) => held.merge(permit),
-        None => *held = Some(permit),
-    }
-    true
 }
 
 /// The magic number is checked too, because some proxies decompress a body and leave the header.
@@ -514,23 +516,40 @@ mod tests {
         assert!(slow.unwrap().bytes == fast.unwrap().bytes);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn chunked_and_compressed_bodies_wait_their_turn() {
+        let (reader, announced) = small_node();
+        let plain = vec![b'1'; LARGE];
+        let mut packed = Vec::new();
+        let mut encoder = flate2::bufread::GzEncoder::new(&plain[..], flate2::Compression::fast());
+        encoder.read_to_end(&mut packed).unwrap();
+        let gzip =
+            HeaderMap::from_iter([(header::CONTENT_ENCODING, header::HeaderValue::from_static("gzip"))]);
+        for (headers, body) in [(HeaderMap::new(), plain.clone()), (gzip, packed)] {
+            let first = reader
+                .read(&announced, plain.clone().into(), false)
+                .await
+                .unwrap();
+            let mut second = Box::pin(reader.read(&headers, body.into(), false));
+            assert!(timeout(TURN_MAX, &mut second).await.is_err());
+            drop(first);
+            assert!(second.await.unwrap().bytes == plain);
+        }
+    }
+
     #[tokio::test]
     async fn body_that_cannot_fit_alone_is_told_what_it_needs() {
         let config = HttpConfig {
-            process_bytes_max: Some(30),
+            process_bytes_max: Some(5 << 20),
             ..HttpConfig::default()
         };
-        let (reader, headers) = (
-            BodyReader::new(&config, &MemoryAccount::new(18)),
-            HeaderMap::new(),
-        );
-        reader.read(&headers, "1234567890".into(), false).await.unwrap();
+        let reader = BodyReader::new(&config, &MemoryAccount::new(3 << 20));
         let error = reader
-            .read(&headers, "12345678901".into(), false)
+            .read(&HeaderMap::new(), vec![b'1'; LARGE].into(), false)
             .await
             .unwrap_err();
         assert_eq!(error.parts().0, 413);
-        assert!(error.parts().2.contains("33 bytes"), "{error:?}");
+        assert!(error.parts().2.contains("needs 4 MiB"), "{error:?}");
     }
 
     #[tokio::test]

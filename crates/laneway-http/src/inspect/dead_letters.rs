@@ -181,6 +181,7 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
 pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let id = Segments::of(request.uri().path()).get(3);
     let mut call = Call::read(gateway, request, &["kind", "queue"]).await?;
+    call.reserve_for_edit().await?;
     let (id, body): (_, LetterReplay) = (id?, call.body()?);
     call.free_body();
     let source = source(&call).await?;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
@@ -15,7 +15,8 @@ use laneway_wire::{AckBatchRequest, AckResult};
 use crate::access::scope;
 use crate::error::ApiError;
 use crate::failures::describe_acks;
-use crate::gateway::Gateway;
+use crate::gateway::body::Received;
+use crate::gateway::{Gateway, peak};
 use crate::json;
 use crate::names::{check_group, check_transaction_id, quoted, request_id};
 use crate::warning;
@@ -29,11 +30,27 @@ pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Respons
 }
 
 pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
-    let request = parse_batch(request_id(&parts.headers)?, &received.bytes)?;
-    scope::check_acks(&gateway, gateway.principal(), &request.items).await?;
-    describe_acks(&gateway, &request.items, &received.bytes, true).await;
+    let (parts, mut received) = gateway.receive(request).await?;
+    let request = admit_batch(&gateway, &parts.headers, &mut received).await?;
     answer(&gateway, request).await
+}
+
+/// Parses a batch, checks the caller's rights, stores the details of its failures, and frees the body.
+pub(super) async fn admit_batch(
+    gateway: &Gateway,
+    headers: &HeaderMap,
+    received: &mut Received,
+) -> Result<AckRequest, ApiError> {
+    let reading = gateway.bodies.parse_reserved(received, |received| {
+        let request = parse_batch(request_id(headers)?, &received.bytes)?;
+        let peak = peak::acks(received.bytes.len(), &request.items);
+        Ok::<_, ApiError>((request, peak))
+    });
+    let request = reading.await?;
+    let body = std::mem::take(&mut received.bytes);
+    scope::check_acks(gateway, gateway.principal(), &request.items).await?;
+    describe_acks(gateway, &request.items, &body, true).await;
+    Ok(request)
 }
 
 async fn answer(gateway: &Gateway, request: AckRequest) -> Result<Response, ApiError> {

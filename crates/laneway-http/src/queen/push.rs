@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_node::{PushItem, PushReply, PushRequest, RequestId};
@@ -20,32 +20,24 @@ use super::spans::TracedPush;
 use super::{binary, headers};
 use crate::access::scope;
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::body::Received;
+use crate::gateway::{Gateway, peak};
 use crate::names::{check_names, check_transaction_id, request_id};
 use crate::{json, kinds};
 
 /// Text of a result, roughly: two ids, a queue name, the rest.
 const RESULT_BYTES: usize = 256;
 
+const LARGE_RESPONSE_BYTES: usize = 4 << 20;
+
 pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, mut received) = gateway.receive(request).await?;
-    let request_id = request_id(&parts.headers)?;
-    let producer = producer(&gateway);
-    let (mut request, counts) = if binary::is_binary(&parts.headers) {
-        let binary::Body { items, counts, .. } = binary::push(&gateway.bodies, &mut received, producer)?;
-        (PushRequest { request_id, items }, counts)
-    } else {
-        let request = parse(
-            request_id,
-            producer,
-            &received.bytes,
-            binary::messages_max(&gateway.bodies),
-            headers::Invalid::at(&gateway),
-        )?;
-        binary::charge_messages(&gateway.bodies, &mut received, request.items.len() as u64)?;
-        (request, false)
-    };
-    gateway.bodies.room.check_push(&request.items)?;
+    let reading = gateway.bodies.parse_reserved(&mut received, |received| {
+        let (request, counts) = read(&gateway, &parts.headers, received)?;
+        let peak = peak::push(&gateway.node, received.bytes.len(), &request.items);
+        Ok::<_, ApiError>(((request, counts), peak))
+    });
+    let (mut request, counts) = reading.await?;
     scope::check_pushes(gateway.principal(), &request.items)?;
     let queues = request.items.iter().map(|item| &*item.queue);
     kinds::reject_message_queues(&gateway, &parts, queues).await?;
@@ -81,11 +73,42 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         items: &items,
         replies: &replies,
     };
+    if items
+        .iter()
+        .map(|item| RESULT_BYTES + item.transaction_id.len())
+        .sum::<usize>()
+        > LARGE_RESPONSE_BYTES
+    {
+        return Ok(json::large_response(StatusCode::CREATED, &results));
+    }
     Ok(json::response_of_size(
         StatusCode::CREATED,
         &results,
         items.len() * RESULT_BYTES,
     ))
+}
+
+/// Reads a body of either form. Also returns whether it asks for counts in place of results.
+fn read(
+    gateway: &Gateway,
+    head: &HeaderMap,
+    received: &mut Received,
+) -> Result<(PushRequest, bool), ApiError> {
+    let request_id = request_id(head)?;
+    let producer = producer(gateway);
+    if binary::is_binary(head) {
+        let binary::Body { items, counts, .. } = binary::push(&gateway.bodies, received, producer)?;
+        return Ok((PushRequest { request_id, items }, counts));
+    }
+    let request = parse(
+        request_id,
+        producer,
+        &received.bytes,
+        binary::messages_max(&gateway.bodies),
+        headers::Invalid::at(gateway),
+    )?;
+    binary::charge_messages(&gateway.bodies, received, request.items.len() as u64)?;
+    Ok((request, false))
 }
 
 fn without_payload(item: &PushItem) -> PushItem {

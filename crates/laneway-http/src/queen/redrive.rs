@@ -24,7 +24,7 @@ use super::message::{Address, raw, time};
 use super::queue::no_such_queue;
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, peak};
 use crate::json;
 use crate::names::{Segments, check_group, check_names, quoted, request_id};
 use crate::query::Query;
@@ -109,7 +109,7 @@ async fn replayed(
     request: Request,
     letter: Option<DeadLetterRef>,
 ) -> Result<Option<Response>, ApiError> {
-    let (parts, mut received) = gateway.receive(request).await?;
+    let (parts, mut received) = gateway.receive_reserved(request, peak::edit).await?;
     let (destination, audience) = destination(&std::mem::take(&mut received.bytes))?;
     if let Some(queue) = &destination.queue {
         gateway.principal().check_queue(queue)?;

@@ -35,8 +35,8 @@ use super::state::riders::Riders;
 use super::{binary, headers};
 use crate::access::scope;
 use crate::error::ApiError;
-use crate::gateway::Gateway;
 use crate::gateway::body::Received;
+use crate::gateway::{Gateway, peak};
 use crate::{json, kinds};
 
 /// A body that can be put to the node.
@@ -73,7 +73,12 @@ impl From<ApiError> for Unfit {
 
 pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, mut received) = gateway.receive(request).await?;
-    let mut parsed = match read(&gateway, &parts, &mut received) {
+    let reading = gateway.bodies.parse_reserved(&mut received, |received| {
+        let parsed = read(&gateway, &parts, received)?;
+        let peak = parsed.peak(&gateway, received.bytes.len());
+        Ok::<_, Unfit>((parsed, peak))
+    });
+    let mut parsed = match reading.await {
         Ok(parsed) => parsed,
         Err(Unfit::Body(error)) => return Err(error),
         Err(Unfit::Operation(error)) => return Ok(rolled_back(BundleId(0), "bad_request", error)),
@@ -135,6 +140,11 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
 }
 
 impl Parsed {
+    fn peak(&self, gateway: &Gateway, body_bytes: usize) -> u64 {
+        let others = self.request.acks.len() + self.messages.len();
+        peak::transaction(&gateway.node, body_bytes, &self.request.pushes, others)
+    }
+
     /// Sends pushes to message queues if the request asks for that, and checks the caller's rights to acks
     /// and messages.
     async fn admit(&mut self, gateway: &Gateway, parts: &Parts) -> Result<(), ApiError> {

@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::ApiError;
-use crate::gateway::Gateway;
 use crate::gateway::body::Received;
+use crate::gateway::{Gateway, peak};
 use crate::json;
 use crate::names::{Segments, only_value, quoted};
 use crate::query::Query;
@@ -40,6 +40,12 @@ impl Call {
         self.body.bytes = bytes::Bytes::new();
     }
 
+    /// For a route whose body may be one payload of any size.
+    pub(crate) async fn reserve_for_edit(&mut self) -> Result<(), ApiError> {
+        let peak = peak::edit(self.body.bytes.len());
+        self.gateway.bodies.reserve_peak(&mut self.body, peak).await
+    }
+
     /// Receives the request. Like an unknown field, a query parameter that is not in `parameters` is
     /// rejected.
     pub(crate) async fn read(
@@ -47,7 +53,7 @@ impl Call {
         request: Request,
         parameters: &[&str],
     ) -> Result<Self, ApiError> {
-        let (parts, body) = gateway.receive(request).await?;
+        let (parts, body) = gateway.receive_reserved(request, peak::batch).await?;
         let query = Query::parse(parts.uri.query().unwrap_or_default())?;
         if let Some(name) = query.names().find(|name| !parameters.contains(name)) {
             return Err(ApiError::bad_request(format!(

@@ -18,6 +18,13 @@ impl Node {
         catalog.queue(name).is_some_and(|row| row.listed)
     }
 
+    /// Whether that lane queue encrypts its payloads. `None` if the replica does not have it.
+    #[doc(hidden)]
+    pub fn lane_queue_encrypts(&self, name: &str) -> Option<bool> {
+        let catalog = self.inner.replicas.catalog.machine();
+        catalog.queue(name).map(|row| row.settings.encryption_enabled)
+    }
+
     /// The message queues that have one of these names while no lane queue has it.
     ///
     /// Sees every queue that was created before the call, at the cost of one round trip to the catalog's

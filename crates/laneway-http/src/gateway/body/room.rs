@@ -1,18 +1,19 @@
-//! The memory for request bodies. Small ones are charged as they arrive. Large ones wait in line and reserve
-//! their whole size, because several that grew side by side could all fail halfway.
+//! The memory for requests. Small ones are charged as they arrive. Large ones wait in line twice: to be
+//! received, because bodies that grew side by side could all fail halfway, and then for their work's peak.
 
-use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
-use laneway_node::{ErrorClass, PushItem, RequestError};
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use laneway_node::{ErrorClass, RequestError};
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use super::Held;
+use super::line::{self, Line};
 use crate::config::HttpConfig;
 use crate::error::ApiError;
+use crate::gateway::peak;
 
 /// Shorter than the timeouts of common clients, so that they get a response which is safe to retry.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -20,59 +21,103 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The account does not say when memory is freed, so the first body in line polls.
 const POLL: Duration = Duration::from_millis(10);
 
-/// What a push holds for each of its messages, and again for each of its lanes.
-const PUSH_ITEM_BYTES: u64 = 700;
+const MIB: u64 = 1 << 20;
+
+/// Stored state and one request may take this many fortieths of the process: 85%, less an eighth for the
+/// program and its caches.
+const USABLE_FORTIETHS: u64 = 29;
 
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(super) struct Room {
     pub(super) memory: MemoryAccount,
     process_bytes_max: u64,
-    /// The KiB that large bodies may reserve. It is a quarter of the total, because some routes make more
-    /// copies than they are charged for. A larger body takes all of it.
-    turns: Arc<Semaphore>,
-    turns_max: u32,
-    line: Mutex<()>,
+    body_bytes_max: u64,
+    bodies: Line,
+    work: Line,
+    polling: Mutex<()>,
 }
 
 impl Room {
     pub(super) fn new(config: &HttpConfig, memory: &MemoryAccount) -> Self {
         let bodies = (config.bodies_bytes_max as u64).saturating_mul(REQUEST_COPIES);
-        let turns_max = kib((bodies / 2).min(memory.total_bytes() / 4));
+        let quarter = memory.total_bytes() / 4;
         Self {
             memory: memory.clone(),
             process_bytes_max: config.process_bytes_max.unwrap_or(u64::MAX),
-            turns: Arc::new(Semaphore::new(turns_max as usize)),
-            turns_max,
-            line: Mutex::new(()),
+            body_bytes_max: config.body_bytes_max as u64,
+            bodies: Line::new(quarter.min(bodies / 2)),
+            work: Line::new(quarter.max(32 * MIB)),
+            polling: Mutex::new(()),
         }
     }
 
-    /// Fails with 413 if a body of `bytes` could not fit even alone.
-    pub(super) fn check_fits(&self, bytes: u64) -> Result<(), ApiError> {
-        let needed = bytes.saturating_mul(REQUEST_COPIES);
-        if bytes <= self.memory.total_bytes() && needed <= self.process_bytes_max {
-            return Ok(());
-        }
-        Err(too_large(&format!(
-            "a body of {bytes} bytes needs a process with {needed} bytes of memory, and a memory_bytes_max above its own size"
-        )))
+    /// A request with a peak of up to this size neither waits nor is too large.
+    pub(super) fn small_peak_bytes(&self) -> u64 {
+        (self.memory.total_bytes() / 128).max(MIB)
     }
 
-    /// Fails with 413 if a push of so many messages and lanes could not fit even alone.
-    pub(crate) fn check_push(&self, items: &[PushItem]) -> Result<(), ApiError> {
-        let messages = items.len() as u64;
-        if 2 * messages * PUSH_ITEM_BYTES <= self.process_bytes_max {
-            return Ok(());
+    fn usable_bytes(&self) -> u64 {
+        self.process_bytes_max / 40 * USABLE_FORTIETHS
+    }
+
+    /// The largest peak that fits now. A node that stores too much keeps some room, to be emptied.
+    pub(super) fn alone_bytes(&self) -> u64 {
+        let free = self.usable_bytes().saturating_sub(self.memory.stored_bytes());
+        free.max(self.process_bytes_max / 8)
+    }
+
+    fn check_peak(&self, peak: u64) -> Result<(), ApiError> {
+        if peak > self.small_peak_bytes() && peak > self.alone_bytes() {
+            return Err(self.refusal(peak));
         }
-        let lanes: HashSet<_> = items.iter().map(|item| (&item.queue, &item.lane)).collect();
-        let needed = (messages + lanes.len() as u64) * PUSH_ITEM_BYTES;
-        if needed <= self.process_bytes_max {
-            return Ok(());
+        Ok(())
+    }
+
+    /// For a request that does not fit alone: 429 if it would with less stored state, and otherwise 413.
+    pub(super) fn refusal(&self, peak: u64) -> ApiError {
+        let size = (peak + self.memory.stored_bytes()).div_ceil(USABLE_FORTIETHS) * 40;
+        let need = format!(
+            "the request needs {} MiB of memory, which with the stored state takes a node of {} MiB, and this one has {} MiB",
+            peak.div_ceil(MIB),
+            size.div_ceil(MIB),
+            self.process_bytes_max / MIB
+        );
+        if peak > self.usable_bytes() {
+            return too_large(&need);
         }
-        Err(too_large(&format!(
-            "a push of {messages} messages to {} lanes needs a process with {needed} bytes of memory",
-            lanes.len()
-        )))
+        ApiError::overloaded(format!(
+            "{need}; split it into several requests, or retry when the node stores less"
+        ))
+    }
+
+    /// Fails if a body of `bytes` could not be parsed even alone.
+    pub(super) fn check_fits(&self, bytes: usize) -> Result<(), ApiError> {
+        if bytes as u64 > self.memory.total_bytes() {
+            return Err(too_large(&format!(
+                "a body of {bytes} bytes needs a memory_bytes_max above its own size"
+            )));
+        }
+        self.check_peak(peak::parsing(bytes, 0))
+    }
+
+    /// Reserves `peak`, unless that would have to wait. Fails if it could not fit even alone.
+    pub(super) fn try_start_work(&self, held: &mut Held, peak: u64) -> Result<bool, ApiError> {
+        self.check_peak(peak)?;
+        if peak > self.small_peak_bytes() && !self.work.try_grow(&mut held.work, peak) {
+            return Ok(false);
+        }
+        line::shrink(&mut held.work, peak);
+        // The line limits larger peaks. In the account they would leave no room for others' receives.
+        let charged = peak.min(self.memory.total_bytes() / 128);
+        if charged > held.memory.bytes() {
+            held.memory.resize(charged);
+        }
+        Ok(true)
+    }
+
+    pub(super) async fn wait_for_work(&self, held: &mut Held, peak: u64) -> Result<(), ApiError> {
+        let waiting = self.work.wait(&mut held.work, peak);
+        timeout(WAIT_MAX, waiting).await.map_err(|_| self.full())
     }
 
     /// The charge for a body. The largest must still fit on a small node that does little else.
@@ -109,20 +154,39 @@ impl Room {
         self.try_grow(charge, bytes)
     }
 
-    /// Waits until `charge` covers a body of `bytes`. Keep the permit until the request has ended.
+    /// Extends the turn of a body of unknown size to `bytes`. If it must wait, it does so only once, for the
+    /// room of the largest body. Returns whether a new turn has begun.
+    pub(super) async fn extend_turn(&self, held: &mut Held, bytes: u64) -> Result<bool, ApiError> {
+        let is_new = held.turn.is_none();
+        if self.bodies.try_grow(&mut held.turn, self.cost(bytes)) {
+            return Ok(is_new);
+        }
+        // It is not copied while it waits.
+        held.memory.resize(bytes);
+        self.wait_for_turn(held, bytes, self.body_bytes_max).await?;
+        Ok(true)
+    }
+
+    /// Waits for the turn of a body of up to `bytes_max`, and until the account is charged for `bytes`.
     pub(super) async fn wait_for_turn(
         &self,
-        charge: &mut MemoryCharge,
+        held: &mut Held,
         bytes: u64,
-    ) -> Result<OwnedSemaphorePermit, ApiError> {
+        bytes_max: u64,
+    ) -> Result<(), ApiError> {
         let cost = self.cost(bytes);
+        // A body that has begun to arrive frees its memory only by finishing, so the watermark spares it.
+        let admit = if held.memory.bytes() > 0 {
+            Self::try_grow
+        } else {
+            Self::try_admit
+        };
         let waiting = async {
-            let turn = Arc::clone(&self.turns).acquire_many_owned(kib(cost).min(self.turns_max));
-            let turn = turn.await.ok()?;
-            let _first = self.line.lock().await;
+            self.bodies.wait(&mut held.turn, self.cost(bytes_max)).await;
+            let _first = self.polling.lock().await;
             // Even a failed attempt would take the room of other requests for a moment.
-            while cost > self.memory.free_bytes(MemoryKind::Requests)
-                || self.try_admit(charge, bytes).is_err()
+            while cost.saturating_sub(held.memory.bytes()) > self.memory.free_bytes(MemoryKind::Requests)
+                || admit(self, &mut held.memory, bytes).is_err()
             {
                 // Stored state has taken the room, so waiting would only hold up the line.
                 if cost >= self.memory.in_flight_bytes_max() {
@@ -130,7 +194,7 @@ impl Room {
                 }
                 sleep(POLL).await;
             }
-            Some(turn)
+            Some(())
         };
         timeout(WAIT_MAX, waiting)
             .await
@@ -150,32 +214,4 @@ impl Room {
 fn too_large(need: &str) -> ApiError {
     let message = format!("{need}; split it into several requests, or give the node more memory");
     RequestError::new(ErrorClass::TooLarge, "payload_too_large", message).into()
-}
-
-fn kib(bytes: u64) -> u32 {
-    u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lanes_count_towards_what_a_push_needs() {
-        let config = HttpConfig {
-            process_bytes_max: Some(3 * PUSH_ITEM_BYTES),
-            ..HttpConfig::default()
-        };
-        let room = Room::new(&config, &MemoryAccount::new(1 << 20));
-        let item = |lane: &str| PushItem {
-            queue: "q".into(),
-            lane: lane.into(),
-            transaction_id: "".into(),
-            trace_id: None,
-            producer: None,
-            payload: "1".into(),
-        };
-        room.check_push(&["a", "a"].map(item)).unwrap();
-        assert_eq!(room.check_push(&["a", "b"].map(item)).unwrap_err().parts().0, 413);
-    }
 }

@@ -8,11 +8,8 @@ use laneway_node::PopSource;
 use laneway_node::access::Permission;
 
 use super::{Format, hints_field, lane_source, parse, queue_name, queue_source, respond};
-use crate::access::scope;
 use crate::error::ApiError;
-use crate::failures::describe_acks;
 use crate::gateway::Gateway;
-use crate::names::request_id;
 use crate::queen::ack;
 use crate::query::Query;
 
@@ -31,7 +28,7 @@ async fn ack_and_pop(
     request: Request,
     source: fn(&str) -> Result<PopSource, ApiError>,
 ) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let (parts, mut received) = gateway.receive(request).await?;
     let caller = gateway.principal();
     caller.check(Permission::Settle)?;
     let query = parts.uri.query().unwrap_or_default();
@@ -45,9 +42,7 @@ async fn ack_and_pop(
             "a pop with acks cannot use wait, autoAck or frames; nothing was done",
         ));
     }
-    let acks = ack::parse_batch(request_id(&parts.headers)?, &received.bytes)?;
-    scope::check_acks(gateway, caller, &acks.items).await?;
-    describe_acks(gateway, &acks.items, &received.bytes, true).await;
+    let acks = ack::admit_batch(gateway, &parts.headers, &mut received).await?;
 
     let (queue, group, ids) = (queue_name(&pop.source), Arc::clone(&pop.group), ack::ids(&acks));
     let (replies, popped) = if ids.is_empty() {

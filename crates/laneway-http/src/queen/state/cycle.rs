@@ -20,7 +20,7 @@ use super::streams::{check_key, find_query, lane_id, read_body, too_large};
 use super::{aborted, op, position_of};
 use crate::access::scope;
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, peak};
 use crate::json;
 use crate::names::check_group;
 use crate::queen::push::{Lanes, producer};
@@ -49,8 +49,15 @@ pub(super) fn parse(
 }
 
 pub(crate) async fn cycle(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(request).await?;
-    let ((given, pushes), caller) = (parse(&received.bytes, producer(&gateway))?, gateway.principal());
+    let (_, mut received) = gateway.receive(request).await?;
+    let body = received.bytes.clone();
+    let reading = gateway.bodies.parse_reserved(&mut received, |_| {
+        let (given, pushes) = parse(&body, producer(&gateway))?;
+        let peak = peak::transaction(&gateway.node, body.len(), &pushes, given.state_ops.len());
+        Ok::<_, ApiError>(((given, pushes), peak))
+    });
+    let (given, pushes) = reading.await?;
+    let caller = gateway.principal();
     let (query, lane) = (
         find_query(&gateway, caller, &given.query_id).await?,
         lane_id(&given.partition_id)?,

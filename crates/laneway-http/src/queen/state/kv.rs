@@ -18,7 +18,7 @@ pub(super) use self::results::row;
 pub(crate) use self::wait::wait;
 use super::{aborted, scope_and_name};
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, peak};
 use crate::json;
 use crate::query::Query;
 
@@ -27,19 +27,13 @@ pub(super) fn parse(body: &[u8]) -> Result<KvCall, ApiError> {
 }
 
 pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let (parts, mut received) = gateway.receive_reserved(request, peak::batch).await?;
     // Earlier releases ignore the query, even a malformed one.
     let query = Query::parse(parts.uri.query().unwrap_or_default());
     let is_draining = query.is_ok_and(|query| query.text("draining") == Some("true"));
+    let call = parse(&std::mem::take(&mut received.bytes))?;
     Ok(
-        match run(
-            &gateway,
-            gateway.principal(),
-            parse(&received.bytes)?,
-            is_draining,
-        )
-        .await?
-        {
+        match run(&gateway, gateway.principal(), call, is_draining).await? {
             Ok(results) => json::large_response(StatusCode::OK, &Results { results }),
             Err(failed) => json::response(StatusCode::OK, &failed),
         },

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use super::{aborted, op, page_limit, page_query, transact, value_of};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, peak};
 use crate::names::{check_name, check_names, quoted};
 use crate::{json, stamp};
 
@@ -149,13 +149,18 @@ pub(crate) async fn register(gateway: Gateway, request: Request) -> Result<Respo
 pub(crate) async fn state(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (_, mut received) = gateway.receive(request).await?;
     let body = std::mem::take(&mut received.bytes);
+    let reading = gateway.bodies.parse_reserved(&mut received, |_| {
+        let given: StreamStateRequest<'_> = read_body(&body)?;
+        let peak = peak::state_read(body.len(), given.keys.as_ref().map_or(0, Vec::len));
+        Ok::<_, ApiError>((given, peak))
+    });
     let StreamStateRequest {
         query_id,
         partition_id,
         keys,
         key_prefix,
         ripe_at_or_before,
-    } = read_body(&body)?;
+    } = reading.await?;
     let query = find_query(&gateway, gateway.principal(), &query_id).await?;
     let scope = query.scope(lane_id(&partition_id)?);
     // The keys may have 30 MB, so each copy is freed as soon as the next is made.
@@ -307,8 +312,14 @@ pub(crate) async fn lanes(gateway: Gateway, request: Request) -> Result<Response
 }
 
 pub(crate) async fn claim(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(request).await?;
-    let (given, caller): (StreamClaim, _) = (read_body(&received.bytes)?, gateway.principal());
+    let (_, mut received) = gateway.receive(request).await?;
+    let reading = gateway.bodies.parse_reserved(&mut received, |received| {
+        let given: StreamClaim = read_body(&received.bytes)?;
+        let peak = peak::state_read(received.bytes.len(), given.partition_ids.len());
+        Ok::<_, ApiError>((given, peak))
+    });
+    let given = reading.await?;
+    let caller = gateway.principal();
     caller.check(Permission::Receive)?;
     let query = find_query(&gateway, caller, &given.query_id).await?;
     let group = given

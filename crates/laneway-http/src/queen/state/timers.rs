@@ -18,7 +18,7 @@ use self::request::TIMERS;
 pub(super) use self::request::{TimerOp, parse_all};
 use super::{op, page, page_query, run, scope_and_name};
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, peak};
 use crate::names::check_names;
 use crate::queen::push::producer;
 use crate::query::Query;
@@ -97,12 +97,13 @@ pub(super) fn parse(body: &[u8], producer: Option<&Arc<str>>) -> Result<Vec<Time
 }
 
 pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, mut received) = gateway.receive(request).await?;
+    let (parts, mut received) = gateway.receive_reserved(request, peak::batch).await?;
     let timers = parse(&received.bytes, producer(&gateway).as_ref())?;
     gateway.bodies.charge(
         &mut received,
         timers.iter().map(TimerOp::payload_bytes).sum::<usize>() as u64,
     )?;
+    received.bytes = bytes::Bytes::new();
     let queues: Vec<_> = timers.iter().filter_map(TimerOp::scheduled_queue).collect();
     kinds::reject_message_queues(&gateway, &parts, queues.into_iter()).await?;
     let results = apply(&gateway, gateway.principal(), timers).await?;

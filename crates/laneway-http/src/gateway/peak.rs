@@ -1,0 +1,94 @@
+//! The most memory that a request takes at once, from its body to its log entry and its response.
+//!
+//! The factors are rounded from the peaks of single requests. `cargo xtask flood` fails if one is too low,
+//! because it sends the largest request that they admit.
+
+use std::collections::HashSet;
+
+use laneway_node::{AckItem, Node, PushItem};
+
+/// An item of a list, while the body is parsed.
+pub(super) const PARSED_ITEM_BYTES: u64 = 350;
+
+/// The shortest text of an item that takes that much.
+pub(super) const ITEM_TEXT_BYTES: usize = 16;
+
+const MESSAGE_BYTES: u64 = 600;
+const LANE_BYTES: u64 = 1_200;
+const NEW_QUEUE_BYTES: u64 = 4_000;
+const ACK_BYTES: u64 = 1_500;
+const KEY_READ_BYTES: u64 = 1_000;
+const KEY_WRITE_BYTES: u64 = 2_000;
+
+/// Up to this many runs of one lane count as different lanes, which saves hashing their names.
+const RUNS_MAX: usize = 1_024;
+
+/// Sends, workflows, KV calls and timers are rejected after parsing if they have more content.
+const CONTENT_BYTES_MAX: usize = 16 << 20;
+
+/// A body and what is parsed from it. Every route may take this much.
+pub(super) fn parsing(body_bytes: usize, items: usize) -> u64 {
+    2 * body_bytes as u64 + items as u64 * PARSED_ITEM_BYTES
+}
+
+/// A request with short lists and limited content.
+pub(crate) fn batch(body_bytes: usize) -> u64 {
+    parsing(body_bytes, 0).max(body_bytes as u64 + 5 * body_bytes.min(CONTENT_BYTES_MAX) as u64)
+}
+
+/// The replay of a dead letter with a new payload.
+pub(crate) fn edit(body_bytes: usize) -> u64 {
+    3 * body_bytes as u64
+}
+
+/// The body of a push is freed before its log entry is built.
+pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem]) -> u64 {
+    let content = content_bytes(items);
+    let largest = items.iter().map(|item| item.payload.len()).max().unwrap_or(0);
+    content.max(body_bytes as u64) + content + largest as u64 + beside_content(node, items)
+}
+
+/// A transaction keeps its body, and a prepared one is stored until it commits.
+pub(crate) fn transaction(node: &Node, body_bytes: usize, pushes: &[PushItem], others: usize) -> u64 {
+    let content = content_bytes(pushes).max(body_bytes as u64);
+    5 * content + beside_content(node, pushes) + others as u64 * KEY_WRITE_BYTES
+}
+
+pub(crate) fn acks(body_bytes: usize, items: &[AckItem]) -> u64 {
+    let text = |item: &AckItem| item.transaction_id.len() + item.error.as_deref().map_or(0, str::len);
+    let text: usize = items.iter().map(text).sum();
+    body_bytes as u64 + 9 * text as u64 / 2 + items.len() as u64 * ACK_BYTES
+}
+
+/// A read of stream state. The response budget pays for its values.
+pub(crate) fn state_read(body_bytes: usize, keys: usize) -> u64 {
+    3 * body_bytes as u64 + keys as u64 * KEY_READ_BYTES
+}
+
+fn content_bytes(items: &[PushItem]) -> u64 {
+    let bytes = |item: &PushItem| {
+        item.payload.len() + item.transaction_id.len() + item.producer.as_deref().map_or(0, str::len)
+    };
+    items.iter().map(bytes).sum::<usize>() as u64
+}
+
+/// What messages take for their results, their lanes, their queues and encryption.
+fn beside_content(node: &Node, items: &[PushItem]) -> u64 {
+    let runs = || items.chunk_by(|a, b| a.lane == b.lane && a.queue == b.queue);
+    let mut lanes = runs().count();
+    if lanes > RUNS_MAX {
+        let names: HashSet<_> = runs().map(|run| (&run[0].queue, &run[0].lane)).collect();
+        lanes = names.len();
+    }
+    let result = |item: &PushItem| MESSAGE_BYTES + (item.transaction_id.len() + item.queue.len()) as u64;
+    let mut bytes = items.iter().map(result).sum::<u64>() + lanes as u64 * LANE_BYTES;
+    let mut new_queues = HashSet::new();
+    for run in items.chunk_by(|a, b| a.queue == b.queue) {
+        match node.lane_queue_encrypts(&run[0].queue) {
+            Some(true) => bytes += 2 * content_bytes(run),
+            None if new_queues.insert(&run[0].queue) => bytes += NEW_QUEUE_BYTES,
+            Some(false) | None => {}
+        }
+    }
+    bytes
+}
