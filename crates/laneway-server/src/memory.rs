@@ -21,8 +21,8 @@ const ACCOUNT_FIFTHS: u64 = 3;
 const WATERMARK_BYTES_MIN: u64 = 192 << 20;
 
 /// Starts to measure the process and to return its free memory.
-pub(crate) fn watch(node: &Node) {
-    let watermark = watermark(node.memory().total_bytes(), available_bytes());
+pub(crate) fn watch(node: &Node, available: Option<u64>) {
+    let watermark = watermark(node.memory().total_bytes(), available);
     tokio::spawn(runtime::sample_memory(node.memory().clone(), watermark));
     tokio::spawn(runtime::release_memory_after_loads());
 }
@@ -34,7 +34,7 @@ fn watermark(total: u64, available: Option<u64>) -> u64 {
 }
 
 pub(crate) fn fit_defaults(setup: &mut Setup) {
-    let available = available_bytes();
+    let available = available_bytes(setup.http.process_bytes_max);
     setup.http.process_bytes_max = available;
     let Some(limit) = fit_account(&mut setup.node.settings, available) else {
         return;
@@ -91,9 +91,10 @@ fn fit_account(settings: &mut NodeSettings, available: Option<u64>) -> Option<u6
     Some(available.map_or(process, |available| available.min(process)))
 }
 
-/// The lowest of the machine's memory, the container's limit and the process's resource limits.
-fn available_bytes() -> Option<u64> {
+/// The lowest of the setting, the machine's memory, the container's limit and the process's resource limits.
+fn available_bytes(configured: Option<u64>) -> Option<u64> {
     let limits = [
+        configured,
         crate::platform::memory_bytes(),
         getrlimit(Resource::Data).current,
         getrlimit(Resource::As).current,

@@ -109,6 +109,9 @@ pub(super) fn node(raw: &RawNodeFile, checker: &Checker<'_>) -> Result<(), Confi
     if raw.memory_bytes_max > 0 {
         checker.at_least("memory_bytes_max", raw.memory_bytes_max, 4 * 1024 * 1024)?;
     }
+    if raw.process_bytes_max > 0 {
+        checker.at_least("process_bytes_max", raw.process_bytes_max, 64 * 1024 * 1024)?;
+    }
     if !raw.zone.is_empty() {
         name("zone", &raw.zone, checker)?;
     }

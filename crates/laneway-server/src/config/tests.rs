@@ -392,6 +392,7 @@ fn unclear_settings_name_the_cause() {
         ("node\u{a0}= 1", "no-break space"),
         ("limits.messages_in_flight_max = 0", "at least 1"),
         ("limits.entries_in_flight_max = 9", "from 1 to 8"),
+        ("process_bytes_max = '32MiB'", "at least 67108864"),
         ("memory_bytes_max = '512KiB'", "at least 4194304"),
         ("log_level = 'verbose'", "error, warn, info"),
         ("[http]\nlog_level = 'info'", "log_level belongs above"),

@@ -74,6 +74,11 @@ pub(crate) struct RawNodeFile {
     ///
     /// Unit: bytes, 0 or from 4194304. Default: `0`.
     pub memory_bytes_max: u64,
+    /// The node plans as if its container had this memory limit, and refuses a request that could not fit. A
+    /// lower limit of the system still applies. 0 uses only that.
+    ///
+    /// Unit: bytes, 0 or from 67108864. Default: `0`.
+    pub process_bytes_max: u64,
     pub limits: RawLimitSettings,
     pub storage: RawStorage,
     pub http: RawHttpSettings,
@@ -101,6 +106,7 @@ impl Default for RawNodeFile {
             clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
             feature_level_max: 0,
             memory_bytes_max: 0,
+            process_bytes_max: 0,
             limits: RawLimitSettings::default(),
             storage: RawStorage::default(),
             http: RawHttpSettings::default(),
