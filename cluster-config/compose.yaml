@@ -9,8 +9,8 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # A node sizes itself by this limit. For existing volumes, see "Memory" in docs/deployment.md first.
-  mem_limit: ${NODE_MEMORY:-2g}
+  # A node sizes itself by this limit. It has no default, because existing volumes may need more.
+  mem_limit: ${NODE_MEMORY:?set the memory of each node, such as 2g. For existing volumes, first read Memory in docs/deployment.md}
   stop_grace_period: 30s
   healthcheck:
     test: [CMD, laneway, ctl, ready, --node]

@@ -15,7 +15,14 @@ pub(super) fn render(image: &Container) -> Result<Vec<Container>> {
         "--format",
         "json",
     ];
-    let project: Value = serde_json::from_str(&output(repo::command("docker-compose").args(args))?)?;
+    let mut compose = repo::command("docker-compose");
+    compose.args(args);
+    let unsized_run = compose.env("NODE_MEMORY", "").output()?;
+    ensure!(
+        !unsized_run.status.success(),
+        "a default memory limit could shrink existing nodes below their stored state"
+    );
+    let project: Value = serde_json::from_str(&output(compose.env("NODE_MEMORY", "2g"))?)?;
     let container = |(name, service): (&String, &Value)| {
         let mut container = Container {
             host: name.clone(),
