@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import re
 import socket
 import time
 from collections import Counter
@@ -14,6 +15,8 @@ from typing import Any
 MIB = 1 << 20
 HOST = "127.0.0.1"
 WAIT_SECONDS = 180
+#: The part of a node that stored state and one request may take.
+USABLE_SHARE = 0.725
 
 
 class Failure(Exception):
@@ -25,6 +28,7 @@ class Request:
     #: `METHOD /target`, or a protocol and its action.
     line: str
     body: bytes = b""
+    is_chunked: bool = False
 
 
 @dataclass(frozen=True)
@@ -42,6 +46,14 @@ class Response:
     def is_refusal(self) -> bool:
         """Whether the node asks for a retry. Amazon's protocols have statuses of their own for that."""
         return self.status == 429 or self.status in (400, 403) and b"Throttl" in self.body
+
+    @property
+    def fitting_share(self) -> float | None:
+        """If the request was too large for the node, about how much of it would fit."""
+        if sizes := re.search(rb"needs (\d+) MiB.* node of (\d+) MiB.* has (\d+) MiB", self.body[:1000]):
+            peak, needed, size = map(int, sizes.groups())
+            return min(0.97, max(0.5, 1 - USABLE_SHARE * (needed - size) / peak))
+        return 0.8 if self.status == 413 or self.is_refusal and b"in flight" in self.body else None
 
     def json(self) -> Any:
         return json.loads(self.body)
@@ -73,7 +85,8 @@ class Connection:
     def send(self, request: Request) -> None:
         line = request.line
         protocol, action = line.split(" ", 1)
-        headers = f"host: {HOST}:{self.port}\r\ncontent-length: {len(request.body)}\r\n"
+        framing = "transfer-encoding: chunked" if request.is_chunked else f"content-length: {len(request.body)}"
+        headers = f"host: {HOST}:{self.port}\r\n{framing}\r\n"
         if protocol == "sqs":
             line = "POST /"
             headers += f"content-type: application/x-amz-json-1.0\r\nx-amz-target: AmazonSQS.{action}\r\n"
@@ -85,7 +98,9 @@ class Connection:
         # The node may refuse the request and close the connection before it has read the body.
         with contextlib.suppress(ConnectionError):
             self.socket.sendall(f"{line} HTTP/1.1\r\n{headers}\r\n".encode())
-            self.socket.sendall(request.body)
+            chunk = [b"%x\r\n" % len(request.body), request.body, b"\r\n0\r\n\r\n"]
+            for part in chunk if request.is_chunked else [request.body]:
+                self.socket.sendall(part)
 
     def receive(self) -> Response:
         with http.client.HTTPResponse(self.socket) as response:

@@ -1,6 +1,7 @@
 """A broker process of a given size, and what the kernel says that it holds."""
 
 import contextlib
+import functools
 import shutil
 import socket
 import subprocess
@@ -20,6 +21,14 @@ def reserve_port() -> socket.socket:
     return holder
 
 
+@functools.cache
+def takes_size(binary: Path) -> bool:
+    """Releases before 0.7 can only be given the account that a container's limit would give them."""
+    command = [str(binary), "check-config"]
+    printed = subprocess.run(command, capture_output=True, env={"LANEWAY_PROCESS_BYTES_MAX": "1"}, check=False)
+    return b"at least" in printed.stderr
+
+
 class Node:
     def __init__(self, binary: Path, folder: Path, number: int, size_mib: int, capped: bool, settings: str):
         self.size_mib = size_mib
@@ -29,9 +38,10 @@ class Node:
         )
         self.log = folder / f"{number}.log"
         config = folder / f"{number}.toml"
-        # A container of this size would give the account three fifths.
+        size = size_mib * MIB
+        limit = f"process_bytes_max = {size}" if takes_size(binary) else f"memory_bytes_max = {size * 3 // 5}"
         config.write_text(
-            f"node = {number}\ndata_dir = 'data-{number}'\nmemory_bytes_max = {size_mib * MIB * 3 // 5}\n"
+            f"node = {number}\ndata_dir = 'data-{number}'\n{limit}\n"
             f"listen = '{HOST}:{self.port}'\ntyo.listen = '{HOST}:{self.tyo_port}'\n"
             f"master_key_file = 'master.key'\nwebhooks.allow = '{HOST}'\n{settings}"
         )

@@ -15,7 +15,7 @@ from table import Line, expand
 BODY_BYTES_MAX = 64 * MIB
 TYO_EVENT_BYTES_MAX = 65_000
 PAGE_LIMITS = (10_000, 1_000, 500, 200, 100, 50, 10)
-FILL = '[«{"op":"put","ns":"full#-$","key":"«k*490»#-$","value":1,"forever":true},*256»]'
+FILL = '[«{"op":"put","ns":"full#-$","key":"«k*30»#-$","value":1,"forever":true},*256»]'
 
 
 def plan(document: Any) -> list[Line]:
@@ -52,6 +52,7 @@ class Subject:
     def __init__(self, node: Node, is_full: bool) -> None:
         self.node = node
         self.is_full = is_full
+        self.shrink = 0.8
         self.neighbour = Neighbour(node, 20)
         self.variables = {f"http://{HOST}:1/": f"http://{HOST}:{node.closed_port}/"}
         self.variables["{arn}"] = "arn:aws:sns:us-east-1:000000000000"
@@ -101,11 +102,10 @@ class Subject:
                 yield replace(line, target=f"{target}{'&' if '?' in target else '?'}limit={limit}"), b""
         elif "*~" in line.body:
             scale = min(1, 0.999 * self.body_bytes_max / len(body := self.expand(line.body)))
-            scale *= self.node.size_mib / 1024 if "per-gib" in line.words else 1
             while scale > 0.02:
                 body = self.expand(line.body, scale) if scale < 1 else body
                 yield line, gzip.compress(body, 1) if "gzip" in line.words else body
-                scale *= 0.8
+                scale *= self.shrink
         elif not line.body or "exact" in line.words:
             yield line, self.expand(line.body)
         elif line.name.startswith("tyo "):
@@ -121,9 +121,10 @@ class Subject:
     def drive(self, line: Line, seconds: float, step: Step) -> None:
         # One caller first finds the largest size that is legal on this node.
         for sized, body in self.sizes(line):
-            request = Request(self.target(sized), body)
+            request = Request(self.target(sized), body, "chunked" in line.words)
             alone = self.node.exchange(request)
-            if self.is_expected(line, alone) or self.is_full and alone.is_refusal:
+            self.shrink = alone.fitting_share or 0.8
+            if self.is_expected(line, alone) or self.is_full and alone.is_refusal and not alone.fitting_share:
                 break
             may_shrink = alone.status == 413 or alone.is_refusal or "paged" in line.words
             require(may_shrink, f"one caller got {alone}")
@@ -131,7 +132,7 @@ class Subject:
             require(False, f"one caller got {alone}")
         # Padding takes the same path on every route, so it gets less time.
         seconds /= 10 if body.endswith(b" ") else 1
-        requests = [Request(self.target(sized), body) for _ in range(CALLERS)]
+        requests = [replace(request, line=self.target(sized)) for _ in range(CALLERS)]
         responses = burst(self.node.port_for(request), requests, seconds)
         step.note = f"{len(body)} bytes: {alone.status}, then {tally(responses)}"
         for response in responses:
@@ -156,10 +157,11 @@ def drive_all(run: Run, size_mib: int, is_full: bool) -> None:
                 line = lines.pop(0)
                 with run.step(line.name, [node], subject.neighbour) as step:
                     subject.drive(line, run.seconds, step)
-                # A node is replaced once it is over its limits, or no longer nearly empty.
-                if step.is_over_limit or node.process.poll() is not None:
+                # A node is replaced once it stays near its limits, or no longer nearly empty.
+                if node.process.poll() is not None or step.is_over_limit and node.usage()[0] > 0.6 * size_mib:
                     break
-                if not is_full and node.fullness() > 0.5:
+                fullness = node.fullness()
+                if not is_full and fullness > 0.5:
                     break
-                if is_full and node.fullness() < 0.95:
+                if is_full and fullness < 0.95:
                     subject.fill()

@@ -50,6 +50,13 @@ def send_huge_batches(node: Node) -> None:
         push(node, batch(1000))
 
 
+def send_what_fitted(node: Node) -> None:
+    """Release 0.6 served each of these within 256 MiB, so refusing them is no way to pass."""
+    push(node, batch(1110))
+    push(node, expand('{"items":[«{"queue":"q","payload":1},*262144»]}'))
+    push(node, expand('{"items":[«{"queue":"q","partition":"$","payload":1},*90000»]}'))
+
+
 def wake_waiters(node: Node, count: int) -> None:
     value = "v" * 60_000
     with contextlib.ExitStack() as stack:
@@ -76,13 +83,14 @@ def list_messages(node: Node) -> None:
 
 
 def regressions(run: Run) -> None:
-    """Each of these ended a node of release 0.6, or took it beyond its size."""
+    """Loads that ended a node of release 0.6, or took it to its size and beyond."""
     cases: list[tuple[str, int, bool, Callable[[Node], None]]] = [
         ("16 senders of 6 MB batches, ulimit -d", 512, True, lambda node: send_batches(node, 16)),
         ("one write wakes 900 waits, ulimit -d", 512, True, lambda node: wake_waiters(node, 900)),
         ("one write wakes 2,000 waits, ulimit -d", 512, True, lambda node: wake_waiters(node, 2000)),
         ("12 senders of 6 MB batches", 256, False, lambda node: send_batches(node, 12)),
         ("eight batches of 60 MB in turn", 256, False, send_huge_batches),
+        ("the largest pushes that fitted before", 256, False, send_what_fitted),
         ("16 listings of 1,000 messages of 60 kB", 256, False, list_messages),
     ]
     for name, size_mib, capped, load in cases:
