@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use laneway_node::Node;
 use laneway_node::access::Principal;
 use laneway_node::budget::ResponseBudget;
+use laneway_node::internal::ReceiveContext;
 use laneway_node::memory::MemoryKind;
 use laneway_node::spans::{TRACEPARENT, TraceParent};
 use tokio::sync::watch;
@@ -60,6 +61,7 @@ pub(crate) struct Gateway {
     pub(crate) is_essential: bool,
     omits_burst: bool,
     packs_job_options: bool,
+    receive_context: Option<Arc<ReceiveContext>>,
 }
 
 #[derive(Debug)]
@@ -117,6 +119,7 @@ impl Gateway {
             is_essential: false,
             omits_burst: false,
             packs_job_options: false,
+            receive_context: None,
         }
     }
 
@@ -125,7 +128,20 @@ impl Gateway {
         Self {
             shared: Arc::clone(&self.shared),
             principal: Some(caller),
+            receive_context: None,
             ..*self
+        }
+    }
+
+    pub(crate) fn set_receive_context(&mut self, context: ReceiveContext) {
+        self.receive_context = Some(Arc::new(context));
+    }
+
+    /// What the headers of a receive or pop say about its client.
+    pub(crate) fn receive_context(&self) -> &ReceiveContext {
+        match &self.receive_context {
+            Some(context) => context,
+            None => ReceiveContext::empty(),
         }
     }
 

@@ -48,8 +48,9 @@ pub use crate::routing::memory::FullMemory;
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
 pub use crate::state::traces::TraceReader;
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
-pub use crate::waiting::lost::{ReceiveIds, with_receive_ids};
-pub use crate::waiting::workers::{Consumer, Worker, as_worker};
+pub use crate::waiting::context::ReceiveContext;
+pub use crate::waiting::lost::ReceiveIds;
+pub use crate::waiting::workers::{Consumer, Worker};
 
 /// The runtime of a serving node.
 pub mod runtime {
@@ -115,7 +116,6 @@ pub mod jobs {
     pub use crate::messages::jobs::names::{JobTotals, OUTCOMES, Tally, Times, WINDOW_SECONDS};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE};
-    pub use crate::messages::start::confirming_starts;
 }
 
 /// Workflows and their steps.

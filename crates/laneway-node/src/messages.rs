@@ -22,6 +22,7 @@ mod idempotency;
 pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod lease;
+mod lease_request;
 pub(crate) mod lookup;
 pub(crate) mod mapped;
 pub(crate) mod outgoing;

@@ -6,6 +6,7 @@
 //! partition without a local replica, its leader's [`Feed`] publishes.
 
 mod board;
+pub(crate) mod context;
 mod feed;
 pub(crate) mod lost;
 mod probe;

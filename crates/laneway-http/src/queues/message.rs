@@ -6,14 +6,13 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{JobContext, NOT_DUE, confirming_starts};
+use laneway_node::internal::jobs::{JobContext, NOT_DUE};
 use laneway_node::internal::{Accepted, ControlView, Due, Flag, ReceiveMode, Unchanged, map_payloads};
 use laneway_node::messages::{
     Message, MessageId, MessageState, Messages, PeekedMessage, Queue, QueueRef, ReceiveRequest,
     ReceivedMessage, WallTime,
 };
 use laneway_node::{ErrorClass, RequestError, budget};
-use laneway_wire::failover::CONFIRMS_START_HEADER;
 use laneway_wire::limits::WANT_HINTS_HEADER;
 use laneway_wire::queues as wire;
 
@@ -73,8 +72,6 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
 
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
-    let confirms = request.headers().get(CONFIRMS_START_HEADER);
-    let confirms = confirms.is_some_and(|value| value == "1");
     let call = Call::read(gateway, request, &[]).await?;
     let body: wire::ReceiveOptions = call.body()?;
     let queue = call.queue().await?;
@@ -92,10 +89,12 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     } else {
         ReceiveMode::Key(key)
     };
+    let context = call.gateway.receive_context();
     let received = if body.ack.is_empty() {
         let stop = Box::pin(shutdown);
-        let receive = call.messages().receive_delivered(&queue, request, mode, stop);
-        confirming_starts(confirms, receive).await?
+        call.messages()
+            .receive_delivered(&queue, request, mode, context, stop)
+            .await?
     } else {
         call.caller().check(Permission::Settle)?;
         if body.wait_time.is_some_and(|seconds| seconds > 0) {
@@ -105,8 +104,10 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         }
         let echoes = settle::echoes(body.ack.iter());
         let acks = body.ack.into_iter().map(|receipt| (receipt, None)).collect();
-        let both = call.messages().ack_and_receive(&queue, acks, request, mode);
-        let (outcomes, received) = confirming_starts(confirms, both).await?;
+        let both = call
+            .messages()
+            .ack_and_receive(&queue, acks, request, mode, context);
+        let (outcomes, received) = both.await?;
         response.acks = settle::results(&call, echoes, outcomes);
         received
     };

@@ -11,7 +11,6 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use http_body::Body as _;
 use laneway_node::access::{AuditAction, Permission};
-use laneway_node::internal::with_receive_ids;
 use laneway_node::{offload_future, with_positions};
 use laneway_wire::limits::{
     POSITION_HEADER, POSITIONS_MAX, REQUEST_ID_HEADER, WANT_POSITION_HEADER, WARNING_HEADER,
@@ -193,10 +192,8 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     };
     let span = debug_span!("request", verb = route.label, request_id);
     let fails_fast = failover::leaves_retries(route, request.headers());
-    let start = |request| super::worker::start_handler(route, gateway.clone(), request);
     let mut handler = match failover::receive_ids(route, request.headers()) {
-        Ok(None) => start(request),
-        Ok(Some(ids)) => Box::pin(with_receive_ids(ids, start(request))),
+        Ok(ids) => super::worker::start_handler(route, gateway.clone(), ids, request),
         Err(error) => return reject(error, request).await,
     };
     // The body's reader reports the size, once it has all of it.

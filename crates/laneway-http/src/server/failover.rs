@@ -90,7 +90,7 @@ pub(super) fn receive_ids(route: &Route, headers: &HeaderMap) -> Result<Option<R
             "header {RECEIVE_ID_HEADER} must be new for each attempt; nothing was done"
         )));
     }
-    Ok((own.is_some() || !lost.is_empty()).then_some(ReceiveIds { own, lost }))
+    Ok((own.is_some() || !lost.is_empty()).then(|| ReceiveIds::new(own, lost)))
 }
 
 fn ids(headers: &HeaderMap, name: &str, count_max: usize) -> Result<Vec<u128>, ApiError> {

@@ -3,8 +3,10 @@
 use axum::extract::Request;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use laneway_node::internal::{Worker, as_worker};
+use laneway_node::access::Permission;
+use laneway_node::internal::{ReceiveContext, ReceiveIds, Worker};
 use laneway_node::messages::QueueRef;
+use laneway_wire::failover::CONFIRMS_START_HEADER;
 use laneway_wire::limits::{GROUP_DEFAULT, WORKER_HEADER};
 
 use super::partial;
@@ -27,30 +29,40 @@ struct Header {
 /// The route's handler, on behalf of the worker that the request names.
 pub(super) fn start_handler(
     route: &Route,
-    gateway: Gateway,
+    mut gateway: Gateway,
+    ids: Option<ReceiveIds>,
     request: Request,
 ) -> BoxFuture<'static, Result<Response, ApiError>> {
     let header = values(request.headers(), WORKER_HEADER).next();
-    let Some(Header { worker, queue, group }) = header.and_then(|value| parse(value.as_bytes())) else {
+    let mut header = header.and_then(|value| parse(value.as_bytes()));
+    if route.permission == Permission::Receive {
+        let confirms = request.headers().get(CONFIRMS_START_HEADER);
+        gateway.set_receive_context(ReceiveContext {
+            worker: header.take().map(|header| header.worker.into()),
+            ids: ids.unwrap_or_default(),
+            confirms_start: confirms.is_some_and(|value| value == "1"),
+        });
+    }
+    let Some(Header { worker, queue, group }) = header else {
         return partial::start_handler(route, gateway, request);
     };
     let is_lane = route.operation.path.ends_with("/extend");
     if !is_lane && !route.operation.path.ends_with("/visibility") {
-        return Box::pin(as_worker(worker, partial::start_handler(route, gateway, request)));
+        return partial::start_handler(route, gateway, request);
     }
     let caller = gateway.principal().clone();
     let in_path = Segments::of(request.uri().path()).get(2).unwrap_or_default();
     let renewal = partial::start_handler(route, gateway.clone(), request);
-    Box::pin(as_worker(worker, async move {
+    Box::pin(async move {
         let response = renewal.await?;
         let inspector = gateway.node.inspector();
         if is_lane {
-            inspector.record_lane_renewal(&caller, &queue, &group);
+            inspector.record_lane_renewal(worker, &caller, &queue, &group);
         } else {
-            inspector.record_renewal(&QueueRef::new(caller.project(), in_path.trim()));
+            inspector.record_renewal(worker, &QueueRef::new(caller.project(), in_path.trim()));
         }
         Ok(response)
-    }))
+    })
 }
 
 /// The header only informs operators, so nothing in it fails a request. Without an `id` it counts as absent.

@@ -19,7 +19,7 @@ use crate::access::Principal;
 use crate::messages::{DEFAULT_PROJECT, Error, QueueRef};
 use crate::routing::Verb;
 use crate::routing::join::join_all;
-use crate::waiting::workers::{Consumer, Listing, Source};
+use crate::waiting::workers::{Consumer, Listing, Source, Worker};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -68,33 +68,36 @@ impl Inspector {
         })
     }
 
-    /// Records that the current task's worker has renewed leases in a message queue, which it was allowed to.
+    /// Records that `worker` has renewed leases in a message queue, which it was allowed to.
     #[doc(hidden)]
-    pub fn record_renewal(&self, queue: &QueueRef) {
+    pub fn record_renewal(&self, worker: Worker, queue: &QueueRef) {
         let catalog = self.router.replicas.catalog.machine();
         if let Some(row) = catalog.messages().find(&queue.project, &queue.key) {
             let (workers, source) = (&self.lanes.waiters.workers, Source::Queue(row.queue_id()));
-            workers.record(&row.project, source, None, Duration::ZERO);
+            let consumer = Consumer {
+                group: None,
+                worker: Some(Arc::new(worker)),
+            };
+            workers.record(&row.project, source, consumer, Duration::ZERO);
         }
     }
 
     /// The same for a lane queue. Its renewal names only a lease, so the queue and the group are the worker's
     /// own word.
     #[doc(hidden)]
-    pub fn record_lane_renewal(&self, caller: &Principal, queue: &str, group: &str) {
+    pub fn record_lane_renewal(&self, worker: Worker, caller: &Principal, queue: &str, group: &str) {
         let catalog = self.router.replicas.catalog.machine();
         if caller.in_default_project()
             && caller.can_access(queue)
             && let Some(row) = catalog.queue(queue)
             && catalog.group(row.id, group).is_some()
         {
-            let (workers, group) = (&self.lanes.waiters.workers, Arc::from(group));
-            workers.record(
-                DEFAULT_PROJECT,
-                Source::Queue(row.id),
-                Some(&group),
-                Duration::ZERO,
-            );
+            let workers = &self.lanes.waiters.workers;
+            let consumer = Consumer {
+                group: Some(group.into()),
+                worker: Some(Arc::new(worker)),
+            };
+            workers.record(DEFAULT_PROJECT, Source::Queue(row.id), consumer, Duration::ZERO);
         }
     }
 

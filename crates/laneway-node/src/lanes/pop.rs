@@ -20,6 +20,7 @@ use super::Lanes;
 use crate::api::{Conflation, ErrorClass, ErrorCode, PopRequest, PopSource, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::PopReply;
 use crate::waiting::Waiter;
+use crate::waiting::context::ReceiveContext;
 
 pub(crate) use deliver::Claim;
 #[cfg(test)]
@@ -35,7 +36,8 @@ const REREGISTER_PAUSE: Duration = Duration::from_millis(20);
 impl Lanes {
     /// Claims deliverable messages, waiting for some if asked to.
     pub(crate) async fn pop(&self, request: PopRequest) -> Result<PopReply, RequestError> {
-        self.pop_until(request, Box::pin(std::future::pending())).await
+        self.pop_until(request, ReceiveContext::empty(), Box::pin(std::future::pending()))
+            .await
     }
 
     /// Like [`Self::pop`], but returns an empty reply once `stop_waiting` resolves. Only the wait is cut
@@ -44,10 +46,11 @@ impl Lanes {
     pub(crate) async fn pop_until(
         &self,
         request: PopRequest,
+        context: &ReceiveContext,
         stop_waiting: BoxFuture<'static, ()>,
     ) -> Result<PopReply, RequestError> {
         let (group, auto_ack) = (Arc::clone(&request.group), request.auto_ack);
-        let mut reply = self.claim(request, stop_waiting).await?;
+        let mut reply = self.claim(request, context, stop_waiting).await?;
         self.decrypt_lanes(&mut reply)?;
         if auto_ack {
             self.auto_ack(&group, reply).await
@@ -90,6 +93,7 @@ impl Lanes {
     async fn claim(
         &self,
         mut request: PopRequest,
+        context: &ReceiveContext,
         stop_waiting: impl Future<Output = ()>,
     ) -> Result<PopReply, RequestError> {
         self.check_pop_names(&request)?;
@@ -103,7 +107,7 @@ impl Lanes {
             Duration::from_millis(self.replicas.limits.leader_wait_ms),
         );
         let mut sources = self.sources(&request, None, timeout).await?;
-        self.record_contact(&request, &sources);
+        self.record_contact(&request, context, &sources);
         let mut waiter = self.waiters.wait_for(sources.interest.clone());
         let mut stop_waiting = pin!(stop_waiting);
         let mut parking_slot = None;
@@ -111,7 +115,7 @@ impl Lanes {
         let mut grant = None;
         loop {
             let wait_until = deadline.filter(|deadline| Instant::now() < *deadline);
-            let mut round = Round::new(self, &request, &sources, timeout);
+            let mut round = Round::new(self, &request, context, &sources, timeout);
             round.grants.extend(grant.take());
             round.claim_ready(&waiter).await;
             if wait_until.is_none() {

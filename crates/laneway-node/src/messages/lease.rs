@@ -54,7 +54,7 @@ impl AtLeader for Lease {
 pub(crate) struct GrantedLease(pub(super) Lease, pub(super) Grant);
 
 /// How many messages were put in flight, and those of them that were read.
-type Counted = (u32, <Lease as AtLeader>::Answer);
+pub(super) type Counted = (u32, <Lease as AtLeader>::Answer);
 
 impl AtLeader for GrantedLease {
     const WRITES: bool = true;

@@ -23,6 +23,7 @@ use super::controls::dispatch::Outcome;
 use super::idempotency::{hash128, idempotency};
 use super::jobs::context::Delivered;
 use super::lease::{Found, Lease, Probe};
+use super::lease_request::LeaseVerb;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
     Error, Messages, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage, SettleAction, SettleError,
@@ -31,7 +32,8 @@ use super::{
 use crate::budget;
 use crate::routing::fanout::batched;
 use crate::routing::{RouteError, Target, unexpected};
-use crate::waiting::{lost, workers};
+use crate::waiting::context::ReceiveContext;
+use crate::waiting::workers;
 
 type AckedAndReceived = (Vec<Result<(), SettleError>>, Vec<Delivered>);
 
@@ -59,7 +61,13 @@ impl Messages {
         key: Option<&str>,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Vec<ReceivedMessage>, Error> {
-        let delivered = self.receive_delivered(queue, request, ReceiveMode::Key(key), Box::pin(stop));
+        let delivered = self.receive_delivered(
+            queue,
+            request,
+            ReceiveMode::Key(key),
+            ReceiveContext::empty(),
+            Box::pin(stop),
+        );
         delivered.await.map(without_jobs)
     }
 
@@ -73,7 +81,7 @@ impl Messages {
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Vec<ReceivedMessage>, Error> {
         let mode = attempt.map_or(ReceiveMode::Key(None), ReceiveMode::Attempt);
-        let delivered = self.receive_delivered(queue, request, mode, Box::pin(stop));
+        let delivered = self.receive_delivered(queue, request, mode, ReceiveContext::empty(), Box::pin(stop));
         delivered.await.map(without_jobs)
     }
 
@@ -89,6 +97,7 @@ impl Messages {
         acks: Vec<(String, Option<Bytes>)>,
         mut request: ReceiveRequest,
         mode: ReceiveMode<'a>,
+        context: &'a ReceiveContext,
     ) -> BoxFuture<'a, Result<AckedAndReceived, Error>> {
         Box::pin(async move {
             request.wait_seconds = Some(0);
@@ -105,7 +114,7 @@ impl Messages {
             };
             let receive = || {
                 Box::pin(self.on_queue(queue, move |queue| {
-                    Receiver::start(self, queue, request, mode, acked)
+                    Receiver::start(self, queue, request, mode, context, acked)
                 }))
             };
             let (results, mut receiver) = join(self.report(queue, acks, values, None), receive()).await;
@@ -131,13 +140,16 @@ impl Messages {
         queue: &'a QueueRef,
         mut request: ReceiveRequest,
         mode: ReceiveMode<'a>,
+        context: &'a ReceiveContext,
         stop: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, Result<Vec<Delivered>, Error>> {
         Box::pin(async move {
             let other_groups = split_off_other_groups(&mut request, mode)?;
             let started = Instant::now();
             let mut receiver = self
-                .on_queue(queue, |queue| Receiver::start(self, queue, request, mode, None))
+                .on_queue(queue, |queue| {
+                    Receiver::start(self, queue, request, mode, context, None)
+                })
                 .await?;
             let wait_seconds = request
                 .wait_seconds
@@ -163,6 +175,20 @@ impl Messages {
             Ok(receiver.into_messages())
         })
     }
+
+    /// Lists the caller among the queue's consumers, and releases the receives that it has lost.
+    fn record_contact(&self, queue: &Arc<Queue>, context: &ReceiveContext, wait: Duration) {
+        let source = workers::Source::Queue(queue.queue_id());
+        let consumer = workers::Consumer {
+            group: None,
+            worker: context.worker.clone(),
+        };
+        self.waiters
+            .workers
+            .record(&queue.project, source, consumer, wait);
+        self.waiters.release_lost_receives(queue.queue_id(), &context.ids);
+        self.usage.record(queue, wait);
+    }
 }
 
 fn without_jobs(delivered: Vec<Delivered>) -> Vec<ReceivedMessage> {
@@ -184,6 +210,7 @@ pub enum ReceiveMode<'a> {
 struct Receiver<'a> {
     owner: &'a Messages,
     queue: Arc<Queue>,
+    context: &'a ReceiveContext,
     /// What is still wanted.
     lease: Lease,
     batches: Vec<Batch>,
@@ -200,6 +227,7 @@ impl<'a> Receiver<'a> {
         queue: Arc<Queue>,
         request: ReceiveRequest,
         mode: ReceiveMode<'_>,
+        context: &'a ReceiveContext,
         acked: Option<Slot>,
     ) -> Result<Self, Error> {
         let ReceiveRequest {
@@ -209,10 +237,7 @@ impl<'a> Receiver<'a> {
             bytes_max,
         } = request;
         let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.settings.wait_seconds).into());
-        let source = workers::Source::Queue(queue.queue_id());
-        owner.waiters.workers.record(&queue.project, source, None, wait);
-        owner.waiters.release_lost_receives(queue.queue_id());
-        owner.usage.record(&queue, wait);
+        owner.record_contact(&queue, context, wait);
         let replay_key = match mode {
             ReceiveMode::Key(key) => {
                 let content = (messages_max, wait_seconds, visibility_seconds);
@@ -246,6 +271,7 @@ impl<'a> Receiver<'a> {
         let mut receiver = Self {
             owner,
             queue,
+            context,
             lease,
             batches: Vec::new(),
             served: Vec::new(),
@@ -291,6 +317,7 @@ impl<'a> Receiver<'a> {
         Self {
             owner: self.owner,
             queue: self.queue.clone(),
+            context: self.context,
             lease,
             batches: Vec::new(),
             served: Vec::new(),
@@ -378,7 +405,7 @@ impl<'a> Receiver<'a> {
 
     async fn take_from(&mut self, source: Source) -> Result<(), RouteError<Error>> {
         self.outcome = None;
-        self.lease.receive.nonce = lost::new_nonce();
+        self.lease.receive.nonce = self.context.ids.new_nonce();
         let grant = self.reserve_memory().await?;
         let batch = Batch {
             owner: self.owner.clone(),
@@ -389,9 +416,10 @@ impl<'a> Receiver<'a> {
             },
             messages: Vec::new(),
         };
-        let worker = self.owner.recipient(&self.lease);
+        let level = self.owner.router.feature_level();
+        let verb = LeaseVerb::choose(level, self.context, self.lease.expires_at_once);
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
-        let filled = tokio::spawn(Box::pin(batch.fill(source, worker))).await;
+        let filled = tokio::spawn(Box::pin(batch.fill(source, verb))).await;
         let batch;
         (batch, self.outcome) = filled.map_err(|error| Error::from(unexpected(&error)))??;
         let Some(batch) = batch else { return Ok(()) };

@@ -1,25 +1,12 @@
 //! Confirming the start of a job's last attempt.
 
 use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::Operation;
 use laneway_raft::FeatureLevel;
 
 use crate::messages::leader::Apply;
-use crate::messages::lease::Lease;
 use crate::messages::settle::Indexed;
 use crate::messages::{Error, Messages, QueueRef, SettleError, validate};
-use crate::waiting::workers;
-
-tokio::task_local! {
-    static CONFIRMS_START: bool;
-}
-
-/// Says whether the worker behind the receives of `request` confirms starts. `request` must not spawn them
-/// as other tasks.
-pub fn confirming_starts<F: Future>(confirms: bool, request: F) -> impl Future<Output = F::Output> {
-    CONFIRMS_START.scope(confirms, request)
-}
 
 impl Messages {
     /// Confirms that these deliveries start to run, and returns the results in request order. It is safe to
@@ -44,16 +31,5 @@ impl Messages {
             self.apply_to_receipts(valid, results, start).await
         })
         .await
-    }
-
-    /// The current task's worker, as far as the feature level allows.
-    pub(super) fn recipient(&self, lease: &Lease) -> Recipient {
-        Recipient {
-            name: self.has_details().then(workers::current_name).flatten(),
-            // A lease of no length cannot be confirmed.
-            confirms_start: CONFIRMS_START.try_with(|confirms| *confirms).unwrap_or(false)
-                && !lease.expires_at_once
-                && self.router.feature_level() >= FeatureLevel::RELEASE_0_6,
-        }
     }
 }

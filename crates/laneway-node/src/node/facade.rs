@@ -15,6 +15,7 @@ use super::Node;
 use crate::api::*;
 use crate::lanes::PopReply;
 use crate::lanes::dead_letters::Audience;
+use crate::waiting::context::ReceiveContext;
 
 impl Node {
     /// Where spans go, if this node traces.
@@ -52,14 +53,26 @@ impl Node {
         request: PopRequest,
         stop_waiting: impl Future<Output = ()>,
     ) -> Result<PopReply, RequestError> {
-        fn boxed(
-            node: &Node,
+        self.pop_for(request, ReceiveContext::empty(), stop_waiting).await
+    }
+
+    /// [`Node::pop_until`] for the client that `context` describes.
+    #[doc(hidden)]
+    pub async fn pop_for(
+        &self,
+        request: PopRequest,
+        context: &ReceiveContext,
+        stop_waiting: impl Future<Output = ()>,
+    ) -> Result<PopReply, RequestError> {
+        fn boxed<'a>(
+            node: &'a Node,
             request: PopRequest,
+            context: &'a ReceiveContext,
             stop: Stop,
-        ) -> BoxFuture<'_, Result<PopReply, RequestError>> {
-            Box::pin(node.inner.lanes.pop_until(request, stop))
+        ) -> BoxFuture<'a, Result<PopReply, RequestError>> {
+            Box::pin(node.inner.lanes.pop_until(request, context, stop))
         }
-        with_stop(stop_waiting, |stop| boxed(self, request, stop)).await
+        with_stop(stop_waiting, |stop| boxed(self, request, context, stop)).await
     }
 
     /// Acknowledges or fails messages. The items of each lane, group and lease are applied atomically.
@@ -81,15 +94,19 @@ impl Node {
     /// Errors and durability: those of the acks. The pop takes only what this node knows to be ready, and is
     /// empty if it fails.
     #[doc(hidden)]
-    pub fn ack_and_pop(
-        &self,
+    pub fn ack_and_pop<'a>(
+        &'a self,
         acks: AckRequest,
         pop: PopRequest,
-    ) -> BoxFuture<'_, Result<(Vec<AckReply>, PopReply), RequestError>> {
+        context: &'a ReceiveContext,
+    ) -> BoxFuture<'a, Result<(Vec<AckReply>, PopReply), RequestError>> {
         Box::pin(async move {
             let lanes = acks.items.iter().flat_map(|item| item.lane);
             let slots = lanes.map(LaneId::slot).collect();
-            self.inner.lanes.pop_with_acks(pop, self.ack(acks), &slots).await
+            self.inner
+                .lanes
+                .pop_with_acks(pop, context, self.ack(acks), &slots)
+                .await
         })
     }
 

@@ -5,8 +5,8 @@
 //! lease ids. Any node can then find those leases by the id alone, and a receive that succeeds stores
 //! nothing more. This is best effort: a lease that is not found expires as usual.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -52,47 +52,49 @@ const PER_QUEUE_MAX: usize = 256;
 /// The most messages or lanes that one search releases in a partition.
 const RELEASES_MAX: usize = 10_000;
 
-tokio::task_local! {
-    static CURRENT: Current;
-}
-
-struct Current {
-    ids: ReceiveIds,
-    /// Starts at a random value, so that a client which repeats an id still gets new receipts.
-    next_lease: Cell<u16>,
-}
-
 /// What a client says about its receives.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ReceiveIds {
-    pub own: Option<u128>,
+    own: Option<u128>,
     /// Earlier receives from the same queue, whose responses did not arrive.
-    pub lost: Vec<u128>,
+    lost: Vec<u128>,
+    /// Starts at a random value, so that a client which repeats an id still gets new receipts.
+    next_lease: AtomicU16,
 }
 
-/// Applies `ids` to the receive in `request`, which must not run it as another task.
-pub fn with_receive_ids<F: Future>(ids: ReceiveIds, request: F) -> impl Future<Output = F::Output> {
-    let next_lease = Cell::new(rand::random());
-    CURRENT.scope(Current { ids, next_lease }, request)
-}
+impl ReceiveIds {
+    pub fn new(own: Option<u128>, lost: Vec<u128>) -> Self {
+        let next_lease = AtomicU16::new(rand::random());
+        Self {
+            own,
+            lost,
+            next_lease,
+        }
+    }
 
-/// The random part of a new lease id.
-pub(crate) fn new_lease_number() -> u64 {
-    derived_number().unwrap_or_else(rand::random)
-}
+    pub(super) const fn none() -> Self {
+        Self {
+            own: None,
+            lost: Vec::new(),
+            next_lease: AtomicU16::new(0),
+        }
+    }
 
-/// The nonce for the receipts of a new lease.
-pub(crate) fn new_nonce() -> u64 {
-    derived_number().map_or_else(rand::random, |number| number << INDEX_BITS)
-}
+    /// The random part of a new lease id.
+    pub(crate) fn new_lease_number(&self) -> u64 {
+        self.derived_number().unwrap_or_else(rand::random)
+    }
 
-fn derived_number() -> Option<u64> {
-    let derive = |current: &Current| {
-        let offset = current.next_lease.get();
-        current.next_lease.set(offset.wrapping_add(1));
-        Some(Leases::of_receive(current.ids.own?).first + u64::from(offset))
-    };
-    CURRENT.try_with(derive).ok()?
+    /// The nonce for the receipts of a new lease.
+    pub(crate) fn new_nonce(&self) -> u64 {
+        self.derived_number()
+            .map_or_else(rand::random, |number| number << INDEX_BITS)
+    }
+
+    fn derived_number(&self) -> Option<u64> {
+        let first = Leases::of_receive(self.own?).first;
+        Some(first + u64::from(self.next_lease.fetch_add(1, Ordering::Relaxed)))
+    }
 }
 
 /// A range of lease numbers. Nodes exchange it, so its fields and their derivation are fixed.
@@ -121,10 +123,9 @@ struct Search {
 pub(super) struct LostLeases(Mutex<BTreeMap<QueueId, BTreeMap<Leases, Search>>>);
 
 impl Waiters {
-    /// Releases, in the background, the receives that the current request reports as lost.
-    pub(crate) fn release_lost_receives(self: &Arc<Self>, queue: QueueId) {
-        let lost = CURRENT.try_with(|current| current.ids.lost.clone());
-        for id in lost.unwrap_or_default() {
+    /// Releases, in the background, the receives that a request reports as lost.
+    pub(crate) fn release_lost_receives(self: &Arc<Self>, queue: QueueId, ids: &ReceiveIds) {
+        for &id in &ids.lost {
             self.release(queue, Leases::of_receive(id));
         }
     }

@@ -32,10 +32,6 @@ const PROJECT_DIVISOR: u64 = 4;
 const ENTRY_BYTES: u64 = 256;
 const QUEUE_BYTES: u64 = 1_024;
 
-tokio::task_local! {
-    static CURRENT: Arc<Worker>;
-}
-
 /// What a worker says about itself. Nodes exchange it, so its fields are fixed.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Worker {
@@ -45,22 +41,18 @@ pub struct Worker {
     pub concurrency: Option<u32>,
 }
 
-/// Attributes the receives of `request` to `worker`. `request` must not spawn them as other tasks.
-pub fn as_worker<F: Future>(worker: Worker, request: F) -> impl Future<Output = F::Output> {
-    CURRENT.scope(Arc::new(worker), request)
-}
-
-/// The current task's worker, as the record of a job names it.
-pub(crate) fn current_name() -> Option<Box<str>> {
-    let name = CURRENT.try_with(|worker| match worker.pid {
-        Some(pid) if !worker.host.is_empty() => format!("{}:{pid}", worker.host),
-        _ => worker.id.clone(),
-    });
-    name.ok().map(Into::into)
+impl Worker {
+    /// Its name in the record of a job.
+    pub(crate) fn name(&self) -> Box<str> {
+        match self.pid {
+            Some(pid) if !self.host.is_empty() => format!("{}:{pid}", self.host).into(),
+            _ => self.id.as_str().into(),
+        }
+    }
 }
 
 /// A worker, or without one all clients of the group that do not identify themselves.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Consumer {
     /// The consumer group on a lane queue.
     pub group: Option<Arc<str>>,
@@ -163,12 +155,8 @@ impl Workers {
         }
     }
 
-    /// Records a request of the current task's consumer, which may wait in a long poll for `wait`.
-    pub(crate) fn record(&self, project: &str, source: Source, group: Option<&Arc<str>>, wait: Duration) {
-        let consumer = Consumer {
-            group: group.cloned(),
-            worker: CURRENT.try_with(Arc::clone).ok(),
-        };
+    /// Records a request of `consumer`, which may wait in a long poll for `wait`.
+    pub(crate) fn record(&self, project: &str, source: Source, consumer: Consumer, wait: Duration) {
         let at = Instant::now();
         let until = at + wait + LISTED_FOR;
         self.insert(project, source, consumer, Contact { at, until });
@@ -285,8 +273,13 @@ mod tests {
     fn long_poll_counts_until_after_its_end() {
         let (workers, wait) = (Workers::new(&MemoryAccount::new(1 << 30)), LISTED_FOR * 3);
         let start = Instant::now();
-        workers.record("p", Source::Queue(QueueId(1)), None, wait);
-        workers.record("p", Source::Queue(QueueId(1)), None, Duration::ZERO);
+        workers.record("p", Source::Queue(QueueId(1)), Consumer::default(), wait);
+        workers.record(
+            "p",
+            Source::Queue(QueueId(1)),
+            Consumer::default(),
+            Duration::ZERO,
+        );
         assert_eq!(count(&workers, "p", 1, start + wait), (1, false));
         assert_eq!(
             count(&workers, "p", 1, Instant::now() + wait + LISTED_FOR),

@@ -12,7 +12,7 @@ use super::sources::PopQueue;
 use super::{Claim, named_lane};
 use crate::api::{POP_LANES_MAX, PopLanes, PopRequest};
 use crate::lanes::PopReply;
-use crate::waiting::lost::new_lease_number;
+use crate::waiting::lost::ReceiveIds;
 
 /// The lease of an auto-ack pop, which covers reading and settling. If this process dies in between, the
 /// lanes stay blocked for this long. A pop that takes longer settles nothing and releases its claim.
@@ -35,7 +35,7 @@ pub(super) struct Capacity {
 }
 
 impl Capacity {
-    pub(super) fn new(request: &PopRequest, queue: &PopQueue, messages: u32) -> Self {
+    pub(super) fn new(request: &PopRequest, ids: &ReceiveIds, queue: &PopQueue, messages: u32) -> Self {
         let lanes = match request.lanes {
             _ if named_lane(&request.source).is_some() => 1,
             PopLanes::UpTo(lanes) => lanes.clamp(1, POP_LANES_MAX),
@@ -45,7 +45,7 @@ impl Capacity {
         let leaves_others = request.lanes == PopLanes::Share && queue.conflates.is_none() && lanes > 1;
         // A shared id names the catalog instead of a partition, so requests about the lease go to every
         // partition.
-        let shared = || LeaseId::new(queue.created, PartitionId::CATALOG, new_lease_number());
+        let shared = || LeaseId::new(queue.created, PartitionId::CATALOG, ids.new_lease_number());
         Self {
             lease_id: (lanes > 1 && !leaves_others).then(shared),
             lanes,
@@ -84,6 +84,7 @@ impl Capacity {
         &self,
         replicas: &Replicas,
         request: &PopRequest,
+        ids: &ReceiveIds,
         queue: &PopQueue,
         partition: PartitionId,
     ) -> Claim {
@@ -99,7 +100,7 @@ impl Capacity {
         };
         let own_lease = || {
             let now = WallTime(replicas.clock.wall_us());
-            LeaseId::new(now, partition, new_lease_number())
+            LeaseId::new(now, partition, ids.new_lease_number())
         };
         let ask = ClaimAsk {
             lease_id: self.lease_id.unwrap_or_else(own_lease),

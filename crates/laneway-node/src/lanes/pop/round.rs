@@ -20,11 +20,13 @@ use crate::api::{ErrorClass, ErrorCode, PopRequest, RequestError};
 use crate::lanes::rates::{Grant, Permit};
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{Route, RouteError, Target, after_another_attempt};
+use crate::waiting::context::ReceiveContext;
 use crate::waiting::{Probe, Waiter};
 
 pub(super) struct Round<'a> {
     lanes: &'a Lanes,
     request: &'a PopRequest,
+    context: &'a ReceiveContext,
     sources: &'a Sources,
     timeout: LeaderTimeout,
     /// All messages of a response come from one queue.
@@ -59,12 +61,14 @@ impl<'a> Round<'a> {
     pub(super) fn new(
         lanes: &'a Lanes,
         request: &'a PopRequest,
+        context: &'a ReceiveContext,
         sources: &'a Sources,
         timeout: LeaderTimeout,
     ) -> Self {
         Self {
             lanes,
             request,
+            context,
             sources,
             timeout,
             batch: None,
@@ -255,14 +259,18 @@ impl<'a> Round<'a> {
                 let messages = self.allowance(queue.id).await?;
                 Batch {
                     queue: queue.id,
-                    capacity: Capacity::new(self.request, queue, messages),
+                    capacity: Capacity::new(self.request, &self.context.ids, queue, messages),
                     reply: empty_reply(self.request, std::slice::from_ref(queue)),
                 }
             }
         };
-        let mut claim = batch
-            .capacity
-            .claim(&self.lanes.replicas, self.request, queue, target.partition());
+        let mut claim = batch.capacity.claim(
+            &self.lanes.replicas,
+            self.request,
+            &self.context.ids,
+            queue,
+            target.partition(),
+        );
         claim.confirmed = confirmed;
         let now = Instant::now();
         let leader_by = if batch.reply.lanes.is_empty() {

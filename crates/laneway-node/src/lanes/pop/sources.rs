@@ -20,7 +20,8 @@ use crate::lanes::Lanes;
 use crate::quotas::DEFAULT_PROJECT;
 use crate::routing::catalog::not_taken_everywhere;
 use crate::waiting::Interest;
-use crate::waiting::workers::Source;
+use crate::waiting::context::ReceiveContext;
+use crate::waiting::workers::{self, Source};
 
 /// The most registrations that one pop has in flight. The catalog commits them together.
 const REGISTRATIONS_IN_FLIGHT_MAX: usize = 256;
@@ -199,20 +200,26 @@ impl Lanes {
     }
 
     /// Lists the pop's caller among the consumers of its queues.
-    pub(super) fn record_contact(&self, request: &PopRequest, sources: &Sources) {
+    pub(super) fn record_contact(&self, request: &PopRequest, context: &ReceiveContext, sources: &Sources) {
         let source = match (&request.source, sources.queues.first()) {
             (PopSource::Discovery { namespace, task }, _) => Source::Filter(QueueFilter {
                 namespace: namespace.as_deref().map(str::to_owned),
                 task: task.as_deref().map(str::to_owned),
             }),
             (_, Some(queue)) => {
-                self.waiters.release_lost_receives(queue.id);
+                self.waiters.release_lost_receives(queue.id, &context.ids);
                 Source::Queue(queue.id)
             }
             (_, None) => return,
         };
-        let (workers, wait) = (&self.waiters.workers, request.wait.unwrap_or_default());
-        workers.record(DEFAULT_PROJECT, source, Some(&request.group), wait);
+        let consumer = workers::Consumer {
+            group: Some(Arc::clone(&request.group)),
+            worker: context.worker.clone(),
+        };
+        let wait = request.wait.unwrap_or_default();
+        self.waiters
+            .workers
+            .record(DEFAULT_PROJECT, source, consumer, wait);
     }
 
     /// Commits what is missing and waits for the local catalog to apply it. Returns the timestamp of the

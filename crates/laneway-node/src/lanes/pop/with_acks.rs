@@ -12,6 +12,7 @@ use super::round::Round;
 use super::{LeaderTimeout, empty_reply};
 use crate::api::{AckReply, PopRequest, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::{Lanes, PopReply};
+use crate::waiting::context::ReceiveContext;
 
 impl Lanes {
     /// Runs `acks`, whose lanes are in `slots`, and pops what is ready without waiting.
@@ -20,6 +21,7 @@ impl Lanes {
     pub(crate) async fn pop_with_acks(
         &self,
         mut request: PopRequest,
+        context: &ReceiveContext,
         acks: impl Future<Output = Result<Vec<AckReply>, RequestError>>,
         slots: &BTreeSet<Slot>,
     ) -> Result<(Vec<AckReply>, PopReply), RequestError> {
@@ -28,11 +30,11 @@ impl Lanes {
             request.start = GroupStart::Beginning;
         }
         request.batch = request.batch.clamp(1, self.replicas.limits.pop_messages_max);
-        let (acks, mut reply) = join(acks, self.pop_ready(&request, slots)).await;
+        let (acks, mut reply) = join(acks, self.pop_ready(&request, context, slots)).await;
         let acks = acks?;
         // At a remote leader the claim can overtake the acks that free its lane.
         if matches!(reply, Ok(None)) && acks.iter().any(|ack| ack.lease_released) {
-            reply = self.pop_ready(&request, slots).await;
+            reply = self.pop_ready(&request, context, slots).await;
         }
         let reply = reply.ok().flatten();
         Ok((acks, reply.unwrap_or_else(|| empty_reply(&request, &[]))))
@@ -43,13 +45,14 @@ impl Lanes {
     async fn pop_ready(
         &self,
         request: &PopRequest,
+        context: &ReceiveContext,
         slots: &BTreeSet<Slot>,
     ) -> Result<Option<PopReply>, RequestError> {
         let timeout = LeaderTimeout::new(None, Duration::ZERO);
         let sources = self.sources(request, None, timeout).await?;
-        self.record_contact(request, &sources);
+        self.record_contact(request, context, &sources);
         let waiter = self.waiters.wait_for(sources.interest.clone());
-        let mut round = Round::new(self, request, &sources, timeout);
+        let mut round = Round::new(self, request, context, &sources, timeout);
         round.claim_ready(&waiter).await;
         round.claim_if_empty(slots).await;
         let mut reply = round.take_reply().await?;

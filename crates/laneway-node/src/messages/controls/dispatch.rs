@@ -33,7 +33,8 @@ pub(crate) use self::urgent::UrgentSent;
 use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::jobs::context::Delivered;
-use crate::messages::lease::{GrantedLease, Lease, LeaseBy, LeaseFor};
+use crate::messages::lease::Lease;
+use crate::messages::lease_request::{Destination, LeaseRequest, LeaseVerb};
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{AtLeader, Route, RouteTable};
 
@@ -162,30 +163,29 @@ impl Messages {
     pub(in crate::messages) async fn dispatch(
         &self,
         queue: &Queue,
-        lease: Lease,
+        LeaseRequest { lease, verb }: LeaseRequest,
         wait: Duration,
-        worker: Recipient,
     ) -> Result<Dispatched, Error> {
         if !queue.limit().is_set() {
-            return self.dispatch_here(lease, wait, &worker).await;
+            return self.dispatch_here(lease, wait, verb).await;
         }
         let (router, request) = (&self.router, Dispatch(lease, wait));
         let (partition, deadline) = (
             self.dispatching_partition(queue, &router.slots()),
             router.leader_deadline(),
         );
-        let response = match worker.name {
-            _ if worker.confirms_start => {
+        let response = match verb {
+            LeaseVerb::For(worker) => {
                 router
                     .at_group_with(self, deadline, partition, DispatchFor(request, worker))
                     .await
             }
-            Some(worker) => {
+            LeaseVerb::By(worker) => {
                 router
                     .at_group_with(self, deadline, partition, DispatchBy(request, worker))
                     .await
             }
-            None => router.at_group_with(self, deadline, partition, request).await,
+            LeaseVerb::Plain => router.at_group_with(self, deadline, partition, request).await,
         };
         match response.map_err(Error::from) {
             // The dispatcher may have leased messages. Once those are released, the receive can go on. With a
@@ -238,7 +238,7 @@ impl Messages {
         &self,
         mut lease: Lease,
         wait: Duration,
-        worker: &Recipient,
+        verb: LeaseVerb,
     ) -> Result<Dispatched, Error> {
         self.router.catalog_reaches(lease.version.0).await?;
         let (dispatcher, deadline) = (self.dispatcher(lease.queue), Instant::now() + wait.min(WAIT_MAX));
@@ -255,17 +255,12 @@ impl Messages {
                 Err(outcome) => return Ok((None, outcome)),
             };
             (lease.receive.messages_max, lease.version) = (permit.count, permit.grant.version);
-            let (router, now, route, grant) = (&self.router, Instant::now(), permit.route, permit.grant);
-            let answer = match worker.name.as_deref() {
-                _ if worker.confirms_start => {
-                    let lease = LeaseFor(lease, Some(grant), worker.clone());
-                    Box::pin(router.at_route_by(now, route, lease)).await
-                }
-                Some(name) => {
-                    Box::pin(router.at_route_by(now, route, LeaseBy(lease, Some(grant), name.into()))).await
-                }
-                None => Box::pin(router.at_route_by(now, route, GrantedLease(lease, grant))).await,
+            let request = LeaseRequest {
+                lease,
+                verb: verb.clone(),
             };
+            let to = Destination::Granted(permit.route, permit.grant);
+            let answer = Box::pin(request.send(&self.router, to)).await;
             let (leased, messages) = match answer {
                 Ok(answer) => answer,
                 Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
@@ -425,7 +420,7 @@ impl AtLeader<Messages> for Dispatch {
     type Answer = Result<Dispatched, Error>;
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(Box::pin(owner.dispatch_here(self.0, self.1, &Recipient::default())).await)
+        Ok(Box::pin(owner.dispatch_here(self.0, self.1, LeaseVerb::Plain)).await)
     }
 }
 
@@ -440,7 +435,7 @@ impl AtLeader<Messages> for DispatchBy {
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self(Dispatch(lease, wait), worker) = self;
-        Ok(Box::pin(owner.dispatch_here(lease, wait, &Recipient::named(worker))).await)
+        Ok(Box::pin(owner.dispatch_here(lease, wait, LeaseVerb::By(worker))).await)
     }
 }
 
@@ -455,6 +450,6 @@ impl AtLeader<Messages> for DispatchFor {
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self(Dispatch(lease, wait), worker) = self;
-        Ok(Box::pin(owner.dispatch_here(lease, wait, &worker)).await)
+        Ok(Box::pin(owner.dispatch_here(lease, wait, LeaseVerb::For(worker))).await)
     }
 }

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_core::internal::jobs::Recipient;
-use tokio::time::Instant;
-
 use crate::messages::controls::dispatch::Outcome;
 use crate::messages::header::Header;
 use crate::messages::jobs::context::Delivered;
-use crate::messages::lease::{Lease, LeaseBy, LeaseFor};
+use crate::messages::lease::Lease;
+use crate::messages::lease_request::{Destination, LeaseRequest, LeaseVerb};
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{RouteError, Target};
 
@@ -36,31 +34,21 @@ impl Batch {
     pub(super) async fn fill(
         mut self,
         source: Source,
-        worker: Recipient,
+        verb: LeaseVerb,
     ) -> Result<(Option<Self>, Option<Outcome>), RouteError<Error>> {
-        let Messages { router, replicas, .. } = &self.owner;
-        let confirms_start = worker.confirms_start;
+        let confirms_start = matches!(verb, LeaseVerb::For(_));
+        let request = LeaseRequest {
+            lease: self.lease,
+            verb,
+        };
         let (leased, outcome) = match source {
             Source::Partition(target) => {
-                let (host, now) = (&**replicas, Instant::now());
-                let leased = match worker.name {
-                    _ if confirms_start => {
-                        let leased = router.at_target(host, now, target, LeaseFor(self.lease, None, worker));
-                        leased.await.map(|(_, leased)| leased)
-                    }
-                    Some(worker) => {
-                        let leased = router.at_target(host, now, target, LeaseBy(self.lease, None, worker));
-                        leased.await.map(|(_, leased)| leased)
-                    }
-                    None => router.at_target(host, now, target, self.lease).await,
-                };
-                (
-                    leased.map_err(|error| error.map(|error| self.failed(error.into())))??,
-                    None,
-                )
+                let answer = request.send(&self.owner.router, Destination::Free(target)).await;
+                let (_, leased) = answer.map_err(|error| error.map(|error| self.failed(error.into())))?;
+                (leased?, None)
             }
             Source::Dispatcher(wait) => {
-                let dispatched = Box::pin(self.owner.dispatch(&self.queue, self.lease, wait, worker)).await;
+                let dispatched = Box::pin(self.owner.dispatch(&self.queue, request, wait)).await;
                 let (leased, outcome) = dispatched.map_err(|error| self.failed(error))?;
                 (leased, Some(outcome))
             }

@@ -6,7 +6,7 @@ use super::*;
 use crate::internal::jobs::JobState;
 use crate::internal::test_util::grow;
 use crate::internal::workflows::{StepRequest, When, WorkflowRequest};
-use crate::internal::{Delivered, Outgoing, ReceiveMode};
+use crate::internal::{Delivered, Outgoing, ReceiveContext, ReceiveMode};
 
 #[tokio::test(start_paused = true)]
 async fn progress_and_results_survive_a_split_and_end_a_wait() {
@@ -43,7 +43,13 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
                 visibility_seconds: Some(9_000),
                 ..ReceiveRequest::default()
             };
-            let delivered = api.receive_delivered(&queue, request, ReceiveMode::Key(None), pending());
+            let delivered = api.receive_delivered(
+                &queue,
+                request,
+                ReceiveMode::Key(None),
+                ReceiveContext::empty(),
+                pending(),
+            );
             all.extend(delivered.await.unwrap());
         }
         all

@@ -11,12 +11,11 @@ use bytes::Bytes;
 use futures_util::future::try_join3;
 use laneway_node::internal::jobs::{
     AttemptEnd, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
-    confirming_starts,
 };
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
 };
-use laneway_node::internal::{Accepted, Delivered, Outgoing, ReceiveMode};
+use laneway_node::internal::{Accepted, Delivered, Outgoing, ReceiveContext, ReceiveMode};
 use laneway_node::messages::{
     DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueueRef, ReceiveRequest,
     ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
@@ -398,8 +397,12 @@ impl Run {
                 .broker
                 .on_queue(&self.queue, None, async move |api, queue, _| {
                     let stop = Box::pin(pending());
-                    let receive = api.receive_delivered(queue, request, ReceiveMode::Key(None), stop);
-                    confirming_starts(confirms, receive).await
+                    let context = ReceiveContext {
+                        confirms_start: confirms,
+                        ..ReceiveContext::default()
+                    };
+                    api.receive_delivered(queue, request, ReceiveMode::Key(None), &context, stop)
+                        .await
                 });
             for Delivered { received, job } in receive.await.unwrap_or_default() {
                 let context = job.ok_or_else(|| format!("{received:?} is no job"))?;

@@ -7,7 +7,7 @@ use std::future::pending;
 use futures_util::future::try_join;
 use laneway_node::FeatureLevel;
 use laneway_node::internal::jobs::{AttemptEnd, JobId, JobRequest, JobStatus};
-use laneway_node::internal::{Delivered, ReceiveMode};
+use laneway_node::internal::{Delivered, ReceiveContext, ReceiveMode};
 use laneway_node::messages::{DEFAULT_PROJECT, ReceiveRequest, SettleAction};
 
 use super::{Checked, Client, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
@@ -110,8 +110,14 @@ async fn work(run: &Run, mut client: Client, saw_first: &Cell<Option<JobId>>) ->
         let receive = client
             .broker
             .on_queue(&run.queue, None, async move |api, queue, _| {
-                api.receive_delivered(queue, request, ReceiveMode::Key(None), Box::pin(pending()))
-                    .await
+                api.receive_delivered(
+                    queue,
+                    request,
+                    ReceiveMode::Key(None),
+                    ReceiveContext::empty(),
+                    Box::pin(pending()),
+                )
+                .await
             });
         for Delivered { received, job } in receive.await.unwrap_or_default() {
             let job = job.ok_or_else(|| format!("{received:?} is no job"))?;
