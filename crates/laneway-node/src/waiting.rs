@@ -9,6 +9,7 @@ mod board;
 pub(crate) mod context;
 mod feed;
 pub(crate) mod lost;
+pub(crate) mod parallel;
 mod probe;
 mod proof;
 mod remote;
@@ -18,6 +19,7 @@ mod tests;
 mod waiter;
 pub(crate) mod workers;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ use laneway_replica::Replicas;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::background::{Runner, Task};
@@ -36,7 +39,7 @@ pub(crate) use board::Board;
 pub(crate) use feed::{EndedJobs, Feed, ReadyUpdates, Subscribe, SubscribeEnd};
 pub(crate) use probe::Probe;
 pub(crate) use proof::Prove;
-pub(crate) use waiter::Waiter;
+pub(crate) use waiter::{Ticket, Waiter};
 
 /// Catalog changes within this time share one pass over the waiters.
 const CATALOG_PAUSE: Duration = Duration::from_millis(10);
@@ -103,6 +106,8 @@ pub(crate) struct Waiters {
     recent: watch::Sender<remote::Recent>,
     proof: Mutex<Option<Arc<proof::Proof>>>,
     lost: lost::LostLeases,
+    /// When a request last responded without each partition.
+    late: Mutex<BTreeMap<PartitionId, Instant>>,
     pub(crate) workers: workers::Workers,
 }
 
@@ -120,6 +125,7 @@ impl Waiters {
             recent: watch::Sender::default(),
             proof: Mutex::default(),
             lost: lost::LostLeases::default(),
+            late: Mutex::default(),
         }
     }
 

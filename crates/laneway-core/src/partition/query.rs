@@ -218,6 +218,29 @@ impl PartitionMachine {
             .map_or(0, |(index, number)| index.groups[number.at()].ready_lanes())
     }
 
+    /// How many messages a claim by `group` could take of all lanes at the last stamps, counted up to `max`.
+    /// It is `max` if a dormant lane is ready.
+    #[doc(hidden)]
+    pub fn ready_messages(&self, queue: QueueId, group: &str, max: u32) -> u32 {
+        let Some((index, number)) = self.index.queues.get(&queue).zip(self.group_number(queue, group)) else {
+            return 0;
+        };
+        let index = &index.groups[number.at()];
+        if index.ready.len() < index.ready_lanes() {
+            return max;
+        }
+        let add = |sum: u32, lane: LaneId| {
+            let sum = u64::from(sum) + self.deliverable_messages(lane, group);
+            u32::try_from(sum).ok().filter(|sum| *sum < max)
+        };
+        index
+            .ready
+            .iter()
+            .map(|(_, lane)| *lane)
+            .try_fold(0, add)
+            .unwrap_or(max)
+    }
+
     /// How many messages a claim by `group` could take of a lane at the last stamps.
     pub fn deliverable_messages(&self, lane: LaneId, group: &str) -> u64 {
         let Some(row) = self.lane_row(lane) else { return 0 };

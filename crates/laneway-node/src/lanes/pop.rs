@@ -117,7 +117,7 @@ impl Lanes {
             let wait_until = deadline.filter(|deadline| Instant::now() < *deadline);
             let mut round = Round::new(self, &request, context, &sources, timeout);
             round.grants.extend(grant.take());
-            round.claim_ready(&waiter).await;
+            round.claim_ready(&waiter, wait_until.is_some()).await;
             if wait_until.is_none() {
                 round.ask_leaders(&waiter).await;
             }

@@ -1,6 +1,7 @@
 //! The gateway's side of a receive.
 
 mod batch;
+mod divide;
 mod groups;
 pub(crate) mod oldest;
 pub(super) mod repeats;
@@ -15,7 +16,7 @@ use futures_util::future::{BoxFuture, join, try_join_all};
 use laneway_core::ids::{PartitionId, Slot};
 use laneway_core::messages::Receive;
 use laneway_replica::spans::Stage;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::batch::{Batch, Source};
 use self::groups::split_off_other_groups;
@@ -119,11 +120,10 @@ impl Messages {
             };
             let (results, mut receiver) = join(self.report(queue, acks, values, None), receive()).await;
             let results = results?;
-            // At a remote leader the receive can overtake the acks that free its FIFO group or make room
-            // under a limit.
-            let needs_acks =
-                |queue: &Queue| queue.is_fifo() || queue.limit().is_set() || queue.key_limit().is_set();
-            if matches!(&receiver, Ok(receiver) if !receiver.has_result() && needs_acks(&receiver.queue)) {
+            if let Ok(first) = &receiver
+                && !first.has_result()
+                && first.may_have_overtaken(acked).await
+            {
                 receiver = receive().await;
             }
             if let Ok(receiver) = &mut receiver {
@@ -218,6 +218,10 @@ struct Receiver<'a> {
     served: Vec<PartitionId>,
     /// What the queue's dispatcher said last, if it has one.
     outcome: Option<Outcome>,
+    /// Set in a cluster, for a receive that waits or carries acks: it prefers a short batch to a late one.
+    prompt_since: Option<Instant>,
+    /// Unset for a part of a batch that is left out if the node has no memory for it now.
+    waits_for_memory: bool,
 }
 
 impl<'a> Receiver<'a> {
@@ -268,6 +272,7 @@ impl<'a> Receiver<'a> {
             bytes_max: bytes_max.unwrap_or(u64::MAX).clamp(1, BATCH_BYTES_MAX as u64),
             expires_at_once: visibility_seconds.unwrap_or(queue.settings.visibility_seconds) == 0,
         };
+        let is_prompt = owner.router.peers.is_some() && (!wait.is_zero() || acked.is_some());
         let mut receiver = Self {
             owner,
             queue,
@@ -276,6 +281,8 @@ impl<'a> Receiver<'a> {
             batches: Vec::new(),
             served: Vec::new(),
             outcome: None,
+            prompt_since: is_prompt.then(Instant::now),
+            waits_for_memory: true,
         };
 
         while lease.replay_key.is_some() {
@@ -322,6 +329,8 @@ impl<'a> Receiver<'a> {
             batches: Vec::new(),
             served: Vec::new(),
             outcome: None,
+            prompt_since: None,
+            waits_for_memory: true,
         }
     }
 
@@ -406,7 +415,17 @@ impl<'a> Receiver<'a> {
     async fn take_from(&mut self, source: Source) -> Result<(), RouteError<Error>> {
         self.outcome = None;
         self.lease.receive.nonce = self.context.ids.new_nonce();
-        let grant = self.reserve_memory().await?;
+        let grant = if self.waits_for_memory {
+            self.reserve_memory().await?
+        } else if let Ok(grant) = timeout(Duration::ZERO, self.reserve_memory()).await {
+            grant?
+        } else {
+            return Ok(());
+        };
+        let target = match &source {
+            Source::Partition(target) => Some(*target),
+            Source::Dispatcher(_) | Source::Granted(_) => None,
+        };
         let batch = Batch {
             owner: self.owner.clone(),
             queue: Arc::clone(&self.queue),
@@ -428,7 +447,7 @@ impl<'a> Receiver<'a> {
             .iter()
             .map(|it| it.received.message.body.len() as u64);
         grant.keep(sizes.sum());
-        if let Source::Partition(target) = source {
+        if let Some(target) = target {
             self.served.push(target.partition());
             if self.owner.repeats.record(&batch.messages) {
                 self.owner.repeats.defer(self.lease.queue, target.partition());

@@ -101,11 +101,10 @@ impl Node {
         context: &'a ReceiveContext,
     ) -> BoxFuture<'a, Result<(Vec<AckReply>, PopReply), RequestError>> {
         Box::pin(async move {
-            let lanes = acks.items.iter().flat_map(|item| item.lane);
-            let slots = lanes.map(LaneId::slot).collect();
+            let lanes = acks.items.iter().flat_map(|item| item.lane).collect();
             self.inner
                 .lanes
-                .pop_with_acks(pop, context, self.ack(acks), &slots)
+                .pop_with_acks(pop, context, self.ack(acks), lanes)
                 .await
         })
     }

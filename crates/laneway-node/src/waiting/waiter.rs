@@ -29,6 +29,8 @@ pub(crate) struct Waiter<'a> {
 pub(crate) struct Ticket<'a> {
     pub(crate) queue: QueueId,
     pub(crate) partition: PartitionId,
+    /// The ready work that the board showed there.
+    pub(crate) count: usize,
     /// The board's version when the ticket was taken.
     pub(crate) version: u64,
     waiter: &'a Waiter<'a>,
@@ -92,13 +94,18 @@ impl<'a> Waiter<'a> {
             let preferred = places().filter(|place| prefer(place.1)).choose(&mut rand::rng());
             preferred.or_else(|| places().choose(&mut rand::rng()))
         });
+        let mut count = 0;
         if let Some(place) = place {
-            topic.update(place, |entry| entry.reserved += 1);
+            topic.update(place, |entry| {
+                entry.reserved += 1;
+                count = entry.count;
+            });
         }
         topic.pass_on(self.id);
         place.map(|(queue, partition)| Ticket {
             queue,
             partition,
+            count,
             version,
             waiter: self,
             outcome: Outcome::Cancelled,

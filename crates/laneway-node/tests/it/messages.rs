@@ -21,6 +21,8 @@ mod redrive;
 #[cfg(test)]
 mod retry_only;
 #[cfg(test)]
+mod round_trips;
+#[cfg(test)]
 mod shares;
 #[cfg(test)]
 mod sticky;

@@ -18,8 +18,15 @@ use crate::waiting::lost::ReceiveIds;
 /// lanes stay blocked for this long. A pop that takes longer settles nothing and releases its claim.
 const AUTO_ACK_LEASE_MS: u64 = 5_000;
 
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    pub(super) lanes: u32,
+    pub(super) messages: u32,
+}
+
 /// What one pop response still has room for. A pop for several lanes may claim from several partitions under
 /// one lease id.
+#[derive(Clone, Copy)]
 pub(super) struct Capacity {
     /// The lease id that the claims in all partitions share. With `None`, each claim gets its own.
     lease_id: Option<LeaseId>,
@@ -77,6 +84,21 @@ impl Capacity {
 
     pub(super) fn has_room(&self, bytes_max: u64) -> bool {
         self.lanes > 0 && self.messages > 0 && self.bytes_used < bytes_max
+    }
+
+    pub(super) fn left(&self) -> Size {
+        Size {
+            lanes: self.lanes.into(),
+            messages: self.messages,
+        }
+    }
+
+    pub(super) fn limited_to(self, size: Size) -> Self {
+        Self {
+            lanes: u16::try_from(size.lanes).unwrap_or(self.lanes),
+            messages: size.messages,
+            ..self
+        }
     }
 
     /// A claim for all the remaining capacity.

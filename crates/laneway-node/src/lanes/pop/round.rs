@@ -4,6 +4,8 @@
 //! Work is reported in two ways: by the board, which is this node's view of where messages are ready (see
 //! `waiting`), and by asking the leaders.
 
+mod divide;
+
 use std::collections::BTreeSet;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -14,9 +16,9 @@ use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
 use super::room::Capacity;
-use super::sources::Sources;
+use super::sources::{PopQueue, Sources};
 use super::{LeaderTimeout, empty_reply, named_lane};
-use crate::api::{ErrorClass, ErrorCode, PopRequest, RequestError};
+use crate::api::{ErrorClass, ErrorCode, PopLanes, PopRequest, RequestError};
 use crate::lanes::rates::{Grant, Permit};
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{Route, RouteError, Target, after_another_attempt};
@@ -83,8 +85,13 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Claims where the board shows work.
-    pub(super) async fn claim_ready(&mut self, waiter: &Waiter<'_>) {
+    /// Claims where the board shows work. A pop that `is_prompt` prefers a short batch to a late one.
+    pub(super) async fn claim_ready(&mut self, waiter: &Waiter<'_>, is_prompt: bool) {
+        let divides = is_prompt
+            && self.lanes.router.peers.is_some()
+            && matches!(self.request.lanes, PopLanes::UpTo(2..))
+            && named_lane(&self.request.source).is_none();
+        let started = divides.then(Instant::now);
         let mut tried = BTreeSet::new();
         // Once the pop has messages, it does not delay them for work that became ready after their claim
         // began.
@@ -101,6 +108,20 @@ impl<'a> Round<'a> {
             if named_lane(&self.request.source).is_none() && !self.lanes.router.knows_leader(ticket.partition)
             {
                 ticket.fail();
+                continue;
+            }
+            if let Some(started) = started {
+                if self.batch.is_some() && self.lanes.waiters.is_late(ticket.partition) {
+                    continue;
+                }
+                let version = ticket.version;
+                let found_none = Box::pin(self.claim_divided(waiter, ticket, &mut tried, started)).await;
+                if self.batch.is_some() {
+                    if found_none == Some(true) {
+                        return;
+                    }
+                    ready_by = ready_by.min(version);
+                }
                 continue;
             }
             // The board names a partition, not slots, so the claim needs no route and takes whatever is ready
@@ -123,14 +144,12 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Claims in the partitions that own `slots`, until the pop has messages.
-    pub(super) async fn claim_if_empty(&mut self, slots: &BTreeSet<Slot>) {
+    /// Claims in these partitions, until the pop has messages.
+    pub(super) async fn claim_if_empty(&mut self, partitions: &[PartitionId]) {
         let Some(queue) = self.sources.interest.only_queue() else {
             return;
         };
-        let table = self.lanes.router.slots();
-        let partitions: BTreeSet<_> = slots.iter().map(|slot| table.owner(*slot)).collect();
-        for partition in partitions {
+        for &partition in partitions {
             if self.batch.is_none() && self.wants((queue, partition)) {
                 self.claim(queue, Target::Group(partition), false).await;
             }
@@ -253,17 +272,7 @@ impl<'a> Round<'a> {
     /// throttled.
     async fn claim(&mut self, queue: QueueId, target: Target, confirmed: bool) -> Option<bool> {
         let queue = self.sources.queue(queue)?;
-        let mut batch = match self.batch.take() {
-            Some(batch) => batch,
-            None => {
-                let messages = self.allowance(queue.id).await?;
-                Batch {
-                    queue: queue.id,
-                    capacity: Capacity::new(self.request, &self.context.ids, queue, messages),
-                    reply: empty_reply(self.request, std::slice::from_ref(queue)),
-                }
-            }
-        };
+        let mut batch = self.open_batch(queue).await?;
         let mut claim = batch.capacity.claim(
             &self.lanes.replicas,
             self.request,
@@ -272,13 +281,42 @@ impl<'a> Round<'a> {
             target.partition(),
         );
         claim.confirmed = confirmed;
-        let now = Instant::now();
-        let leader_by = if batch.reply.lanes.is_empty() {
-            self.timeout.leader_by(now)
-        } else {
-            now
-        };
+        let leader_by = self.leader_by(!batch.reply.lanes.is_empty());
         let result = self.lanes.claim_at_leader(target, claim, leader_by).await;
+        let claimed = self.record_claim(&mut batch, (queue.id, target.partition()), result);
+        self.batch = (!batch.reply.lanes.is_empty()).then_some(batch);
+        claimed
+    }
+
+    /// Takes the batch so far, or starts one. `None` if the group's rate allows no message.
+    async fn open_batch(&mut self, queue: &PopQueue) -> Option<Batch> {
+        if self.batch.is_some() {
+            return self.batch.take();
+        }
+        let messages = self.allowance(queue.id).await?;
+        Some(Batch {
+            queue: queue.id,
+            capacity: Capacity::new(self.request, &self.context.ids, queue, messages),
+            reply: empty_reply(self.request, std::slice::from_ref(queue)),
+        })
+    }
+
+    /// A claim waits for an election only if that holds up no other messages.
+    fn leader_by(&self, has_others: bool) -> Instant {
+        let now = Instant::now();
+        if has_others {
+            now
+        } else {
+            self.timeout.leader_by(now)
+        }
+    }
+
+    fn record_claim(
+        &mut self,
+        batch: &mut Batch,
+        source: (QueueId, PartitionId),
+        result: Result<Option<PopReply>, RouteError>,
+    ) -> Option<bool> {
         let claimed = result.as_ref().ok().map(Option::is_some);
         match result {
             Ok(Some(reply)) => batch.capacity.add(reply, &mut batch.reply),
@@ -286,9 +324,8 @@ impl<'a> Round<'a> {
             Err(error) => self.record_error(error),
         }
         if claimed != Some(false) {
-            self.done.insert((queue.id, target.partition()));
+            self.done.insert(source);
         }
-        self.batch = (!batch.reply.lanes.is_empty()).then_some(batch);
         claimed
     }
 

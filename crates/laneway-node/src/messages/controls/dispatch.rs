@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::{FencingToken, Grant};
 use laneway_core::internal::jobs::Recipient;
@@ -68,6 +69,8 @@ pub(crate) enum Outcome {
     Throttled,
 }
 
+type Turn<'a> = tokio::sync::MutexGuard<'a, ()>;
+
 /// `None` if nothing was leased.
 pub(in crate::messages) type Dispatched = (Option<Vec<Delivered>>, Outcome);
 
@@ -103,12 +106,14 @@ impl Dispatcher {
     }
 }
 
-/// A grant that is under way. Unless its outcome is recorded, it counts as lost.
-struct Permit<'a> {
-    dispatcher: &'a Dispatcher,
+/// A grant that is under way. Once it is sent, it counts as lost unless its outcome is recorded.
+pub(in crate::messages) struct Permit {
+    dispatcher: Arc<Dispatcher>,
     owner: FencingToken,
     route: Route,
-    count: u32,
+    pub(in crate::messages) count: u32,
+    /// The highest priority in its partition.
+    pub(in crate::messages) priority: u8,
     grant: Grant,
     leased: Option<u32>,
     /// How long the other partitions go first afterwards.
@@ -117,7 +122,7 @@ struct Permit<'a> {
     is_repeat: bool,
 }
 
-impl Drop for Permit<'_> {
+impl Drop for Permit {
     fn drop(&mut self) {
         // A newer ledger has fenced this grant, or has seen its messages.
         if let Some(ledger) = self
@@ -236,7 +241,7 @@ impl Messages {
 
     async fn dispatch_here(
         &self,
-        mut lease: Lease,
+        lease: Lease,
         wait: Duration,
         verb: LeaseVerb,
     ) -> Result<Dispatched, Error> {
@@ -247,62 +252,126 @@ impl Messages {
             in_one_grant: lease.replay_key.is_some(),
         };
         for _ in 0..ATTEMPTS_MAX {
-            let mut permit = match self
+            let permit = match self
                 .await_grant(&dispatcher, lease.queue, wanted, deadline)
                 .await?
             {
-                Ok(permit) => permit,
+                Ok((permit, _turn)) => permit,
                 Err(outcome) => return Ok((None, outcome)),
             };
-            (lease.receive.messages_max, lease.version) = (permit.count, permit.grant.version);
             let request = LeaseRequest {
                 lease,
                 verb: verb.clone(),
             };
-            let to = Destination::Granted(permit.route, permit.grant);
-            let answer = Box::pin(request.send(&self.router, to)).await;
-            let (leased, messages) = match answer {
-                Ok(answer) => answer,
-                Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
-                Err(error) => return Err(error.into_error().into()),
-            };
-            permit.leased = Some(leased);
-            permit.is_repeat = matches!(&messages, Ok(Some(batch)) if self.repeats.record(batch));
-            permit.defer = match &messages {
-                Ok(Some(_)) => Duration::ZERO,
-                // Another gateway's dispatcher may be taking the same oldest messages.
-                Ok(None) => SURVEY_AGE_MAX,
-                Err(error) if error.code == ErrorCode::NoLeader => SURVEY_AGE_MAX,
-                Err(_) => DEFER_AFTER_ERROR,
-            };
-            let is_short = leased < permit.count;
-            drop(permit);
-            match messages {
-                Ok(None) => {}
-                Err(error) if error.code == ErrorCode::NoLeader && leased == 0 => {}
-                messages => {
-                    let next = dispatcher
-                        .ledger()
-                        .as_ref()
-                        .map(|ledger| ledger.decide(Wanted::up_to(1), Instant::now()));
-                    let has_more = is_short || matches!(next, Some(Verdict::Grant(..) | Verdict::Borrow(..)));
-                    return Ok((messages?, if has_more { Outcome::More } else { Outcome::Done }));
-                }
+            if let leased @ (Some(_), _) = self.lease_granted(permit, request).await? {
+                return Ok(leased);
             }
         }
         Err(retry("the queue changed during the request; retry"))
     }
 
+    /// Up to `count_max` grants that may be leased at once, highest priority first.
+    pub(in crate::messages) async fn permits(
+        &self,
+        lease: Lease,
+        count_max: usize,
+    ) -> Result<Result<Vec<Permit>, Outcome>, Error> {
+        let owner = self.clone();
+        let mut granting = async move { owner.grant_batch(lease, count_max).await }.boxed();
+        match granting.as_mut().now_or_never() {
+            Some(granted) => granted,
+            // A survey must outlive a cancelled receive, or the ledger would miss partitions.
+            None => tokio::spawn(granting).await.map_err(retry)?,
+        }
+    }
+
+    async fn grant_batch(
+        &self,
+        lease: Lease,
+        count_max: usize,
+    ) -> Result<Result<Vec<Permit>, Outcome>, Error> {
+        self.router.catalog_reaches(lease.version.0).await?;
+        let dispatcher = self.dispatcher(lease.queue);
+        let mut left = lease.receive.messages_max;
+        let first = self.await_grant(&dispatcher, lease.queue, Wanted::up_to(left), Instant::now());
+        let (mut next, _turn) = match first.await? {
+            Ok((permit, turn)) => (Some(permit), turn),
+            Err(outcome) => return Ok(Err(outcome)),
+        };
+        let mut permits = Vec::new();
+        while let Some(permit) = next.take() {
+            left -= permit.count;
+            // Any other grant may stop early, and leave messages that outrank the next one's.
+            let takes_all = permit.count == 1 || permit.grant.priority_min == 0;
+            permits.push(permit);
+            if left > 0
+                && takes_all
+                && permits.len() < count_max
+                && let Some(queue) = self.catalog(|catalog| catalog.queue(lease.queue).cloned())
+            {
+                next = self
+                    .decide(
+                        &dispatcher,
+                        &queue,
+                        &self.router.slots(),
+                        Wanted::up_to(left),
+                        true,
+                    )?
+                    .ok();
+            }
+        }
+        Ok(Ok(permits))
+    }
+
+    /// Leases what `permit` allows, and records the outcome in its ledger.
+    pub(in crate::messages) async fn lease_granted(
+        &self,
+        mut permit: Permit,
+        mut request: LeaseRequest,
+    ) -> Result<Dispatched, Error> {
+        let dispatcher = Arc::clone(&permit.dispatcher);
+        request.lease.receive.messages_max = permit.count;
+        request.lease.version = permit.grant.version;
+        permit.leased = None;
+        permit.defer = DEFER_AFTER_ERROR;
+        let to = Destination::Granted(permit.route, permit.grant);
+        let answer = Box::pin(request.send(&self.router, to)).await;
+        let (leased, messages) = match answer {
+            Ok(answer) => answer,
+            Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
+            Err(error) => return Err(error.into_error().into()),
+        };
+        permit.leased = Some(leased);
+        permit.is_repeat = matches!(&messages, Ok(Some(batch)) if self.repeats.record(batch));
+        permit.defer = match &messages {
+            Ok(Some(_)) => Duration::ZERO,
+            // Another gateway's dispatcher may be taking the same oldest messages.
+            Ok(None) => SURVEY_AGE_MAX,
+            Err(error) if error.code == ErrorCode::NoLeader => SURVEY_AGE_MAX,
+            Err(_) => DEFER_AFTER_ERROR,
+        };
+        let is_short = leased < permit.count;
+        drop(permit);
+        let messages = match messages {
+            Err(error) if error.code == ErrorCode::NoLeader && leased == 0 => None,
+            messages => messages?,
+        };
+        let next = dispatcher.with_ledger(|ledger| ledger.decide(Wanted::up_to(1), Instant::now()));
+        let has_more = is_short || matches!(next, Verdict::Grant(..) | Verdict::Borrow(..));
+        Ok((messages, if has_more { Outcome::More } else { Outcome::Done }))
+    }
+
+    /// Returns a grant with the dispatcher's turn, under which further grants can follow.
     async fn await_grant<'a>(
         &self,
         dispatcher: &'a Arc<Dispatcher>,
         id: QueueId,
         wanted: Wanted,
         deadline: Instant,
-    ) -> Result<Result<Permit<'a>, Outcome>, Error> {
+    ) -> Result<Result<(Permit, Turn<'a>), Outcome>, Error> {
         dispatcher.poke.notify_one();
         let mut turn = pin!(dispatcher.turn.lock());
-        let _turn = loop {
+        let turn = loop {
             match timeout_at(deadline.max(Instant::now() + PAUSE_MIN), &mut turn).await {
                 Ok(turn) => break turn,
                 Err(_) if dispatcher.is_throttled.load(Relaxed) => return Ok(Err(Outcome::Throttled)),
@@ -320,7 +389,7 @@ impl Messages {
                 .ok_or(Rejection::QueueGone)?;
             let (table, now) = (self.router.slots(), Instant::now());
             let (limit, wait) = match self.decide(dispatcher, &queue, &table, wanted, surveys > 0)? {
-                Ok(permit) => return Ok(Ok(permit)),
+                Ok(permit) => return Ok(Ok((permit, turn))),
                 Err(Some(Verdict::Rate(wait))) => (Wait::Rate, wait.max(PAUSE_MIN)),
                 Err(Some(Verdict::InFlight)) if surveys > 0 => (Wait::MaxInFlight, pause),
                 Err(Some(Verdict::Empty)) if surveys > 0 => return Ok(Err(Outcome::Empty)),
@@ -356,14 +425,14 @@ impl Messages {
     }
 
     /// Makes a grant, or says why not. `Err(None)`: that takes a survey.
-    fn decide<'a>(
+    fn decide(
         &self,
-        dispatcher: &'a Dispatcher,
+        dispatcher: &Arc<Dispatcher>,
         queue: &Queue,
         table: &RouteTable,
         wanted: Wanted,
         is_surveyed: bool,
-    ) -> Result<Result<Permit<'a>, Option<Verdict>>, Error> {
+    ) -> Result<Result<Permit, Option<Verdict>>, Error> {
         let (mut slot, now) = (dispatcher.ledger(), Instant::now());
         let Some(ledger) = slot
             .as_mut()
@@ -390,19 +459,21 @@ impl Messages {
         if is_stale {
             return Ok(Err(None));
         }
+        let priority = ledger.top_priority().unwrap_or(0);
         ledger.reserve(partition, count);
         let route = table
             .routes()
             .nth(partition.0.into())
             .expect("the ledger is for this table");
         Ok(Ok(Permit {
-            dispatcher,
+            dispatcher: Arc::clone(dispatcher),
+            priority,
             owner: ledger.token,
             route,
             count,
             grant,
-            leased: None,
-            defer: DEFER_AFTER_ERROR,
+            leased: Some(0),
+            defer: Duration::ZERO,
             is_repeat: false,
         }))
     }

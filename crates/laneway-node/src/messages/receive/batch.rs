@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::messages::controls::dispatch::Outcome;
+use crate::messages::controls::dispatch::{Outcome, Permit};
 use crate::messages::header::Header;
 use crate::messages::jobs::context::Delivered;
 use crate::messages::lease::Lease;
@@ -12,11 +12,12 @@ use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{RouteError, Target};
 
 /// Who leases a batch.
-#[derive(Clone, Copy)]
 pub(super) enum Source {
     Partition(Target),
     /// With how long it may wait for a limit.
     Dispatcher(Duration),
+    /// A grant that this gateway has made as the dispatcher.
+    Granted(Box<Permit>),
 }
 
 /// Messages leased in one partition. Dropping the batch releases those still in it, unless the receive has a
@@ -46,6 +47,11 @@ impl Batch {
                 let answer = request.send(&self.owner.router, Destination::Free(target)).await;
                 let (_, leased) = answer.map_err(|error| error.map(|error| self.failed(error.into())))?;
                 (leased?, None)
+            }
+            Source::Granted(permit) => {
+                let dispatched = Box::pin(self.owner.lease_granted(*permit, request)).await;
+                let (leased, outcome) = dispatched.map_err(|error| self.failed(error))?;
+                (leased, Some(outcome))
             }
             Source::Dispatcher(wait) => {
                 let dispatched = Box::pin(self.owner.dispatch(&self.queue, request, wait)).await;

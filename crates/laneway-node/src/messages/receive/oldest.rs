@@ -21,7 +21,7 @@ use crate::api::RequestError;
 use crate::messages::jobs::context::Delivered;
 use crate::messages::{Error, ErrorCode, WallTime};
 use crate::routing::fanout::batched;
-use crate::routing::join::{join_all, try_join_all};
+use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Router};
 
 /// A message may come this many places early, so that a batch needs fewer partitions.
@@ -196,33 +196,18 @@ impl Receiver<'_> {
         result
     }
 
-    /// Leases the shares at once, or in turn if the response has too little room to divide.
-    async fn take_shares(&mut self, shares: &[(PartitionId, u32)]) -> Result<(), Error> {
-        // Each lease may exceed its room by one message.
-        let excess = u64::from(self.queue.settings.message_bytes_max);
-        let has_room = self.lease.bytes_max / shares.len() as u64 > 2 * excess;
-        let mut unknown = None;
-        for shares in shares.chunks(if has_room { shares.len() } else { 1 }) {
-            if self.is_full() {
-                break;
-            }
-            let parts = shares.len() as u64;
-            let mut leases = Vec::new();
-            for &(partition, count) in shares {
-                let mut part = self.part(count);
-                part.lease.bytes_max = (self.lease.bytes_max - (parts - 1) * excess) / parts;
-                leases.push(async move { (part.take_from_group(partition, Duration::ZERO).await, part) });
-            }
-            for (result, part) in join_all(leases).await {
-                // The sweep meets any other error again, and goes on to the next partition.
-                unknown = result
-                    .err()
-                    .filter(|error| error.code == ErrorCode::OutcomeUnknown)
-                    .or(unknown);
-                self.served.extend(part.served);
-                part.batches.into_iter().for_each(|batch| self.add(batch));
-            }
+    /// Leases as many shares at once as the response has room for.
+    async fn take_shares(&mut self, mut shares: &[(PartitionId, u32)]) -> Result<(), Error> {
+        let mut errors = Vec::new();
+        while !shares.is_empty() && !self.is_full() {
+            let (now, later) = shares.split_at(shares.len().min(self.parts_max()));
+            self.take_at_once(now, &mut errors).await;
+            shares = later;
         }
+        // The sweep meets any other error again, and goes on to the next partition.
+        let unknown = errors
+            .into_iter()
+            .find(|error| error.code == ErrorCode::OutcomeUnknown);
         unknown.filter(|_| !self.has_result()).map_or(Ok(()), Err)
     }
 }

@@ -1,6 +1,6 @@
 //! Finding the partitions that have messages: a sweep, a long poll, and the proof that there are none.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::routing::fanout::batched;
 use crate::routing::{RetryDeadline, Route, RouteError, Target};
 use crate::waiting::{Interest, Waiter};
 
-/// Partitions that a receive tries in turn to fill its batch.
+/// Partitions that a receive tries in order to fill its batch.
 const SWEEP_PARTITIONS_MAX: usize = 16;
 
 impl Receiver<'_> {
@@ -105,7 +105,25 @@ impl Receiver<'_> {
         if self.uses_board() && self.is_ordered_by_age() {
             Box::pin(self.take_oldest()).await?;
         }
-        self.take_in_turn(waits, acked).await
+        let mut errors = Vec::new();
+        if self.may_divide_grants() {
+            let error = Box::pin(self.take_grants()).await.err();
+            errors.extend(error.filter(|error| error.code != ErrorCode::NoLeader));
+        }
+        self.take_ready(waits, acked, errors).await
+    }
+
+    /// Whether an empty receive is worth repeating after its acks. At a remote leader it can overtake those
+    /// that free its FIFO group or make room under a limit.
+    pub(super) async fn may_have_overtaken(&self, acked: Option<Slot>) -> bool {
+        if self.queue.limit().is_set() || self.queue.key_limit().is_set() {
+            return true;
+        }
+        let Some(slot) = acked.filter(|_| self.queue.is_fifo()) else {
+            return self.queue.is_fifo();
+        };
+        let partition = self.owner.router.partition_of_slot(slot);
+        !self.uses_board() || !self.ready_partitions().is_empty() || self.unleased(partition).await != Some(0)
     }
 
     /// Adds to a short batch what the local replicas do not show yet. An error only leaves it short.
@@ -113,20 +131,40 @@ impl Receiver<'_> {
         if self.uses_board() {
             let may_lag = |id| !self.owner.replicas.leads(id) && !self.served.contains(&id);
             self.owner.waiters.refresh(self.query(), may_lag).await;
-            drop(self.take_in_turn(false, None).await);
+            drop(self.take_ready(false, None, Vec::new()).await);
         }
     }
 
-    async fn take_in_turn(&mut self, waits: bool, acked: Option<Slot>) -> Result<(), Error> {
+    /// Without a result, it fails with the worst of its own errors and the earlier `errors`.
+    async fn take_ready(
+        &mut self,
+        waits: bool,
+        acked: Option<Slot>,
+        mut errors: Vec<Error>,
+    ) -> Result<(), Error> {
         let mut partitions = self.candidates(waits, acked);
         partitions.retain(|partition| !self.served.contains(partition));
-        let mut errors = Vec::new();
-        for partition in partitions.into_iter().take(SWEEP_PARTITIONS_MAX) {
+        partitions.truncate(SWEEP_PARTITIONS_MAX);
+        let mut partitions = VecDeque::from(partitions);
+        while let Some(partition) = partitions.pop_front() {
             if self.is_full() || self.outcome.is_some_and(|outcome| outcome != Outcome::More) {
                 break;
             }
             if self.owner.router.why_unavailable(partition).is_some() {
                 continue;
+            }
+            if self.may_divide() {
+                if self.has_result() && self.avoids(partition) {
+                    continue;
+                }
+                let shares = self.divide(partition, &mut partitions).await;
+                if shares.len() > 1 || self.has_result() {
+                    let filled = Box::pin(self.take_at_once(&shares, &mut errors)).await;
+                    if self.prompt_since.is_none() {
+                        partitions.extend(filled);
+                    }
+                    continue;
+                }
             }
             match self.take_from_group(partition, Duration::ZERO).await {
                 Err(error) if error.code == ErrorCode::NoLeader && self.queue.needs_grants() => break,

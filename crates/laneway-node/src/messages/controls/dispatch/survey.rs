@@ -82,7 +82,10 @@ impl Messages {
         if has_shares && !is_claimed {
             Box::pin(self.claim_shares(dispatcher, queue.queue_id(), table)).await?;
         }
-        let notify_above = dispatcher.with_ledger(|ledger| ledger.top_priority());
+        // The messages of the last survey's top priority may be gone, so any priority can be news.
+        let notify_above = dispatcher
+            .with_ledger(|ledger| ledger.top_priority())
+            .and(Some(0));
         let questions = dispatcher.with_ledger(|ledger| ledger.begin_survey(Instant::now()));
         let mut by_leader: BTreeMap<u16, Vec<_>> = BTreeMap::new();
         for (route, question) in table.routes().zip(questions) {
