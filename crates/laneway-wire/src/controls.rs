@@ -33,13 +33,18 @@ pub struct LaneControls {
 #[schemars(rename = "ControlsPatch")]
 #[non_exhaustive]
 pub struct LaneControlsPatch {
+    /// Pops return nothing.
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub paused: Option<bool>,
+    /// Delay after the first failure, doubled for each further one. 0 retries at once.
     #[serde(deserialize_with = "input::optional::<input::Millis, _, _>")]
     pub retry_backoff_ms: Option<Int>,
+    /// Where the doubling stops.
     #[serde(deserialize_with = "input::optional::<input::Millis, _, _>")]
     pub retry_backoff_max_ms: Option<Int>,
+    /// Lease expiries allowed per message; the next one dead-letters it. 0 allows any number.
     pub lease_expiry_limit: Option<Int>,
+    /// With `park`, a message that has spent its attempts stops its lane.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_exhausted: Option<OnExhausted>,
 }
@@ -121,8 +126,10 @@ pub struct PurgeLanesResponse {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct TaskRequest {
+    /// Only those of this group.
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub consumer_group: Option<String>,
+    /// Only those of this lane.
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition: Option<String>,
     /// The whole error text.

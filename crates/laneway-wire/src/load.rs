@@ -13,6 +13,7 @@ pub struct LeadersRequest {
     pub node: Option<u16>,
     /// For `pin` and `unpin`: a number or `catalog`. Default: all.
     pub partition: Option<String>,
+    /// Leaders move off a node only above this many commands per second; 0 means never.
     pub balance_above: Option<u32>,
 }
 

@@ -11,6 +11,7 @@ use crate::Object;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct QueueLimits {
+    /// The rate of deliveries for the whole queue.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "object")]
     pub rate: Option<Rate>,
     /// 1 to 1,000,000 messages that are received and not settled.
@@ -26,6 +27,7 @@ pub struct QueueLimits {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct KeyLimits {
+    /// The rate of deliveries for one key.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "object")]
     pub rate: Option<Rate>,
     /// 1 to 1,000,000 messages that are received and not settled.

@@ -27,14 +27,18 @@ pub struct KvOperation {
     /// The namespace: up to 64 lower-case letters, digits, dots, underscores and hyphens.
     #[serde(alias = "namespace")]
     pub ns: Option<String>,
+    /// Up to 512 bytes.
     pub key: Option<String>,
     /// Of `getMany`.
     #[serde(deserialize_with = "crate::input::optional_list")]
     pub keys: Option<Vec<String>>,
     /// Of `getPrefix`, like `after`, `limit` and `keysOnly`.
     pub prefix: Option<String>,
+    /// Lists the keys after this one. Pass the `nextAfter` of the previous page.
     pub after: Option<String>,
+    /// Page size, 1 to 1,000. Default: 100.
     pub limit: Option<i64>,
+    /// Lists the keys without their values.
     pub keys_only: Option<bool>,
     /// Any JSON value, also null.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -42,6 +46,7 @@ pub struct KvOperation {
     /// A write needs either this or `forever`.
     #[schemars(with = "Option<u64>")]
     pub ttl_seconds: Option<Json>,
+    /// The key never expires.
     pub forever: Option<bool>,
     /// The version that the key must have, or 0 if it must not exist.
     #[schemars(with = "Option<u64>")]
@@ -51,8 +56,10 @@ pub struct KvOperation {
     /// Of `incr`, like `min` and `max`.
     #[schemars(with = "Option<f64>")]
     pub delta: Option<Json>,
+    /// A sum below this is not written.
     #[schemars(with = "Option<f64>")]
     pub min: Option<Json>,
+    /// A sum above this is not written.
     #[schemars(with = "Option<f64>")]
     pub max: Option<Json>,
 }
@@ -61,8 +68,10 @@ pub struct KvOperation {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KvResult {
+    /// The operation's position in the request.
     pub index: usize,
     pub op: String,
+    /// False if the operation's condition failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied: Option<bool>,
     /// Why it was not applied: `exists`, `absent`, `version`, `limit` or `type`.
@@ -83,12 +92,15 @@ pub struct KvResult {
     pub expires_at: Option<Option<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updated_at: Option<String>,
+    /// The keys that `getMany` or `getPrefix` found.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rows: Option<Vec<KvRow>>,
+    /// The keys that `getMany` did not find.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub truncated: Option<bool>,
+    /// The `after` of the next page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_after: Option<Option<String>>,
 }
@@ -128,6 +140,7 @@ pub struct KvPrecondition {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct KvWait {
+    /// The namespace.
     pub ns: String,
     /// 1 to 1,024.
     #[serde(deserialize_with = "crate::input::list")]

@@ -17,6 +17,7 @@ pub const LOCK_PERMITS_MAX: u32 = 4_096;
 pub struct LockOperation {
     /// `acquire`, `renew`, `release` or `get`.
     pub op: Option<String>,
+    /// The lock's name, up to 256 bytes.
     pub name: Option<String>,
     /// Required by `acquire` and `renew`.
     #[schemars(with = "Option<u64>")]
@@ -30,6 +31,7 @@ pub struct LockOperation {
     pub limit: Option<i64>,
     /// The number of the permit to renew or release. Default: 0.
     pub slot: Option<i64>,
+    /// For `renew` and `release`: the permit's fencing token.
     pub token: Option<i64>,
 }
 
@@ -61,6 +63,7 @@ pub struct LockResult {
     pub token: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<Option<String>>,
+    /// A transaction with this in its `kv` commits only while the permit is held.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guard: Option<LockGuard>,
     #[serde(skip_serializing_if = "Option::is_none")]

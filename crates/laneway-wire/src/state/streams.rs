@@ -21,6 +21,7 @@ pub struct StreamRegistration {
     pub name: String,
     pub source_queue: String,
     pub sink_queue: Option<String>,
+    /// Identifies the query's definition. A changed hash gets 409, unless `reset` is set.
     pub config_hash: String,
     /// Delete the query's state if its hash has changed.
     pub reset: Option<bool>,
@@ -111,6 +112,7 @@ pub struct StreamAck {
     /// Of the last message that it settles.
     pub transaction_id: Option<String>,
     pub lease_id: Option<String>,
+    /// As in an ack. Default: `completed`.
     pub status: Option<String>,
     /// How many messages it settles if the lease runs on.
     pub count: Option<u64>,
@@ -150,8 +152,10 @@ pub struct StreamLanesRequest<'a> {
     pub query_id: String,
     /// Only lanes whose newest row is at least this old.
     pub untouched_for_ms: Option<i64>,
+    /// The `next` of the previous page.
     #[serde(borrow, default, deserialize_with = "optional::<Id, _, _>")]
     pub after: Option<Text<'a>>,
+    /// Page size, 1 to 1,000. Default: 1,000.
     pub limit: Option<i64>,
 }
 

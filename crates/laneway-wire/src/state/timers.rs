@@ -15,6 +15,7 @@ pub const TIMER_DELAY_SECONDS_MAX: u64 = 90 * 86_400;
 pub struct TimerOperation {
     /// `schedule`, `reschedule` (which is the same) or `cancel`.
     pub op: Option<String>,
+    /// The lane queue that gets the message.
     pub queue: Option<String>,
     /// Names the timer within its queue.
     pub timer_key: Option<String>,
@@ -28,6 +29,7 @@ pub struct TimerOperation {
     pub payload: Option<String>,
     /// The text was compressed with zstd before it was encoded.
     pub payload_zstd: Option<bool>,
+    /// The message's headers.
     #[schemars(with = "Option<std::collections::BTreeMap<String, String>>")]
     pub headers: Option<Json>,
 }
