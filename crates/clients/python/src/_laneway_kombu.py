@@ -1,7 +1,7 @@
 """Adds Laneway's URL schemes to kombu, which has no entry point for transports.
 
-`laneway-kombu.pth` calls this when kombu is imported. It is outside the package `laneway`, so that a program
-with another broker does not load that.
+`laneway-kombu.pth` or `_laneway_start` calls this when kombu is imported. It is outside the package
+`laneway`, so that a program with another broker does not load that.
 """
 
 from __future__ import annotations

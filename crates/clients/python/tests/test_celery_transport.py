@@ -34,7 +34,8 @@ def site(url, tmp_path):
 def test_installing_is_enough_and_loads_nothing_early(url, name):
     program = """
 import sys
-assert not [name for name in sys.modules if "laneway" in name or "kombu" in name]
+loaded = [name for name in sys.modules if "laneway" in name or "kombu" in name]
+assert loaded == (["_laneway_start"] if sys.version_info >= (3, 15) else [])
 import celery, kombu
 kombu.Connection("memory://").connect()
 assert "laneway" not in sys.modules
@@ -43,6 +44,21 @@ assert celery.Celery().send_task("any").state == "PENDING"
     address = f"{url.replace('http', 'laneway')}/{name}"
     variables = {"CELERY_BROKER_URL": address, "CELERY_RESULT_BACKEND": address}
     subprocess.run([sys.executable, "-c", program], env=os.environ | variables, check=True, timeout=WAIT)
+
+
+def test_the_start_file_adds_the_schemes_without_the_pth_file():
+    program = """
+import pathlib, pkgutil, sys, _laneway_start
+with pathlib.Path(_laneway_start.__file__).with_name("laneway-kombu.start").open() as file:
+    [entry] = [line.strip() for line in file if not line.startswith("#")]
+pkgutil.resolve_name(entry)()
+assert not [name for name in sys.modules if "kombu" in name]
+import kombu.transport
+assert kombu.transport.TRANSPORT_ALIASES["laneways"] == "laneway.celery:Transport"
+"""
+    # With -S, Python reads neither file by itself.
+    variables = {"PYTHONPATH": os.pathsep.join(sys.path)}
+    subprocess.run([sys.executable, "-Sc", program], env=os.environ | variables, check=True, timeout=WAIT)
 
 
 def check_ended_leases(url, proxy, folder, pool):
