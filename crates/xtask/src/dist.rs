@@ -20,8 +20,8 @@ use self::platform::{GLIBC_MINOR, Platform};
 use self::python::Tools;
 pub(crate) use self::python::ZIGBUILD;
 use crate::broker::scratch;
-use crate::licenses;
 use crate::repo::{self, command, say};
+use crate::{docs, licenses};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -80,6 +80,7 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
         "the npm packages need npm, so install Node.js 20 or later"
     );
     let tools = Tools::install()?;
+    docs::build()?;
     let built = match &prebuilt {
         Some(binary) => binary.clone(),
         None => build(&Compiler::portable(platform, &tools)?, args.no_pgo)?,
@@ -99,6 +100,7 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
     fs::create_dir(&dist.out)?;
     compiler::strip_debug(&built, &dist.binary, !is_throwaway)?;
     let npm_packages = write_packages(&dist, &tools, prebuilt.is_none())?;
+    write_references(&dist)?;
     let names = files::write_checksums(&dist.out)?;
 
     // Replacing the whole folder keeps pip from choosing a wheel of an earlier run.
@@ -125,6 +127,14 @@ fn build(compiler: &Compiler, no_pgo: bool) -> Result<PathBuf> {
     }
     repo::run(&mut compiler.cargo("build"))?;
     Ok(compiler.binary())
+}
+
+/// Packs what [`docs::build`] wrote.
+fn write_references(dist: &Dist) -> Result<()> {
+    let name = format!("laneway-reference-{VERSION}");
+    let folder = dist.work.join(&name);
+    repo::run(command("cp").arg("-R").arg(docs::folder()).arg(&folder))?;
+    files::tar(&folder, &dist.out.join(format!("{name}.tar.gz")), dist.gzip_level)
 }
 
 /// Returns the file names of the npm packages.

@@ -3,7 +3,7 @@
 //! The tools have folders of their own, because CI tests the libraries at the same time.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -22,8 +22,12 @@ const PYTHON_PACKAGES: [&str; 5] = [
 ];
 const TYPESCRIPT_PACKAGES: [&str; 3] = ["typedoc@0.28.20", "typescript@5.9.3", "@types/node@20.19.0"];
 
+pub(crate) fn folder() -> PathBuf {
+    repo::target_dir().join("reference")
+}
+
 pub(crate) fn build() -> Result<()> {
-    let output = repo::target_dir().join("reference");
+    let output = folder();
     if output.exists() {
         fs::remove_dir_all(&output)?;
     }

@@ -29,8 +29,9 @@ pub(crate) fn write(root: &Path, packages: &[&str], flags: &str, output: &Path) 
             fs::remove_dir_all(earlier)?;
         }
         cargo = repo::cargo();
-        cargo.args("doc --lib --no-deps --workspace --all-features --target-dir".split(' '));
+        cargo.args("doc --lib --no-deps --all-features --target-dir".split(' '));
         cargo.arg(repo::target_dir());
+        cargo.args(packages.iter().map(|package| format!("--package={package}")));
     }
     cargo.env(
         "RUSTDOC",

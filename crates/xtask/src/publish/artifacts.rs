@@ -27,13 +27,14 @@ const NPM: [&str; 6] = [
     "laneway-server-@.tgz",
     "laneway-@.tgz",
 ];
-const DOWNLOADS: [&str; 6] = [
+const DOWNLOADS: [&str; 7] = [
     "laneway-@-linux-x86_64.tar.gz",
     "laneway-@-linux-aarch64.tar.gz",
     "laneway-@-macos-x86_64.tar.gz",
     "laneway-@-macos-aarch64.tar.gz",
     "laneway_@_amd64.deb",
     "laneway_@_arm64.deb",
+    "laneway-reference-@.tar.gz",
 ];
 const IMAGE_ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
 
