@@ -35,6 +35,8 @@ mod jobs;
 mod journal;
 mod letters;
 mod lookup;
+#[cfg(test)]
+mod manual;
 mod message_queue;
 mod middleware;
 mod overview;
