@@ -31,6 +31,7 @@ mod mutants;
 mod platforms;
 mod publish;
 mod queen_suites;
+mod reference;
 mod release;
 mod repo;
 mod rustdoc;
@@ -77,7 +78,8 @@ enum Task {
     /// Type-checks the workspace for macOS on Arm. Needs `micromamba` and `pip`, and installs its tools under
     /// `target/`.
     Platforms,
-    /// Builds the wheels, npm packages, archive and Debian package of one platform in `target/dist/`.
+    /// Builds the wheels, npm packages, archive and Debian package of one platform in `target/dist/`, and
+    /// packs the libraries' references.
     ///
     /// Needs npm, `python3` with `venv`, what `pgo` needs, and on Linux `zig` and `dpkg-deb`. See
     /// docs/install.md.
@@ -181,6 +183,12 @@ enum Task {
     },
     /// Writes docs/configuration.md from the doc comments of the configuration keys.
     ConfigReference,
+    /// Writes docs/reference/ from the broker's OpenAPI document and `--help`. Needs `python3`.
+    Reference {
+        /// Write nothing, and fail if a page is out of date.
+        #[arg(long)]
+        check: bool,
+    },
     /// Runs the steps of `.ci/run`, or only those named.
     Ci(ci::CiArgs),
     /// Fails if rustc or clippy warned during the build of `ci`.
@@ -221,6 +229,7 @@ fn main() -> ExitCode {
         Task::Sim(args) => sim::run(&args),
         Task::Walkthrough { show } => walkthrough::run_all(show),
         Task::ConfigReference => config_reference::write(),
+        Task::Reference { check } => reference::run(check),
         Task::Ci(args) => ci::run_all("ci", ci::steps::CI, &args),
         Task::ReleaseCheck(args) => ci::run_all("release-check", ci::steps::RELEASE, &args),
         Task::Warnings => ci::build::deny_warnings(),

@@ -17,6 +17,7 @@ pub(crate) const CI: &[Step] = &[
     // First, so that little of it runs beside `libraries`, which starts the most processes.
     Step::new("chaos", Light, Xtask("chaos --smoke")),
     Step::new("walkthrough", Light, Xtask("walkthrough")),
+    Step::new("reference", Light, Xtask("reference --check")),
     Step::new("deploy", Light, Xtask("deploy-check")),
     Step::new("clients", Light, Xtask("clients --nodes 1")),
     Step::new("console", Light, Xtask("console")),

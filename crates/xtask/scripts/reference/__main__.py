@@ -1,0 +1,93 @@
+"""Writes docs/reference/ from a broker's OpenAPI document and `--help`."""
+
+import argparse
+import difflib
+import json
+import re
+import subprocess
+import sys
+import tempfile
+import time
+from http.client import HTTPConnection
+from pathlib import Path
+
+import commands
+import routes
+from markup import Page, table
+from schemas import Json
+
+FOLDER = Path(__file__).resolve().parents[4] / "docs/reference"
+START_SECONDS_MAX = 120
+
+ELSEWHERE = """\
+These pages list every route and command. Other pages have the [libraries' options](../clients.md#options),
+the flags of the [worker commands](../jobs.md#the-worker-command), a node's [settings](../configuration.md)
+and its [metrics](../metrics.md)."""
+CONVENTIONS = """\
+Bodies are JSON. A field of a request is optional unless it is marked as required, or its meaning says when
+it is needed. A later release can add fields to a response. Under `/api/v1`, the `partition` of a message is
+its lane. [Roles](../security.md#roles) says what each permission allows.
+
+Every node serves the same descriptions as OpenAPI 3.1 at `/openapi.json`. [SQS and SNS](../sqs.md) and
+[tyo-mq](../tyo-mq.md) have their own protocols."""
+
+
+def fetch_document(binary: Path) -> Json:
+    with tempfile.TemporaryDirectory() as folder:
+        log = Path(folder, "log")
+        with log.open("wb") as output:
+            command = [str(binary), "dev", "--listen", "127.0.0.1:0"]
+            broker = subprocess.Popen(command, cwd=folder, env={}, stdout=output, stderr=output)
+        try:
+            deadline = time.monotonic() + START_SECONDS_MAX
+            while not (port := re.search(rb"listening.*?127\.0\.0\.1:(\d+)\D", log.read_bytes())):
+                if broker.poll() is not None or time.monotonic() > deadline:
+                    sys.exit(f"the broker did not start:\n{log.read_text(errors='replace')}")
+                time.sleep(0.05)
+            connection = HTTPConnection("127.0.0.1", int(port[1]), timeout=START_SECONDS_MAX)
+            connection.request("GET", "/openapi.json")
+            return json.load(connection.getresponse())
+        finally:
+            broker.kill()
+            broker.wait()
+
+
+def generate(binary: Path) -> dict[str, str]:
+    def listing(column: str, pages: list[Page]) -> str:
+        return table(["Page", column], [(f"[{page.title}]({page.file})", page.contents) for page in pages])
+
+    programs = commands.pages(binary)
+    areas, shared = routes.pages(fetch_document(binary))
+    blocks = [ELSEWHERE, "## Commands", listing("Commands", programs)]
+    blocks += ["## Routes", listing("Paths", areas), CONVENTIONS, *shared]
+    return {
+        page.file: page.text() for page in [Page("README.md", "Reference", "", blocks), *programs, *areas]
+    }
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path, help="a built `laneway`")
+    parser.add_argument("--check", action="store_true", help="write nothing, and fail if a page is stale")
+    args = parser.parse_args()
+    if not args.binary.is_file():
+        parser.error(f"there is no file {args.binary}")
+    new = generate(args.binary.resolve())
+    old = {path.name: path.read_text("utf-8") for path in FOLDER.glob("*.md")}
+    stale = sorted(name for name in old | new if old.get(name) != new.get(name))
+    for name in stale:
+        if args.check:
+            before, after = (texts.get(name, "").splitlines(keepends=True) for texts in (old, new))
+            sys.stdout.writelines(difflib.unified_diff(before, after, name, name, n=0))
+        elif name in new:
+            FOLDER.mkdir(exist_ok=True)
+            (FOLDER / name).write_text(new[name], "utf-8")
+            print("wrote", name)
+        else:
+            (FOLDER / name).unlink()
+    if stale and args.check:
+        sys.exit("docs/reference/ is out of date: run `cargo xtask reference`")
+
+
+if __name__ == "__main__":
+    main()
