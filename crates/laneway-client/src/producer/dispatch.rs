@@ -66,6 +66,8 @@ struct Dispatcher {
     /// The messages in first attempts.
     in_flight: usize,
     responded_at: Instant,
+    /// Messages without a lane or group would overtake each other more often outside the rounds.
+    has_ungrouped: bool,
     round: Round,
     routes: Routes,
     sticky: Sticky,
@@ -94,6 +96,7 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
         lanes: HashMap::new(),
         retrying: 0,
         in_flight: 0,
+        has_ungrouped: false,
         responded_at: Instant::now(),
         round: Round {
             number: 0,
@@ -143,6 +146,7 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
 
 impl Dispatcher {
     fn add(&mut self, item: Item) {
+        self.has_ungrouped |= item.message.lane.is_none();
         match self.lanes.entry(item.message.order_key().cloned()) {
             Entry::Occupied(lane) => lane.into_mut().push_back(item),
             Entry::Vacant(lane) => {
@@ -217,7 +221,7 @@ impl Dispatcher {
     }
 
     fn is_light(&self) -> bool {
-        self.in_flight < LIGHT_MESSAGES
+        self.in_flight < LIGHT_MESSAGES && !self.has_ungrouped
     }
 
     fn is_holding_back(&self) -> bool {
