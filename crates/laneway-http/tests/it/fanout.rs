@@ -296,17 +296,21 @@ async fn priority_queue_delivers_the_oldest_and_hears_of_an_urgent_send_at_anoth
         assert_eq!(next().await, at.to_string());
     }
 
-    advance(100).await;
-    let surveyed = Instant::now();
-    assert_eq!(next().await, "10");
-    cluster
-        .send(1, "q", json!({"body": "urgent", "priority": 9}))
-        .await;
-    advance(3).await;
-    assert!(
-        surveyed.elapsed() < Duration::from_millis(25),
-        "the survey must still be in use"
-    );
-    assert_eq!(next().await, "urgent");
+    // This keeps the urgent messages' partition in the ledger, where its priority is then out of date.
+    cluster.send(1, "q", json!({"body": "last", "priority": 1})).await;
+    for oldest in ["10", "11"] {
+        advance(100).await;
+        let surveyed = Instant::now();
+        assert_eq!(next().await, oldest);
+        cluster
+            .send(1, "q", json!({"body": "urgent", "priority": 9}))
+            .await;
+        advance(3).await;
+        assert!(
+            surveyed.elapsed() < Duration::from_millis(25),
+            "the survey must still be in use"
+        );
+        assert_eq!(next().await, "urgent");
+    }
     cluster.stop().await;
 }

@@ -226,8 +226,9 @@ async fn priorities_take_one_survey_and_one_remote_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_leader_holds_back_no_other_messages_and_costs_no_attempt() {
-    let (cluster, queue) = start(QueueType::Standard).await;
+    let (cluster, _) = start(QueueType::Standard).await;
     let node = cluster.node(0);
+    let (queue, _) = Client::with_dlq(node, "once", QueueType::Standard, 1).await;
     for at in 0..3 {
         send_at(cluster.node(at as usize), &queue, at, 0).await;
     }
