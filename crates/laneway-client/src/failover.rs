@@ -269,6 +269,10 @@ impl Cluster {
         self.health.choose(preferred)
     }
 
+    pub(crate) fn choose_after_current(&self, offset: usize) -> usize {
+        self.health.choose_after_current(offset)
+    }
+
     /// Runs `call` once on `node`. After a transient failure, requests that prefer no node go to the next
     /// one.
     pub(crate) async fn attempt<T, E, F>(
@@ -295,6 +299,9 @@ impl Cluster {
         {
             if error.is_node_degraded() {
                 self.health.mark_degraded(node);
+            }
+            if is_other_site(error.code()) {
+                self.health.on_other_site();
             }
             self.health.rotate(node);
         }

@@ -65,6 +65,8 @@ struct State {
     /// The node for requests that prefer none. No other has a better status.
     current: usize,
     used_at: Instant,
+    /// A node has responded as a standby or a superseded site, which its probes do not show.
+    has_other_site: bool,
 }
 
 struct Node {
@@ -88,6 +90,7 @@ impl Health {
             nodes: clients.iter().map(|_| Node::new()).collect(),
             current,
             used_at: Instant::now(),
+            has_other_site: false,
         };
         Arc::new(Self {
             aborts: clients.iter().map(|_| Notify::new()).collect(),
@@ -103,6 +106,18 @@ impl Health {
         preferred
             .filter(|node| state.nodes[*node].status == Status::Up)
             .unwrap_or(state.current)
+    }
+
+    /// The node `offset` places after the current one if that can serve, and otherwise the current one.
+    pub(super) fn choose_after_current(&self, offset: usize) -> usize {
+        let state = self.state();
+        let node = (state.current + offset) % state.nodes.len();
+        let serves = state.nodes[node].status == Status::Up && !state.has_other_site;
+        if serves { node } else { state.current }
+    }
+
+    pub(super) fn on_other_site(&self) {
+        self.state().has_other_site = true;
     }
 
     /// Whether the only address may lead to several nodes.

@@ -297,21 +297,22 @@ async fn long_poll(
         worker.receive(client, asked, one_per_group, &[], wait)
     };
     let cluster = &worker.queue.cluster;
-    let node = cluster.choose(Some((cluster.choose(None) + offset) % cluster.node_count()));
+    let node = cluster.choose_after_current(offset);
     let mut runs = tokio::select! {
         biased;
         received = cluster.long_poll_at(node, LONG_POLL, None, receive) => received?.0,
         // The broker releases what it has claimed for a client that is gone.
         () = stopped => Vec::new(),
     };
+    let was_retried = was_retried.load(SeqCst);
     for run in &mut runs {
-        run.lease.node = Some(node);
+        run.lease.node = (!was_retried).then_some(node);
     }
     Ok(Event::Polled {
         offset,
         asked,
         runs,
-        was_retried: was_retried.load(SeqCst),
+        was_retried,
     })
 }
 
