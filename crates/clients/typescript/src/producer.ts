@@ -11,6 +11,9 @@ import type { Transport } from './transport.js';
 
 /** First attempts in flight to one node. Sends that find no room form the next request. */
 const REQUESTS_PER_NODE_MAX = 4;
+/** The same under a light load, which is fewer messages in those attempts than `LIGHT_MESSAGES`. */
+const LIGHT_REQUESTS_PER_NODE_MAX = 8;
+const LIGHT_MESSAGES = 32;
 /** All requests in flight, including those that are being retried. */
 const REQUESTS_MAX = 64;
 const REQUEST_BYTES_MAX = 4 << 20;
@@ -62,6 +65,8 @@ interface Destination {
   /** Lanes that have messages and no request in flight. */
   readonly ready: Fifo<Lane>;
   firstAttempts: number;
+  /** Those of the first attempts. */
+  messages: number;
 }
 
 export class Producer {
@@ -120,7 +125,8 @@ export class Producer {
   #makeReady(lane: Lane): void {
     const node = lane.name === undefined ? undefined : this.#router?.leaderOf(lane.name);
     let destination = this.#destinations.get(node);
-    if (!destination) this.#destinations.set(node, (destination = { node, ready: new Fifo(), firstAttempts: 0 }));
+    if (!destination)
+      this.#destinations.set(node, (destination = { node, ready: new Fifo(), firstAttempts: 0, messages: 0 }));
     destination.ready.push(lane);
     this.#schedule();
   }
@@ -132,11 +138,7 @@ export class Producer {
     setImmediate(() => {
       this.#scheduled = false;
       for (const destination of this.#destinations.values()) {
-        while (
-          destination.ready.size > 0 &&
-          destination.firstAttempts < REQUESTS_PER_NODE_MAX &&
-          this.#requests < REQUESTS_MAX
-        ) {
+        while (destination.ready.size > 0 && hasRoom(destination) && this.#requests < REQUESTS_MAX) {
           void this.#sendNext(destination);
         }
       }
@@ -147,10 +149,14 @@ export class Producer {
     const { lanes, messages } = this.#takeRequest(destination.ready);
     this.#requests++;
     destination.firstAttempts++;
+    destination.messages += messages.length;
     let isFirstAttempt = true;
     // A request that is retried gives up its place, so that a partition that is down does not stop the others.
     const onAttempted = (): void => {
-      if (isFirstAttempt) destination.firstAttempts--;
+      if (isFirstAttempt) {
+        destination.firstAttempts--;
+        destination.messages -= messages.length;
+      }
       isFirstAttempt = false;
       this.#schedule();
     };
@@ -229,6 +235,10 @@ export class Producer {
       }
     }
   }
+}
+
+function hasRoom({ firstAttempts, messages }: Destination): boolean {
+  return firstAttempts < (messages < LIGHT_MESSAGES ? LIGHT_REQUESTS_PER_NODE_MAX : REQUESTS_PER_NODE_MAX);
 }
 
 /** Finishes the messages that have a final result. If others are left, it throws, and the same request is sent again. */

@@ -26,12 +26,15 @@ import { awaitCommit, withTimeout } from './worker/calls.js';
 import { detailsOf, originalOf } from './worker/details.js';
 import { reidentify } from './worker/identity.js';
 import { Leases, TICK_MS } from './worker/leases.js';
+import { Polls } from './worker/polls.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
 import { type Batch, type Ending, type Received, type Source, toBatches } from './worker/source.js';
 
 const LONG_POLL_MS = 10_000;
 const RECEIVES_MAX = 4;
+/** The same while each free handler receives for itself. */
+const PROMPT_RECEIVES_MAX = 12;
 /** The worker receives no more while this many batches wait for an ack or a `RetryAfter`. */
 const UNSETTLED_MAX = 10_000;
 /** A prefetched message that has not started after this time goes back, so that another worker can take it. */
@@ -102,7 +105,7 @@ export class QueueWorker<R> implements Worker {
   /** The sizes of the receives in flight. */
   readonly #requested: number[] = [];
   #lastReceive: 'full' | 'short' | 'empty' = 'short';
-  #poll: AbortController | undefined;
+  readonly #polls = new Polls();
   /** Counts the calls of the handler that have ended. */
   #handled = 0;
   #stallTimer: NodeJS.Timeout | undefined;
@@ -186,7 +189,7 @@ export class QueueWorker<R> implements Worker {
     this.#turnAt = performance.now();
     this.#startHandlers();
     for (let limit = this.#nextReceive(); limit > 0; limit = this.#nextReceive()) void this.#receive(limit);
-    this.#settler.flush();
+    this.#settler.flush(!this.#polls.hasBacklog);
     if (this.#stoppedAt !== undefined && this.#leases.size + this.#requested.length + this.#running.size === 0)
       this.#finish?.();
   }
@@ -213,7 +216,7 @@ export class QueueWorker<R> implements Worker {
   }
 
   #tickShutdown(now: number, elapsedMs: number): void {
-    if (elapsedMs >= POLL_GRACE_MS) this.#poll?.abort();
+    if (elapsedMs >= POLL_GRACE_MS) this.#polls.abort();
     if (this.#running.size === 0 || elapsedMs >= this.#settings.shutdownTimeoutMs || this.#fatal instanceof AuthError) {
       for (const batch of this.#running) this.#cancel(batch, 'shutdown', 'the worker is stopping');
       this.#flushUntil = Math.min(this.#flushUntil, now + FLUSH_MS);
@@ -224,12 +227,27 @@ export class QueueWorker<R> implements Worker {
     }
   }
 
+  /** Whether spare handlers receive beside the requests in flight, instead of sharing the next one. */
+  #isPrompt(): boolean {
+    const isBatching = this.#polls.hasBacklog && this.#prefetch.isOn;
+    return this.#prefetch.isDivisible && this.#polls.allowsSeveral(this.#turnAt) && !isBatching;
+  }
+
   #nextReceive(): number {
-    const parallelMax = this.#lastReceive === 'full' ? RECEIVES_MAX : 1;
     const batches = this.#ready.size + this.#running.size;
     if (this.#stoppedAt !== undefined || this.#turnAt < this.#receiveAt) return 0;
-    if (this.#requested.length >= parallelMax || this.#leases.size - batches >= UNSETTLED_MAX) return 0;
-    return this.#prefetch.next(this.#unfinished, batches, this.#requested, this.#wantsOnePerGroup());
+    if (this.#leases.size - batches >= UNSETTLED_MAX) return 0;
+    let parts = 1;
+    if (this.#isPrompt()) {
+      const missing = this.#polls.missing(this.#prefetch.concurrency - batches);
+      if (missing <= 0 || this.#requested.length >= PROMPT_RECEIVES_MAX) return 0;
+      if (!this.#polls.hasBacklog) parts = missing;
+    } else {
+      // Reporting a lost receive must not wait for the other polls.
+      const open = this.#requested.length - (this.#lastReceive === 'empty' ? 0 : this.#polls.count);
+      if (open >= (this.#lastReceive === 'full' ? RECEIVES_MAX : 1)) return 0;
+    }
+    return this.#prefetch.next(this.#unfinished, batches, this.#requested, this.#wantsOnePerGroup(), parts);
   }
 
   #wantsOnePerGroup(): boolean {
@@ -237,8 +255,12 @@ export class QueueWorker<R> implements Worker {
   }
 
   async #receive(limit: number): Promise<void> {
-    const acks = this.#settler.takeAcks();
-    const poll = this.#lastReceive === 'empty' && acks.length === 0 ? (this.#poll = new AbortController()) : undefined;
+    const keepsUp = this.#isPrompt() && !this.#polls.hasBacklog;
+    // A receive with acks cannot wait for messages, so it is of use only under a backlog.
+    const acks = keepsUp ? [] : this.#settler.takeAcks();
+    const poll = (keepsUp || this.#lastReceive === 'empty') && acks.length === 0 ? this.#polls.open() : undefined;
+    const signal = poll?.controller.signal;
+    const failures = this.#receiveFailures;
     const requestedAt = performance.now();
     this.#requested.push(limit);
     try {
@@ -247,11 +269,13 @@ export class QueueWorker<R> implements Worker {
         onePerGroup: this.#wantsOnePerGroup(),
         acks,
         waitMs: poll ? LONG_POLL_MS : 0,
-        signal: poll?.signal,
+        node: poll && this.#transport.pick(this.#transport.pick() + poll.offset),
+        signal,
       });
       const { deliveries, verdicts } = received;
       this.#settler.apply(acks, verdicts);
       this.#receiveFailures = 0;
+      this.#polls.noteResponse(limit, deliveries.length, performance.now());
       this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < limit ? 'short' : 'full';
       // A node that is shutting down ends polls at once.
       if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
@@ -259,14 +283,17 @@ export class QueueWorker<R> implements Worker {
     } catch (error) {
       this.#settler.apply(acks, []);
       this.#lastReceive = 'short';
-      this.#receiveAt = performance.now() + backoffMs(this.#receiveFailures++);
+      this.#polls.noteFailure(error, performance.now());
+      // Receives that fail together count once.
+      this.#receiveFailures = failures + 1;
+      this.#receiveAt = performance.now() + backoffMs(failures);
       // A proxy or the client itself may end a long poll. If more is wrong, the next receive shows it.
       const isCut = poll && error instanceof UnavailableError && performance.now() - requestedAt >= LONG_POLL_LATE_MS;
       // The settler sends the acks again, and splits them.
-      const isHandled = isCut || poll?.signal.aborted || (acks.length > 0 && isTooLarge(error));
+      const isHandled = isCut || signal?.aborted || (acks.length > 0 && isTooLarge(error));
       if (!isHandled && !this.#noteError(error)) this.#fail(error);
     }
-    if (poll) this.#poll = undefined;
+    if (poll) this.#polls.close(poll);
     this.#requested.splice(this.#requested.indexOf(limit), 1);
     this.#schedule();
   }

@@ -7,7 +7,7 @@ import copy
 import logging
 import threading
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from time import monotonic
 from typing import Any
@@ -69,9 +69,12 @@ class BatchDispatcher(Dispatcher):
         self._calls: dict[asyncio.Future[None], set[Batch]] = {}
         self._soon: asyncio.Handle | None = None
 
-    def _room(self) -> int:
+    def is_divisible(self) -> bool:
+        return False
+
+    def _room(self, requested: Sequence[int], parts: int) -> int:
         extra = self._prefetch or (self._size if self._may_prefetch() else 0)
-        room = self._concurrency * self._size + extra - (self._held - self._held_in_delay)
+        room = self._concurrency * self._size + extra - (self._held - self._held_in_delay) - sum(requested)
         if room <= 0:
             return 0
         # A lane gives no more until its messages are settled, so a small receive would hide its backlog.

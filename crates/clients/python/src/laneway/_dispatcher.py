@@ -9,7 +9,7 @@ import math
 import random
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
 
@@ -103,29 +103,47 @@ class Dispatcher:
         self._is_ordered: bool | None = None
         self._is_stopping = False
 
-    def wanted(self) -> int:
-        """How many messages to receive now."""
-        return 0 if self._held_in_delay >= _DELAYED_MAX else self._room()
+    def wanted(self, requested: Sequence[int], parts: int = 1) -> int:
+        """How many messages to receive now, beside receives of the sizes in `requested`.
+
+        The room is divided among `parts` receives, of which this is the first.
+        """
+        return 0 if self._held_in_delay >= _DELAYED_MAX else self._room(requested, parts)
+
+    def is_divisible(self) -> bool:
+        """Whether its messages may come through several receives at once, which can overtake each other."""
+        return self._concurrency > 1
+
+    def spare_handlers(self) -> int:
+        return max(0, self._concurrency - len(self.running) - len(self._ready))
+
+    def prefetches(self) -> bool:
+        return self._per_handler() > 1
 
     def resize(self, concurrency: int) -> None:
         self._concurrency = concurrency
         self._has_room.set()
         self._dispatch()
 
-    def _room(self) -> int:
-        idle = max(0, self._concurrency - len(self.running) - len(self._ready))
-        if self._prefetch:
-            per_handler, capacity = self._prefetch + 1, self._concurrency + self._prefetch
-        elif self._may_prefetch():
-            horizon = _ORDERED_PREFETCH_SECONDS if self._is_ordered else _PREFETCH_SECONDS
-            # It grows with the number of samples, so that one quick handler does not fetch a backlog.
-            per_handler = min(self._handled + 1, int(horizon / max(self._mean_seconds, 1e-6)))
-            capacity = min(per_handler * self._concurrency, _PREFETCH_MAX)
-        else:
+    def _per_handler(self) -> int:
+        if self._prefetch or not self._may_prefetch():
+            return (self._prefetch or 0) + 1
+        horizon = _ORDERED_PREFETCH_SECONDS if self._is_ordered else _PREFETCH_SECONDS
+        # It grows with the number of samples, so that one quick handler does not fetch a backlog.
+        return min(self._handled + 1, int(horizon / max(self._mean_seconds, 1e-6)))
+
+    def _room(self, requested: Sequence[int], parts: int) -> int:
+        idle = math.ceil(max(0, self.spare_handlers() - sum(requested)) / parts)
+        if not self._may_prefetch():
             # A second message might be of the same lane, and would then wait.
             fills = self._is_ordered is False or self.wants_one_per_group()
             return min(idle, self._source.batch_max if fills else 1)
-        room = capacity - (self._held - self._held_in_delay)
+        per_handler = self._per_handler()
+        if self._prefetch:
+            capacity = self._concurrency + self._prefetch
+        else:
+            capacity = min(per_handler * self._concurrency, _PREFETCH_MAX)
+        room = math.ceil((capacity - (self._held - self._held_in_delay) - sum(requested)) / parts)
         if self._is_ordered:
             # All of a receive may be from one lane, and so for one handler.
             room = min(room, per_handler)

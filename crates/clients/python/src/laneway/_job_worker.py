@@ -72,7 +72,13 @@ class JobSource(MessageSource):
         return await self._settle("start", [each._receipt for each in messages], seconds)
 
     async def exchange(
-        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
+        self,
+        settlements: Sequence[Settlement],
+        count: int,
+        lease: int,
+        wait: int,
+        one_per_group: bool,
+        offset: int = 0,
     ) -> tuple[Rejections, list[Message]]:
         if not self._is_prepared:
             await self._prepare()
@@ -92,7 +98,9 @@ class JobSource(MessageSource):
             failed = (each.message for each, error in zip(settlements, rejections, strict=True) if not error)
             await asyncio.gather(*map(self.cancel, failed))
         else:
-            rejections, messages = await super().exchange(settlements, count, lease, wait, one_per_group)
+            rejections, messages = await super().exchange(
+                settlements, count, lease, wait, one_per_group, offset
+            )
         for settlement, rejection in zip(settlements, rejections, strict=True):
             if settlement.message._started and not (rejection and rejection.retryable):
                 _log_attempt(settlement, rejection, ended)

@@ -123,6 +123,10 @@ class Nodes:
     def pick(self, preferred: Node | None = None) -> Node:
         return preferred if preferred and preferred.is_up else min(self.all, key=_preference)
 
+    def after_current(self, offset: int) -> Node:
+        """The node that is so many places behind the current one, if it is up."""
+        return self.pick(self.by_preference()[offset % len(self.all)])
+
     def by_preference(self) -> list[Node]:
         return sorted(self.all, key=_preference)
 

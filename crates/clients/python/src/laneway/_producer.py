@@ -35,6 +35,10 @@ _REQUEST_BYTES_MAX = 1_000_000
 # towards the second limit, so that a partition that is down does not stop the others.
 _FIRST_ATTEMPTS_MAX = 2
 _REQUESTS_MAX = 32
+# While first attempts are slow and hold few messages, more of them start, at this interval.
+_LIGHT_ATTEMPTS_MAX = 8
+_LIGHT_MESSAGES = 32
+_LIGHT_INTERVAL = 0.005
 
 
 class Buffer:
@@ -99,7 +103,11 @@ class _Destination:
     # Lanes that have sends and are in no request. `None` stands for the messages without an order.
     ready: deque[str | None] = field(default_factory=deque)
     first_attempts: int = 0
+    # Those of the first attempts.
+    messages: int = 0
     requests: int = 0
+    started_at: float = 0.0
+    timer: asyncio.TimerHandle | None = None
 
 
 class Producer(ABC):
@@ -155,16 +163,28 @@ class Producer(ABC):
     def _flush(self) -> None:
         self._is_flush_scheduled = False
         for node, destination in list(self._destinations.items()):
-            while (
-                destination.ready
-                and destination.first_attempts < _FIRST_ATTEMPTS_MAX
-                and destination.requests < _REQUESTS_MAX
-            ):
+            while destination.ready and destination.requests < _REQUESTS_MAX and self._is_due(destination):
+                sends = self._take(destination.ready)
                 destination.first_attempts += 1
+                destination.messages += len(sends)
                 destination.requests += 1
-                task = asyncio.create_task(self._run(node, destination, self._take(destination.ready)))
+                destination.started_at = monotonic()
+                task = asyncio.create_task(self._run(node, destination, sends))
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
+
+    def _is_due(self, destination: _Destination) -> bool:
+        """Whether a request may start. If only the interval prevents that, it schedules a flush."""
+        if destination.timer:
+            destination.timer.cancel()
+        if destination.first_attempts < _FIRST_ATTEMPTS_MAX:
+            return True
+        if destination.first_attempts >= _LIGHT_ATTEMPTS_MAX or destination.messages >= _LIGHT_MESSAGES:
+            return False
+        left = destination.started_at + _LIGHT_INTERVAL - monotonic()
+        if left > 0:
+            destination.timer = asyncio.get_running_loop().call_later(left, self._schedule_flush)
+        return left <= 0
 
     def _take(self, ready: deque[str | None]) -> list[_Send]:
         """Fills a request. It has one `traceparent` header, so sends of different traces cannot share it."""
@@ -198,6 +218,7 @@ class Producer(ABC):
                 await self._attempt(node or self._sticky.node, request)
             finally:
                 destination.first_attempts -= 1
+                destination.messages -= len(sends)
                 self._schedule_flush()
             await self._retry(request)
         except Exception as error:

@@ -10,6 +10,8 @@ from ._transport import new_id
 
 # The broker's limit.
 _LOST_MAX = 8
+# More than one request can report, because all of a worker's receives may fail together.
+_KEPT_MAX = 4 * _LOST_MAX
 
 
 class Receives:
@@ -21,7 +23,7 @@ class Receives:
     @contextmanager
     def attempt(self) -> Iterator[dict[str, str]]:
         """Yields the headers for one request. The block must not hand on any message."""
-        receive_id, reported = new_id(), self._lost
+        receive_id, reported = new_id(), self._lost[:_LOST_MAX]
         headers = {"x-laneway-receive-id": receive_id}
         if reported:
             headers["x-laneway-lost-receives"] = ",".join(reported)
@@ -29,7 +31,7 @@ class Receives:
             yield headers
         except BaseException as error:
             if self._is_lost(error):
-                self._lost = [*self._lost, receive_id][-_LOST_MAX:]
+                self._lost = [*self._lost, receive_id][-_KEPT_MAX:]
             raise
         self._lost = [each for each in self._lost if each not in reported]
 

@@ -88,9 +88,18 @@ class Source(Protocol):
         """Whether the program has set the queue's retry delay to 0, which the hints do not show."""
 
     async def exchange(
-        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
+        self,
+        settlements: Sequence[Settlement],
+        count: int,
+        lease: int,
+        wait: int,
+        one_per_group: bool,
+        offset: int = 0,
     ) -> tuple[Rejections, list[Message]]:
-        """Settles, then receives up to `count` messages. Only without settlements can it `wait`."""
+        """Settles, then receives up to `count` messages. Only without settlements can it `wait`.
+
+        A long poll goes to the node at `offset` from the current one.
+        """
 
     async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
         """Extends the lease of messages of one receive, in a request of at most `seconds`."""
@@ -128,7 +137,13 @@ class LaneSource:
         return self.queue in self._transport.settings.retried_at_once
 
     async def exchange(
-        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
+        self,
+        settlements: Sequence[Settlement],
+        count: int,
+        lease: int,
+        wait: int,
+        one_per_group: bool,
+        offset: int = 0,
     ) -> tuple[Rejections, list[Message]]:
         path = f"{self._pop}&batch={count}&partitions={min(count, _LANES_PER_POP_MAX)}&leaseSeconds={lease}"
         results: list[wire.AckResult] = []
@@ -150,7 +165,12 @@ class LaneSource:
             path += f"&wait=true&timeout={wait * 1000}"
             with self._receives.attempt() as ids:
                 response = await self._transport.request(
-                    "GET", path, headers=self._headers | ids, seconds=seconds, is_poll=wait > 0
+                    "GET",
+                    path,
+                    headers=self._headers | ids,
+                    seconds=seconds,
+                    is_poll=wait > 0,
+                    node=self._transport.nodes.after_current(offset),
                 )
             popped = response["messages"] if response else []
         if popped:
@@ -254,7 +274,13 @@ class MessageSource:
         return False
 
     async def exchange(
-        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
+        self,
+        settlements: Sequence[Settlement],
+        count: int,
+        lease: int,
+        wait: int,
+        one_per_group: bool,
+        offset: int = 0,
     ) -> tuple[Rejections, list[Message]]:
         if settlements and settlements[0].verb == "sleep":
             return await self._sleep(settlements), []
@@ -276,6 +302,7 @@ class MessageSource:
                 headers=self._headers | ids,
                 seconds=seconds,
                 is_poll=wait > 0,
+                node=self._transport.nodes.after_current(offset),
             )
         if response["messages"]:
             self.hints = response.get("hints") or _NO_HINTS

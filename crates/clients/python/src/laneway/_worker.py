@@ -9,6 +9,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from time import monotonic
 from typing import TypedDict
 
@@ -19,6 +20,7 @@ from ._errors import RETRY_DELAY_MAX, LanewayError
 from ._leases import Lease
 from ._message import Message
 from ._overdue import OverdueSettlements
+from ._polls import Polls
 from ._signals import is_from_signal_handler
 from ._sources import BatchLimit, Rejections, Settlement, Source
 from ._transport import backoff
@@ -35,6 +37,8 @@ _PREFETCH_MAX = 10_000
 _POLL_SECONDS = 2
 # The least time between empty polls. A node that is shutting down responds to them at once.
 _POLL_PAUSE = 0.1
+# Requests with settlements in flight, while handlers do not wait for each other.
+_SETTLING_MAX = 4
 # How long a handler has to end once it was interrupted at shutdown.
 _INTERRUPT_SECONDS = 1.0
 _LOG_INTERVAL = 10.0
@@ -126,7 +130,11 @@ class AsyncWorker:
         self._outbox: list[Settlement] = []
         self._overdue = OverdueSettlements(self._settle, source.batch_max, self._on_decided)
         self._batch_limit = BatchLimit(source.batch_max)
-        self._poll: asyncio.Task[None] | None = None
+        self._polls = Polls()
+        # The requests with settlements, each with its lanes.
+        self._settling: dict[asyncio.Task[None], set[str]] = {}
+        # The requests that receive, each with its size.
+        self._requested: dict[asyncio.Task[None], int] = {}
         self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
         arguments = source, start, concurrency, prefetch, retry_delay, timeout, self._enqueue, self._wake
         self._dispatcher = (
@@ -196,7 +204,9 @@ class AsyncWorker:
             for message, lease in self._leases.items():
                 lease.remove(message)
             self._dispatcher.close()
-            tasks = [task for task in (pump, self._poll, self._overdue.sender) if task]
+            tasks = [
+                task for task in (pump, *self._polls.open, *self._settling, self._overdue.sender) if task
+            ]
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -212,39 +222,87 @@ class AsyncWorker:
         self._leases.pop(message).remove(message)
 
     async def _pump(self) -> None:
-        """Sends settlements one request at a time, which keeps their order. Long polls run beside it."""
-        while self._outbox or self._poll or not self._are_handlers_done:
+        while self._outbox or self._settling or self._polls.open or not self._are_handlers_done:
             self._wake.clear()
-            count = 0 if self._poll or self._stopping.is_set() else self._dispatcher.wanted()
-            if self._outbox:
-                settlements = self._take_settlements()
-                if count and any(each.has_result for each in settlements):
-                    # A receive cannot carry results, and need not wait for them.
-                    self._poll, count = asyncio.create_task(self._long_poll(count)), 0
-                await self._exchange(settlements, count, 0)
-            elif count:
-                self._poll = asyncio.create_task(self._long_poll(count))
-            else:
-                await self._wake.wait()
+            self._start_settlements()
+            self._start_polls()
+            await self._wake.wait()
 
-    async def _long_poll(self, count: int) -> None:
+    def _is_prompt(self) -> bool:
+        """Whether spare handlers receive beside the requests in flight, instead of sharing the next one."""
+        is_batching = self._polls.has_backlog and self._dispatcher.prefetches()
+        return self._dispatcher.is_divisible() and self._polls.allows_several() and not is_batching
+
+    def _wanted(self, parts: int = 1) -> int:
+        if self._stopping.is_set():
+            return 0
+        return self._dispatcher.wanted(list(self._requested.values()), parts)
+
+    def _start_settlements(self) -> None:
+        is_prompt = self._is_prompt()
+        limit = _SETTLING_MAX if is_prompt else 1
+        while len(self._settling) < limit and (settlements := self._take_settlements()):
+            # A receive with acks cannot wait for messages, so it is of use only under a backlog.
+            receives = self._polls.has_backlog if is_prompt else not self._requested
+            # A receive cannot carry results, and need not wait for them.
+            has_results = any(each.has_result for each in settlements)
+            count = self._wanted() if receives and not has_results else 0
+            task = self._start_request(partial(self._exchange, settlements, count, 0), count)
+            self._settling[task] = {
+                each.message.lane for each in settlements if each.message.lane is not None
+            }
+            if has_results and not is_prompt and not self._requested:
+                self._start_poll(1)
+
+    def _start_polls(self) -> None:
+        if not self._is_prompt():
+            if not self._requested and not self._settling:
+                self._start_poll(1)
+        # Receives must not outrun their settlements.
+        elif len(self._outbox) < (1 if self._polls.has_backlog else self._source.batch_max):
+            for missing in range(self._polls.missing(self._dispatcher.spare_handlers()), 0, -1):
+                self._start_poll(1 if self._polls.has_backlog else missing)
+
+    def _start_poll(self, parts: int) -> None:
+        if count := self._wanted(parts):
+            offset = self._polls.next_offset()
+            self._polls.open[self._start_request(partial(self._long_poll, count, offset), count)] = offset
+
+    def _start_request(self, request: Callable[[], Awaitable[object]], count: int) -> asyncio.Task[None]:
+        async def run() -> None:
+            try:
+                await request()
+            finally:
+                for requests in self._polls.open, self._settling, self._requested:
+                    requests.pop(task, None)
+                self._wake.set()
+
+        # An eager task factory would run the request before it is registered.
+        task = asyncio.Task(run())
+        if count:
+            self._requested[task] = count
+        return task
+
+    async def _long_poll(self, count: int, offset: int) -> None:
         started = monotonic()
         # A retry does not wait, so it succeeds even if every long poll is cut off.
-        if not await self._exchange([], count, 0 if self._failures else _POLL_SECONDS):
-            await asyncio.sleep(started + _POLL_PAUSE - monotonic())
-        self._poll = None
-        self._wake.set()
+        if await self._exchange([], count, 0 if self._failures else _POLL_SECONDS, offset):
+            return
+        await asyncio.sleep(started + _POLL_PAUSE - monotonic())
+        if self._polls.failed_at >= started and len(self._requested) > 1 and not self._stopping.is_set():
+            # Reporting a lost receive must not wait for the other polls.
+            await self._exchange([], count, 0)
 
     def _take_settlements(self) -> list[Settlement]:
         taken: list[Settlement] = []
         rest: list[Settlement] = []
-        source, verb = self._source, self._outbox[0].verb
         # A lane's settlements keep their order: only its first unsettled message can be dead-lettered.
-        passed_over: set[str] = set()
+        passed_over = {lane for lanes in self._settling.values() for lane in lanes}
         room = _RESULTS_BYTES_MAX
         for settlement in self._outbox:
             lane = settlement.message.lane
-            fits = len(taken) < self._batch_limit.count and (source.mixes_verbs or settlement.verb == verb)
+            mixes = not taken or self._source.mixes_verbs or settlement.verb == taken[0].verb
+            fits = mixes and len(taken) < self._batch_limit.count
             if fits and room > 0 and lane not in passed_over:
                 room -= len(settlement.message._result)
                 taken.append(settlement)
@@ -255,16 +313,19 @@ class AsyncWorker:
         self._outbox = rest
         return taken
 
-    async def _exchange(self, settlements: list[Settlement], count: int, wait: int) -> bool:
+    async def _exchange(self, settlements: list[Settlement], count: int, wait: int, offset: int = 0) -> bool:
         """Makes one request, and backs off if it fails. Returns whether messages came."""
         error: LanewayError | None
         messages: list[Message] = []
+        failures = self._failures
         try:
             # After a failure, a response is likelier to be lost, along with the messages that it has leased.
             count = 0 if settlements and self._failures else count
             rejections, messages = await self._source.exchange(
-                settlements, count, self._lease_seconds, wait, self._dispatcher.wants_one_per_group()
+                settlements, count, self._lease_seconds, wait, self._dispatcher.wants_one_per_group(), offset
             )
+            if count:
+                self._polls.on_response(count, len(messages))
             error = self._confirm(settlements, rejections)
             self._batch_limit.on_success()
         except LanewayError as failure:
@@ -285,7 +346,9 @@ class AsyncWorker:
             self._accept(messages)
         if error:
             self._report(error)
-            self._failures += 1
+            self._polls.on_failure(error.code)
+            # Requests that fail together count once.
+            self._failures = failures + 1
             await asyncio.sleep(backoff(self._failures, error))
         else:
             self._failures = 0

@@ -87,10 +87,10 @@ export class LaneSource implements Source<LaneReceipt> {
   }
 
   async #pop(
-    { limit, acks, waitMs, signal }: Receive<LaneReceipt>,
+    { limit, acks, waitMs, node, signal }: Receive<LaneReceipt>,
     headers: Record<string, string>,
   ): Promise<Received<LaneReceipt>> {
-    const request = { parameter: this.queue, query: { ...this.#query, batch: limit }, headers };
+    const request = { parameter: this.queue, query: { ...this.#query, batch: limit }, headers, node };
     if (acks.length > 0) {
       const { acknowledgments, judge } = encode(acks);
       const { body, text } = await this.#transport.exchange('POST /api/v1/pop/queue/{queue}', {

@@ -5,6 +5,8 @@ import { randomUUID } from 'node:crypto';
 import { UnavailableError } from '../errors.js';
 
 const LISTED_MAX = 8;
+/** More than one request can list, because all of a worker's receives may fail together. */
+const KEPT_MAX = 4 * LISTED_MAX;
 
 export class LostReceives {
   /** Oldest first. Of a refused receive, the broker has said that it did nothing. */
@@ -13,7 +15,7 @@ export class LostReceives {
   /** Makes one attempt of a receive, which must send the headers that it gets. */
   async track<T>(receive: (headers: Record<string, string>) => Promise<T>): Promise<T> {
     const id = randomUUID().replaceAll('-', '');
-    const listed = this.#lost.map((lost) => lost.id);
+    const listed = this.#lost.slice(0, LISTED_MAX).map((lost) => lost.id);
     const headers: Record<string, string> = { 'x-laneway-receive-id': id };
     if (listed.length > 0) headers['x-laneway-lost-receives'] = listed.join();
     try {
@@ -31,6 +33,6 @@ export class LostReceives {
     if (this.#lost.push({ id, wasRefused }) <= LISTED_MAX) return;
     // The refusals during an election must not displace the receive that the failed node had.
     const refused = this.#lost.findIndex((lost) => lost.wasRefused);
-    this.#lost.splice(Math.max(refused, 0), 1);
+    if (refused >= 0 || this.#lost.length > KEPT_MAX) this.#lost.splice(Math.max(refused, 0), 1);
   }
 }

@@ -93,7 +93,7 @@ export class MessageSource implements Source<string> {
   }
 
   async receive(
-    { limit, onePerGroup, acks, waitMs, signal }: Receive<string>,
+    { limit, onePerGroup, acks, waitMs, node, signal }: Receive<string>,
     headers?: Record<string, string>,
   ): Promise<Received<string>> {
     const { ack } = encode(acks);
@@ -109,6 +109,7 @@ export class MessageSource implements Source<string> {
         },
         headers: { ...WANT_HINTS, ...this.identity, ...headers, ...ids },
         waitMs,
+        node,
         signal,
       }),
     );

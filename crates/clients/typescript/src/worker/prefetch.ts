@@ -39,6 +39,16 @@ export class Prefetch {
     return (this.#fixed ?? this.#batchSize) === undefined;
   }
 
+  /** Whether the worker's messages may come through several long polls. */
+  get isDivisible(): boolean {
+    return this.concurrency > 1 && !this.#batchSize;
+  }
+
+  /** Whether it receives messages before a handler is free for them. */
+  get isOn(): boolean {
+    return this.#perHandler() > 1;
+  }
+
   get stallMs(): number {
     return STALL_MS + 2 * this.#handlerMs;
   }
@@ -71,9 +81,9 @@ export class Prefetch {
   /**
    * The size of the next receive, or 0 for none. The worker holds `messages` that are not finished, in `batches` that each
    * need a handler. `requested` has the sizes of the receives in flight. With `fillsGroups`, one receive can bring a FIFO group
-   * for each idle handler.
+   * for each idle handler. The room is divided among `parts` receives, of which this is the first.
    */
-  next(messages: number, batches: number, requested: readonly number[], fillsGroups = false): number {
+  next(messages: number, batches: number, requested: readonly number[], fillsGroups = false, parts = 1): number {
     const expected = requested.reduce((sum, size) => sum + size, 0);
     if (this.#batchSize) return this.#nextForBatches(this.#batchSize, messages + expected);
     // Responses can overtake each other, and a single handler should get the oldest message first.
@@ -83,13 +93,14 @@ export class Prefetch {
       this.#fixed === undefined ? Math.min(this.concurrency * perHandler, HELD_MAX) : this.concurrency + this.#fixed,
       Math.floor(HELD_BYTES_MAX / this.#messageBytes),
     );
-    if (fillsGroups) return Math.max(0, Math.min(this.#receiveMax, this.concurrency - batches - expected));
+    const share = (count: number): number => Math.ceil(count / parts);
+    if (fillsGroups) return Math.max(0, Math.min(this.#receiveMax, share(this.concurrency - batches - expected)));
     const room = capacity - messages - expected;
     const most = Math.min(this.#receiveMax, this.#ordered ? perHandler : Infinity);
     const idle = this.concurrency - batches - (this.#ordered ? requested.length : expected);
     if (this.#staggers()) return idle > 0 && requested.length === 0 ? 1 : 0;
     // An idle handler gets work even if a slow lane has filled the capacity.
-    if (idle > 0) return Math.min(most, Math.max(room, this.#ordered ? 1 : idle));
+    if (idle > 0) return Math.min(most, share(Math.max(room, this.#ordered ? 1 : idle)));
     return room > 0 && room >= Math.min(most, capacity / 2) ? Math.min(most, room) : 0;
   }
 

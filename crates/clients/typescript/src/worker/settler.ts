@@ -7,6 +7,8 @@ import { type Batch, REQUEST_WEIGHT_MAX, type Settlement, type Source, type Verd
 
 /** Messages that finish while this many requests are in flight share the next one. */
 const REQUESTS_MAX = 2;
+/** The same without a backlog, when a lane's next message may be waiting for the ack. */
+const PROMPT_REQUESTS_MAX = 8;
 
 export interface SettlerEvents<R> {
   /** The broker needs to hear no more about the batch. */
@@ -49,8 +51,8 @@ export class Settler<R> {
   }
 
   /** Sends what no receive has taken. */
-  flush(): void {
-    while (this.#fresh.size > 0 && this.#requests < REQUESTS_MAX) {
+  flush(isPrompt: boolean): void {
+    while (this.#fresh.size > 0 && this.#requests < (isPrompt ? PROMPT_REQUESTS_MAX : REQUESTS_MAX)) {
       this.#requests++;
       void this.#send(this.#take(this.#fresh)).then(() => {
         this.#requests--;

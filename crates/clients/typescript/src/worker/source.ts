@@ -71,6 +71,7 @@ export interface Receive<R> {
   /** Settlements without an ending. A receive that carries any cannot wait. */
   readonly acks: readonly Settlement<R>[];
   readonly waitMs: number;
+  readonly node?: number;
   readonly signal?: AbortSignal;
 }
 
