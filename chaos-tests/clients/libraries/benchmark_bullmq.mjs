@@ -1,7 +1,8 @@
 // The TypeScript library on one node beside BullMQ on a Redis that syncs every write, in alternating rounds.
+// With --replicated, three nodes run beside a Redis (7.2 or later) whose sends also wait for a replica's sync.
 //
 // node benchmark_bullmq.mjs LANEWAY_BINARY [--rounds 3] [--seconds 2] [--jobs 10000] [--children 999]
-//   [--concurrency 50] [--redis-server PATH] [--packages FOLDER]
+//   [--concurrency 50] [--replicated] [--redis-server PATH] [--packages FOLDER]
 // Without --packages, it first installs bullmq, ioredis and this checkout's library in target/bullmq-benchmark.
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
@@ -10,6 +11,7 @@ import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { parseArgs } from 'node:util';
 
@@ -20,6 +22,8 @@ const PEERS = ['bullmq@6.9.0', 'ioredis@6.2.0'];
 const TEXT = 'x'.repeat(200);
 const FILL_BATCH = 500;
 const JOINS = 3;
+/** The time in which a new cluster spreads its leaders. */
+const SETTLE_MS = 5_000;
 const ROW_TIMEOUT_MS = 60_000;
 
 /**
@@ -41,6 +45,7 @@ const { values: options, positionals } = parseArgs({
     jobs: { type: 'string', default: '10000' },
     children: { type: 'string', default: '999' },
     concurrency: { type: 'string', default: '50' },
+    replicated: { type: 'boolean', default: false },
     'redis-server': { type: 'string', default: 'redis-server' },
     packages: { type: 'string' },
   },
@@ -76,8 +81,10 @@ function install() {
 
 /** @returns {Promise<Side>} */
 async function laneway() {
-  const broker = await load('laneway/testing').startBroker({ binary: resolve(positionals[0]) });
-  const client = new (load('laneway').Client)({ urls: broker.url });
+  const nodes = options.replicated ? 3 : undefined;
+  const broker = await load('laneway/testing').startBroker({ binary: resolve(positionals[0]), nodes });
+  if (options.replicated) await sleep(SETTLE_MS);
+  const client = new (load('laneway').Client)({ urls: broker.urls });
   const running = (/** @type {any} */ worker) => {
     const ended = worker.run();
     return () => (worker.stop(), ended);
@@ -116,12 +123,13 @@ async function laneway() {
   };
 }
 
-async function startRedis() {
+/** @param {string[]} more */
+async function startRedis(...more) {
   const port = Number((await freeAddress()).split(':')[1]);
   const folder = mkdtempSync(join(tmpdir(), 'redis-'));
   const settings = { bind: '127.0.0.1', port, dir: folder, save: '', appendonly: 'yes', appendfsync: 'always' };
   const flags = Object.entries(settings).flatMap(([name, value]) => [`--${name}`, `${value}`]);
-  const server = spawn(options['redis-server'], flags, { stdio: ['ignore', 'pipe', 'inherit'] });
+  const server = spawn(options['redis-server'], [...flags, ...more], { stdio: ['ignore', 'pipe', 'inherit'] });
   const stop = () => {
     process.off('exit', stop);
     server.kill('SIGKILL');
@@ -135,20 +143,43 @@ async function startRedis() {
   return { connection: { host: '127.0.0.1', port }, stop };
 }
 
+/**
+ * Returns a function that waits until both servers have synced the client's earlier writes.
+ * WAITAOF blocks its connection, so the callers of one turn of the event loop share one.
+ * @param {any} client
+ */
+function syncer(client) {
+  /** @type {Promise<void> | undefined} */
+  let next;
+  return () =>
+    (next ??= nextTurn().then(async () => {
+      next = undefined;
+      assert.deepEqual(await client.call('WAITAOF', 1, 1, ROW_TIMEOUT_MS), [1, 1]);
+    }));
+}
+
 /** @returns {Promise<Side>} */
 async function bullmq() {
   const { FlowProducer, Queue, Worker } = load('bullmq');
-  const { connection, stop } = await startRedis();
-  const flows = new FlowProducer({ connection });
+  const { connection, stop } = await startRedis('--repl-diskless-sync-delay', '0');
+  const replica = options.replicated ? await startRedis('--replicaof', connection.host, `${connection.port}`) : null;
+  // WAITAOF covers only the writes of its own connection.
+  const sender = new (load('ioredis').Redis)(connection);
+  const sync = syncer(sender);
+  /** @type {<T>(write: Promise<T>) => Promise<T>} */
+  const durable = (write) => (replica ? write.then((result) => sync().then(() => result)) : write);
+  const flows = new FlowProducer({ connection: sender });
   const opened = [flows];
   return {
     async queue(name, keepsResults) {
-      const queue = new Queue(name, { connection, defaultJobOptions: { removeOnComplete: !keepsResults } });
+      const queue = new Queue(name, { connection: sender, defaultJobOptions: { removeOnComplete: !keepsResults } });
       opened.push(queue);
       const child = (/** @type {Payload} */ data) => ({ name: 'child', queueName: name, data });
       return {
         add: async (payloads) =>
-          payloads.length === 1 ? [await queue.add('child', payloads[0])] : queue.addBulk(payloads.map(child)),
+          payloads.length === 1
+            ? [await durable(queue.add('child', payloads[0]))]
+            : durable(queue.addBulk(payloads.map(child))),
         work(handler, onJoin) {
           const handle = async (/** @type {any} */ job) =>
             job.name === 'child' ? handler(job.data) : onJoin?.(Object.values(await job.getChildrenValues()));
@@ -156,11 +187,13 @@ async function bullmq() {
           return () => worker.close();
         },
         result: async (job) => (await queue.getJob(job.id)).returnvalue,
-        startJoin: (payloads) => flows.add({ name: 'parent', queueName: name, children: payloads.map(child) }),
+        startJoin: (payloads) => durable(flows.add({ name: 'parent', queueName: name, children: payloads.map(child) })),
       };
     },
     async stop() {
       await Promise.all(opened.map((each) => each.close()));
+      sender.disconnect();
+      replica?.stop();
       stop();
     },
   };
