@@ -71,6 +71,8 @@ pub(crate) struct Shared {
     pub(crate) bodies: BodyReader,
     /// The backups that may be streamed at a time.
     pub(crate) backups: Arc<tokio::sync::Semaphore>,
+    /// A digest pauses each partition, so many at once would time out its other requests.
+    pub(crate) digest_turn: tokio::sync::Mutex<()>,
     pub(crate) pacer: Pacer,
     pub(crate) sends: Shedder,
     pub(crate) responses: ResponseBudget,
@@ -100,6 +102,7 @@ impl Gateway {
             shared: Arc::new(Shared {
                 bodies: BodyReader::new(&config, node.memory()),
                 backups: Arc::new(tokio::sync::Semaphore::new(backups_max(&node))),
+                digest_turn: tokio::sync::Mutex::new(()),
                 pacer: Pacer::default(),
                 sends: Shedder::new(Instant::now()),
                 hints: LaneHints::default(),

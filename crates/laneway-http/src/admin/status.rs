@@ -26,6 +26,7 @@ pub(crate) async fn status(gateway: Gateway, _: Request) -> Result<Response, Api
 }
 
 pub(crate) async fn digest(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
+    let _turn = gateway.digest_turn.lock().await;
     let digests = gateway.node.digests().await?;
     Ok(json::response(
         StatusCode::OK,
