@@ -120,11 +120,13 @@ impl Room {
         timeout(WAIT_MAX, waiting).await.map_err(|_| self.full())
     }
 
-    /// The charge for a body. The largest must still fit on a small node that does little else.
+    /// The charge for a body. The largest must still fit on a small or full node, beside the connections
+    /// of those that wait.
     pub(super) fn cost(&self, bytes: u64) -> u64 {
         bytes
             .saturating_mul(REQUEST_COPIES)
             .min(self.memory.total_bytes() / 2)
+            .min(self.memory.in_flight_bytes_max() / 4 * 3)
             .max(bytes)
     }
 

@@ -62,14 +62,12 @@ pub(crate) async fn cycle(gateway: Gateway, request: Request) -> Result<Response
         find_query(&gateway, caller, &given.query_id).await?,
         lane_id(&given.partition_id)?,
     );
-    let needed = [
-        (!pushes.is_empty(), Permission::Send),
-        (given.ack.is_some(), Permission::Settle),
-    ];
-    needed
-        .into_iter()
-        .filter(|(is_needed, _)| *is_needed)
-        .try_for_each(|(_, permission)| caller.check(permission))?;
+    if !pushes.is_empty() {
+        caller.check(Permission::Send)?;
+    }
+    if given.ack.is_some() {
+        caller.check(Permission::Settle)?;
+    }
     scope::check_pushes(caller, &pushes)?;
     scope::check_objects(&gateway, caller, &[LaneObject::Lane(lane)]).await?;
 
