@@ -119,22 +119,23 @@ class Subject:
         return response.ok or str(response.status) in line.words
 
     def drive(self, line: Line, seconds: float, step: Step) -> None:
-        # One caller first finds the largest size that is legal on this node.
         for sized, body in self.sizes(line):
             request = Request(self.target(sized), body, "chunked" in line.words)
-            alone = self.node.exchange(request)
-            self.shrink = alone.fitting_share or 0.8
-            if self.is_expected(line, alone) or self.is_full and alone.is_refusal and not alone.fitting_share:
+            requests = [replace(request, line=self.target(sized)) for _ in range(CALLERS)]
+            # Padding takes the same path on every route, so all callers start at once and get less time.
+            is_padded = body.endswith(b" ")
+            # Otherwise one caller first finds the largest size that is legal on this node.
+            responses = burst(self.node.port_for(request), requests if is_padded else [request], seconds / 10)
+            first = min(responses, key=lambda it: (not self.is_expected(line, it), it.is_refusal))
+            self.shrink = first.fitting_share or 0.8
+            if self.is_expected(line, first) or self.is_full and first.is_refusal and not first.fitting_share:
                 break
-            may_shrink = alone.status == 413 or alone.is_refusal or "paged" in line.words
-            require(may_shrink, f"one caller got {alone}")
+            require(first.status == 413 or first.is_refusal or "paged" in line.words, f"a caller got {first}")
         else:
-            require(False, f"one caller got {alone}")
-        # Padding takes the same path on every route, so it gets less time.
-        seconds /= 10 if body.endswith(b" ") else 1
-        requests = [replace(request, line=self.target(sized)) for _ in range(CALLERS)]
-        responses = burst(self.node.port_for(request), requests, seconds)
-        step.note = f"{len(body)} bytes: {alone.status}, then {tally(responses)}"
+            require(False, f"a caller got {first}")
+        if not is_padded:
+            responses = burst(self.node.port_for(request), requests, seconds)
+        step.note = f"{len(body)} bytes: {first.status}, then {tally(responses)}"
         for response in responses:
             # The first caller may have created or deleted the object.
             is_explained = response.is_refusal or response.status in (404, 409)
