@@ -9,8 +9,9 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # A node sizes itself by this limit. It has no default, because existing volumes may need more.
-  mem_limit: ${NODE_MEMORY:?set the memory of each node, such as 2g. For existing volumes, first read Memory in docs/deployment.md}
+  # A node sizes itself by this limit. The default is none, because existing volumes may need any size.
+  # See "Memory" in docs/deployment.md.
+  mem_limit: ${NODE_MEMORY:-0}
   stop_grace_period: 30s
   healthcheck:
     test: [CMD, laneway, ctl, ready, --node]

@@ -17,9 +17,9 @@ pub(super) fn render(image: &Container) -> Result<Vec<Container>> {
     ];
     let mut compose = repo::command("docker-compose");
     compose.args(args);
-    let unsized_run = compose.env("NODE_MEMORY", "").output()?;
+    let unset: Value = serde_json::from_str(&output(compose.env("NODE_MEMORY", ""))?)?;
     ensure!(
-        !unsized_run.status.success(),
+        fields(&unset["services"]).all(|(_, service)| service["mem_limit"].is_null()),
         "a default memory limit could shrink existing nodes below their stored state"
     );
     let project: Value = serde_json::from_str(&output(compose.env("NODE_MEMORY", "2g"))?)?;
