@@ -106,9 +106,11 @@ def beside_batches(node: Node) -> Iterator[None]:
 
     def send() -> None:
         push(node, batch(100))
-        # The pause bounds what a slow operation has to copy.
-        while not ended.wait(2):
+        # The pauses grow, or a slow machine would write faster than the operation copies.
+        pause = 2
+        while not ended.wait(pause):
             push(node, batch(100))
+            pause *= 2
 
     with ThreadPoolExecutor(8) as pool:
         senders = [pool.submit(send) for _ in range(8)]
