@@ -14,11 +14,15 @@ pub(super) const PARSED_ITEM_BYTES: u64 = 350;
 pub(super) const ITEM_TEXT_BYTES: usize = 16;
 
 const MESSAGE_BYTES: u64 = 600;
-const LANE_BYTES: u64 = 1_200;
+const LANE_BYTES: u64 = 750;
 const NEW_QUEUE_BYTES: u64 = 4_000;
-const ACK_BYTES: u64 = 1_500;
+const ACK_BYTES: u64 = 500;
 const KEY_READ_BYTES: u64 = 1_000;
 const KEY_WRITE_BYTES: u64 = 2_000;
+
+/// A push or a batch of acks makes one call for each lane, and so many at a time.
+const CALLS_MAX: usize = 4_096;
+const CALL_BYTES: u64 = 6_000;
 
 /// Up to this many runs of one lane count as different lanes, which saves hashing their names.
 const RUNS_MAX: usize = 1_024;
@@ -45,19 +49,26 @@ pub(crate) fn edit(body_bytes: usize) -> u64 {
 pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem]) -> u64 {
     let content = content_bytes(items);
     let largest = items.iter().map(|item| item.payload.len()).max().unwrap_or(0);
-    content.max(body_bytes as u64) + content + largest as u64 + beside_content(node, items)
+    let lanes = count_lanes(items);
+    content.max(body_bytes as u64)
+        + content
+        + largest as u64
+        + beside_content(node, items, lanes)
+        + calls(lanes)
 }
 
 /// A transaction keeps its body, and a prepared one is stored until it commits.
 pub(crate) fn transaction(node: &Node, body_bytes: usize, pushes: &[PushItem], others: usize) -> u64 {
     let content = content_bytes(pushes).max(body_bytes as u64);
-    5 * content + beside_content(node, pushes) + others as u64 * KEY_WRITE_BYTES
+    let messages = beside_content(node, pushes, count_lanes(pushes)) * 9 / 8;
+    5 * content + messages + others as u64 * KEY_WRITE_BYTES
 }
 
 pub(crate) fn acks(body_bytes: usize, items: &[AckItem]) -> u64 {
     let text = |item: &AckItem| item.transaction_id.len() + item.error.as_deref().map_or(0, str::len);
     let text: usize = items.iter().map(text).sum();
-    body_bytes as u64 + 9 * text as u64 / 2 + items.len() as u64 * ACK_BYTES
+    let targets = items.chunk_by(|a, b| a.lane == b.lane && a.lease_id == b.lease_id && a.group == b.group);
+    body_bytes as u64 + 7 * text as u64 / 2 + items.len() as u64 * ACK_BYTES + calls(targets.count())
 }
 
 /// A read of stream state. The response budget pays for its values.
@@ -72,14 +83,22 @@ fn content_bytes(items: &[PushItem]) -> u64 {
     items.iter().map(bytes).sum::<usize>() as u64
 }
 
-/// What messages take for their results, their lanes, their queues and encryption.
-fn beside_content(node: &Node, items: &[PushItem]) -> u64 {
+fn calls(lanes: usize) -> u64 {
+    lanes.min(CALLS_MAX) as u64 * CALL_BYTES
+}
+
+fn count_lanes(items: &[PushItem]) -> usize {
     let runs = || items.chunk_by(|a, b| a.lane == b.lane && a.queue == b.queue);
-    let mut lanes = runs().count();
-    if lanes > RUNS_MAX {
-        let names: HashSet<_> = runs().map(|run| (&run[0].queue, &run[0].lane)).collect();
-        lanes = names.len();
+    let count = runs().count();
+    if count <= RUNS_MAX {
+        return count;
     }
+    let names: HashSet<_> = runs().map(|run| (&run[0].queue, &run[0].lane)).collect();
+    names.len()
+}
+
+/// What messages take for their results, their lanes, their queues and encryption.
+fn beside_content(node: &Node, items: &[PushItem], lanes: usize) -> u64 {
     let result = |item: &PushItem| MESSAGE_BYTES + (item.transaction_id.len() + item.queue.len()) as u64;
     let mut bytes = items.iter().map(result).sum::<u64>() + lanes as u64 * LANE_BYTES;
     let mut new_queues = HashSet::new();

@@ -104,6 +104,7 @@ pub(super) fn http(file: &RawNodeFile, checker: &Checker<'_>) -> Result<HttpConf
         body_bytes_max: raw.body_bytes_max,
         bodies_bytes_max: raw.bodies_bytes_max,
         process_bytes_max: (file.process_bytes_max > 0).then_some(file.process_bytes_max),
+        is_size_configured: file.process_bytes_max > 0,
         connections_max: raw.connections_max,
         head_read_timeout: Duration::from_millis(raw.head_read_timeout_ms),
         body_read_timeout: Duration::from_millis(raw.body_read_timeout_ms),

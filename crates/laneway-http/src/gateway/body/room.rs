@@ -108,7 +108,7 @@ impl Room {
         }
         line::shrink(&mut held.work, peak);
         // The line limits larger peaks. In the account they would leave no room for others' receives.
-        let charged = peak.min(self.memory.total_bytes() / 128);
+        let charged = peak.min(self.memory.total_bytes() / 256);
         if charged > held.memory.bytes() {
             held.memory.resize(charged);
         }
