@@ -255,10 +255,9 @@ export class QueueWorker<R> implements Worker {
   }
 
   async #receive(limit: number): Promise<void> {
-    const keepsUp = this.#isPrompt() && !this.#polls.hasBacklog;
-    // A receive with acks cannot wait for messages, so it is of use only under a backlog.
-    const acks = keepsUp ? [] : this.#settler.takeAcks();
-    const poll = (keepsUp || this.#lastReceive === 'empty') && acks.length === 0 ? this.#polls.open() : undefined;
+    const isPrompt = this.#isPrompt();
+    const acks = isPrompt && !this.#polls.expectsMessages ? [] : this.#settler.takeAcks();
+    const poll = (isPrompt || this.#lastReceive === 'empty') && acks.length === 0 ? this.#polls.open() : undefined;
     const signal = poll?.controller.signal;
     const failures = this.#receiveFailures;
     const requestedAt = performance.now();

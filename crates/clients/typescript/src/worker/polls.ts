@@ -38,6 +38,11 @@ export class Polls {
     return this.#score >= BACKLOG_SCORE;
   }
 
+  /** Whether a receive with acks, which cannot wait, is of use. An open poll suggests that the backlog has ended. */
+  get expectsMessages(): boolean {
+    return this.#score >= (this.count > 0 ? 2 : 1) * BACKLOG_SCORE;
+  }
+
   allowsSeveral(now: number): boolean {
     return now < this.#deliveredAt + RECENT_MS && now >= this.#failedAt + RECENT_MS;
   }
