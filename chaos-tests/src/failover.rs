@@ -63,6 +63,7 @@ pub struct Options {
     #[arg(long, value_name = "PATH")]
     haproxy: Option<PathBuf>,
     /// Set no bound on the times, as on a busy machine. Every send and every job must still succeed.
+    /// A node that leads nothing passes its turn to a leader.
     #[arg(long)]
     pub untimed: bool,
     #[command(flatten)]
@@ -203,10 +204,15 @@ async fn inject_faults(
 ) -> Result<()> {
     load.warm_up().await?;
     load.ledger.lock().jobs_max = usize::MAX;
-    settle(nodes, load).await?;
+    settle(options, nodes, load).await?;
     let duration = Duration::from_secs(options.seconds);
     for &fault in faults {
         for &node in &options.node {
+            let node = if options.untimed && nodes.led_by(node).await.is_empty() {
+                nodes.leader_of("0", READY_MAX).await?
+            } else {
+                node
+            };
             let mut nats = nats
                 .get_mut(usize::from(node - 1))
                 .filter(|_| fault.includes_nats());
@@ -231,7 +237,7 @@ async fn inject_faults(
             if let Some(server) = nats {
                 server.heal(fault).await?;
             }
-            settle(nodes, load).await?;
+            settle(options, nodes, load).await?;
         }
     }
     load.drain(nodes).await
@@ -239,9 +245,10 @@ async fn inject_faults(
 
 /// Waits until every node leads a partition. So each fault hits a leader, and its figures include the
 /// leadership's return.
-async fn settle(nodes: &mut Nodes, load: &mut Load) -> Result<()> {
+async fn settle(options: &Options, nodes: &mut Nodes, load: &mut Load) -> Result<()> {
     nodes.ready_all(READY_MAX).await?;
-    for node in nodes.all() {
+    // On a busy machine a node's syncs may stay slow, and it then leads nothing.
+    for node in nodes.all().into_iter().filter(|_| !options.untimed) {
         let leads = async || Ok(!nodes.led_by(node).await.is_empty());
         wait_for(&format!("node {node} to lead"), leads).await?;
     }

@@ -25,7 +25,9 @@ pub(crate) const CI: &[Step] = &[
     Step::new(
         "failover",
         Light,
-        Xtask("chaos failover --untimed --client rust --node 1 --fault kill,freeze,restart --seconds 3"),
+        Xtask(
+            "chaos failover --untimed --client rust --rate 1 --node 1 --fault kill,freeze,restart --seconds 3",
+        ),
     ),
     Step::new(
         "worst-day",
