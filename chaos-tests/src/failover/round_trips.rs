@@ -42,9 +42,9 @@ pub struct Options {
 
 /// Runs in the empty folder `dir`, and prints a table.
 pub async fn run(options: &Options, binary: &Path, dir: &Path) -> Result<()> {
-    say(format_args!(
-        "| Round trips: median (90th percentile) | Python | TypeScript | Rust |\n| --- | --- | --- | --- |"
-    ));
+    let mut table = String::from(
+        "| Round trips: median (90th percentile) | Python | TypeScript | Rust |\n| --- | --- | --- | --- |",
+    );
     for (addresses, title) in [(3, "three addresses"), (1, "one address")] {
         // A new cluster has no leases of the workers that were killed.
         let dir = dir.join(addresses.to_string());
@@ -53,9 +53,10 @@ pub async fn run(options: &Options, binary: &Path, dir: &Path) -> Result<()> {
         let urls = Vec::from_iter(urls(&nodes).split(',').take(addresses)).join(",");
         for (kind, flag) in [("jobs", None), ("lanes", Some("--lanes"))] {
             let cells = measure(options, &urls, flag, &dir).await?;
-            say(format_args!("| {kind}, {title} | {} |", cells.join(" | ")));
+            table += &format!("\n| {kind}, {title} | {} |", cells.join(" | "));
         }
     }
+    say(format_args!("{table}"));
     Ok(())
 }
 
