@@ -208,7 +208,7 @@ verbs! {
         173, level 1: backup::create::StableCount => replicas,
         174, level 4: backup::archive::ReadReport => archive,
         180, level 1: lanes::spans::TraceDeadLetters => replicas,
-        190, level 3: messages::subscriptions::status::ReadStatuses => messages,
+        190, level ANY: messages::subscriptions::status::ReadStatuses => messages,
         197, level 7: messages::jobs::records::ReadLargeJob => replicas,
         198, level 7: messages::jobs::sleep::SleepJobs => replicas,
         199, level 7: messages::jobs::find::FindUnique => replicas,
