@@ -85,7 +85,9 @@ class Connection:
     def send(self, request: Request) -> None:
         line = request.line
         protocol, action = line.split(" ", 1)
-        framing = "transfer-encoding: chunked" if request.is_chunked else f"content-length: {len(request.body)}"
+        framing = (
+            "transfer-encoding: chunked" if request.is_chunked else f"content-length: {len(request.body)}"
+        )
         headers = f"host: {HOST}:{self.port}\r\n{framing}\r\n"
         if protocol == "sqs":
             line = "POST /"

@@ -25,7 +25,9 @@ def reserve_port() -> socket.socket:
 def takes_size(binary: Path) -> bool:
     """Releases before 0.7 can only be given the account that a container's limit would give them."""
     command = [str(binary), "check-config"]
-    printed = subprocess.run(command, capture_output=True, env={"LANEWAY_PROCESS_BYTES_MAX": "1"}, check=False)
+    printed = subprocess.run(
+        command, capture_output=True, env={"LANEWAY_PROCESS_BYTES_MAX": "1"}, check=False
+    )
     return b"at least" in printed.stderr
 
 

@@ -4,6 +4,7 @@ import contextlib
 import json
 import re
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
@@ -170,26 +171,36 @@ def many_lanes(run: Run) -> None:
     """Every lane has a message from before a time, and a thousand also have one from after it."""
 
     def write(thousand: int) -> None:
-        push(
-            node,
-            expand('{"items":[«{"queue":"q","partition":"customer-%d-$","payload":1},*1000»]}' % thousand),
-        )
+        items = [{"queue": "q", "partition": f"customer-{thousand}-{at}", "payload": 1} for at in range(1000)]
+
+        def is_stored() -> bool:
+            """A node rejects new lanes while it packs the others, so those are sent again."""
+            results = node.call(PUSH, json.dumps({"items": items}).encode()).json()
+            rejected = [it for it in results if "error" in it]
+            resent.update(it["code"] for it in rejected)
+            items[:] = [items[it["index"]] for it in rejected]
+            return not items
+
+        wait_until("the lanes are stored", is_stored)
 
     def check_lag(group: str) -> None:
         depth = node.call(f"GET /api/v1/resources/queues/q/depth?group={group}")
         counts = re.findall(rb'"(?:pending|processing)":(\d+)', depth.body)[:2]
         require(sum(map(int, counts)) == 1000, f"1,000 messages are later, but the depth is {depth}")
 
-    def seek(_: int) -> None:
+    def seek(callers: int) -> None:
         body = json.dumps({"timestamp": between}).encode()
-        response = node.call("POST /api/v1/consumer-groups/g/queues/q/seek", body)
-        require(response.json()["updated"] == thousands * 1000, f"a seek got {response}")
+        request = Request("POST /api/v1/consumer-groups/g/queues/q/seek", body)
+        for response in burst(node.port, [request] * callers, 10 * run.seconds):
+            require(response.ok and response.json()["updated"] == thousands * 1000, f"a seek got {response}")
 
+    resent: Counter[str] = Counter()
     thousands = run.lanes // 1000
     with cluster(run.binary, 512) as (node,):
         neighbour = Neighbour(node)
-        with run.step(f"write {thousands * 1000:,} lanes", [node], neighbour):
+        with run.step(f"write {thousands * 1000:,} lanes", [node], neighbour) as step:
             in_parallel(2, thousands, write)
+            step.note = f"sent again: {dict(resent)}"
         between = now()
         write(0)
         with run.step("a restart", [node], None):
@@ -197,7 +208,7 @@ def many_lanes(run: Run) -> None:
             node.start()
             node.wait_until_ready()
         with run.step(f"{CALLERS} seeks to a time", [node], neighbour):
-            in_parallel(CALLERS, CALLERS, seek)
+            seek(CALLERS)
             check_lag("g")
         with run.step("a group with a start time", [node], neighbour):
             node.call(f"GET /api/v1/pop/queue/q?consumerGroup=late&subscriptionFrom={between}&batch=1")
@@ -210,5 +221,5 @@ def many_lanes(run: Run) -> None:
             )
         with run.step("a split of each partition, and a seek", [node], neighbour):
             split(node)
-            seek(0)
+            seek(1)
             check_lag("g")
