@@ -13,6 +13,7 @@ from node import Node, cluster
 from table import Line, expand
 
 BODY_BYTES_MAX = 64 * MIB
+AWS_BODY_BYTES_MAX = 16 * MIB
 TYO_EVENT_BYTES_MAX = 65_000
 PAGE_LIMITS = (10_000, 1_000, 500, 200, 100, 50, 10)
 FILL = '[«{"op":"put","ns":"full#-$","key":"«k*30»#-$","value":1,"forever":true},*256»]'
@@ -110,8 +111,11 @@ class Subject:
             yield line, self.expand(line.body)
         elif line.name.startswith("tyo "):
             yield line, self.expand(line.body).ljust(TYO_EVENT_BYTES_MAX)
+        elif " /" not in line.name:
+            body = self.expand(line.body) + (b"" if line.name.startswith("sqs") else b"&Padding=")
+            yield line, body.ljust(AWS_BODY_BYTES_MAX)
         else:
-            body = self.expand(line.body) + (b"&Padding=" if line.name.startswith(("sns", "sts")) else b"")
+            body = self.expand(line.body)
             for halvings in range(12):
                 yield line, self.padded(body, 0.5**halvings)
 
