@@ -239,7 +239,10 @@ fn due(weather: Weather, last: Instant, length: usize) -> Instant {
 /// Writes each part when it is due; then ends the connection, in this direction.
 async fn deliver(mut to: OwnedWriteHalf, mut parts: mpsc::Receiver<(Instant, Vec<u8>)>) {
     while let Some((due, part)) = parts.recv().await {
-        tokio::time::sleep_until(due).await;
+        // The timer rounds up to a millisecond, which would slow a link that has no delay.
+        if due > Instant::now() {
+            tokio::time::sleep_until(due).await;
+        }
         if to.write_all(&part).await.is_err() {
             return;
         }
