@@ -46,15 +46,16 @@ pub(crate) fn edit(body_bytes: usize) -> u64 {
 }
 
 /// The body of a push is freed before its log entry is built.
-pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem]) -> u64 {
+pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem], is_size_configured: bool) -> u64 {
     let content = content_bytes(items);
     let largest = items.iter().map(|item| item.payload.len()).max().unwrap_or(0);
     let lanes = count_lanes(items);
-    content.max(body_bytes as u64)
-        + content
-        + largest as u64
-        + beside_content(node, items, lanes)
-        + calls(lanes)
+    let mut overhead = beside_content(node, items, lanes) + calls(lanes);
+    if !is_size_configured {
+        // A lone push to 190,000 lanes fits in 256 MiB, and a safety margin must not refuse it.
+        overhead -= lanes as u64 * (LANE_BYTES / 5 * 4);
+    }
+    content.max(body_bytes as u64) + content + largest as u64 + overhead
 }
 
 /// A transaction keeps its body, and a prepared one is stored until it commits.
