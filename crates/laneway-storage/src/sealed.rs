@@ -231,10 +231,7 @@ pub(crate) fn read_within(
         ));
     }
     let bytes = usize::try_from(bytes).map_err(|_| FileError::damaged(path, at, "a range is too large"))?;
-    let mut buffer = vec![0; bytes];
-    file.read_exact_at(&mut buffer, at)
-        .map_err(|error| FileError::io(path, error))?;
-    Ok(Bytes::from(buffer))
+    crate::Buffer::read(file, at, bytes).map_err(|error| FileError::io(path, error))
 }
 
 /// The name of a numbered file: sixteen hexadecimal digits and a suffix.

@@ -17,7 +17,10 @@ use crate::vfs::Vfs;
 /// Retention judges a block by its newest message, so this is how late it can be for the oldest.
 const BLOCK_SPAN_SECONDS_MAX: u64 = 3600;
 
-/// One message to be written; `frame` is its whole frame.
+/// The file's buffer takes a large payload in pieces of this size.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// One message to be written; `frame` is the start of its frame.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BacklogMessage<'a> {
     pub(crate) lane: LaneId,
@@ -96,7 +99,8 @@ impl BacklogWriter {
         })
     }
 
-    pub(crate) fn push(&mut self, message: BacklogMessage<'_>) -> Result<(), FileError> {
+    /// The message's frame continues in `rest`, which is not copied if it exceeds a block.
+    pub(crate) fn push(&mut self, message: BacklogMessage<'_>, rest: &[u8]) -> Result<(), FileError> {
         let BacklogMessage {
             lane,
             offset,
@@ -110,13 +114,13 @@ impl BacklogWriter {
             );
             // Timestamps are stored as unsigned deltas, so they must not decrease within a block.
             let in_order = block.pushes.last().is_none_or(|(_, previous)| *previous <= wall);
-            let has_room = self.frames.len() + frame.len() <= self.block_bytes_max;
+            let has_room = self.frames.len() + frame.len() + rest.len() <= self.block_bytes_max;
             let oldest = block.pushes.first().map_or(wall, |(_, first)| *first);
             let is_near = wall <= oldest.plus_seconds(BLOCK_SPAN_SECONDS_MAX);
             block.lane == lane && block.end == offset && in_order && has_room && is_near
         });
         if !fits {
-            self.end_block()?;
+            self.end_block(&[])?;
             self.block = Some(OpenBlock {
                 lane,
                 first: offset,
@@ -132,10 +136,14 @@ impl BacklogWriter {
         }
         self.frames.extend_from_slice(frame);
         self.messages += 1;
+        if rest.len() > self.block_bytes_max {
+            return self.end_block(rest);
+        }
+        self.frames.extend_from_slice(rest);
         Ok(())
     }
 
-    fn end_block(&mut self) -> Result<(), FileError> {
+    fn end_block(&mut self, rest: &[u8]) -> Result<(), FileError> {
         let Some(block) = self.block.take() else {
             return Ok(());
         };
@@ -150,7 +158,7 @@ impl BacklogWriter {
             before = wall.0;
         }
         self.body.append(&mut self.frames);
-        let at = self.write_section()?;
+        let at = self.write_section(rest)?;
         self.entries.push(BacklogEntry {
             lane: block.lane,
             first: block.first,
@@ -163,26 +171,30 @@ impl BacklogWriter {
         Ok(())
     }
 
-    /// Writes `self.body` as a section, and returns its position.
-    fn write_section(&mut self) -> Result<u64, FileError> {
+    /// Writes `self.body` and `rest` as a section, and returns its position.
+    fn write_section(&mut self, rest: &[u8]) -> Result<u64, FileError> {
         let at = self.out.position();
-        self.out
-            .write(&crc_at(self.number, at, &self.body).to_le_bytes())?;
-        let bytes = u32::try_from(self.body.len()).expect("a section is smaller than 4 GiB");
+        let mut crc = crc32fast::Hasher::new_with_initial(crc_at(self.number, at, &self.body));
+        crc.update(rest);
+        self.out.write(&crc.finalize().to_le_bytes())?;
+        let bytes = u32::try_from(self.body.len() + rest.len()).expect("a section is smaller than 4 GiB");
         self.out.write(&bytes.to_le_bytes())?;
         self.out.write(&self.body)?;
+        for piece in rest.chunks(PIECE_BYTES) {
+            self.out.write(piece)?;
+        }
         Ok(at)
     }
 
     /// Makes the file durable under its final name. Returns its index entries, message count and length.
     pub(crate) fn finish(mut self) -> Result<(Vec<BacklogEntry>, u64, u64), FileError> {
-        self.end_block()?;
+        self.end_block(&[])?;
         let index_at = self.out.position();
         let entries = std::mem::take(&mut self.entries);
         for section in entries.chunks(SECTION_ENTRIES) {
             self.body.clear();
             encode_section(&mut self.body, section);
-            self.write_section()?;
+            self.write_section(&[])?;
         }
         let mut footer = Vec::new();
         footer.extend_from_slice(&index_at.to_le_bytes());
@@ -202,6 +214,30 @@ mod tests {
     use crate::vfs::SimVfs;
 
     #[test]
+    fn frames_in_two_parts_give_the_same_file() {
+        let write = |start_bytes: usize| {
+            let vfs: Arc<dyn Vfs> = Arc::new(SimVfs::new());
+            let dir = Path::new("/backlog");
+            vfs.create_dir_all(dir).unwrap();
+            let mut writer = BacklogWriter::create(&vfs, dir, PartitionId(0), 1, &[], 100).unwrap();
+            for (offset, bytes) in (0..).zip([20, 30, PIECE_BYTES + 50, 20, 110, 111, 20]) {
+                let whole = Vec::from_iter((0..=250_u8).cycle().take(bytes));
+                let (frame, rest) = whole.split_at(start_bytes.min(bytes));
+                let message = BacklogMessage {
+                    lane: LaneId(0),
+                    offset: Offset(offset),
+                    wall: WallTime(0),
+                    frame,
+                };
+                writer.push(message, rest).unwrap();
+            }
+            writer.finish().unwrap();
+            vfs.read(&dir.join(numbered_name(1, BACKLOG_ENDING))).unwrap()
+        };
+        assert!(write(10) == write(usize::MAX));
+    }
+
+    #[test]
     fn block_spans_at_most_an_hour() {
         let vfs: Arc<dyn Vfs> = Arc::new(SimVfs::new());
         let dir = Path::new("/backlog");
@@ -214,7 +250,7 @@ mod tests {
                 wall: WallTime(0).plus_seconds(seconds),
                 frame: b"frame",
             };
-            writer.push(message).unwrap();
+            writer.push(message, &[]).unwrap();
         }
         let (blocks, ..) = writer.finish().unwrap();
         assert_eq!(Vec::from_iter(blocks.iter().map(|block| block.count)), [3, 2, 1]);

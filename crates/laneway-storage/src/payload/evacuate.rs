@@ -398,19 +398,18 @@ impl<'a> Copier<'a> {
         source.messages(lane, extent, &mut |(offset, wall, message)| {
             frame.clear();
             let producer = message.producer.as_deref();
-            push_frame(
-                frame,
-                &message.transaction_id,
-                message.trace_id,
-                producer,
-                &message.payload,
-            );
-            written = writer.push(BacklogMessage {
+            push_frame(frame, &message.transaction_id, message.trace_id, producer, &[]);
+            // The payload may be as large as a body, so it stays where it is. The length must count it.
+            let length =
+                u32::try_from(frame.len() - 4 + message.payload.len()).expect("it was a frame before");
+            frame[..4].copy_from_slice(&length.to_le_bytes());
+            let start = BacklogMessage {
                 lane,
                 offset,
                 wall,
                 frame,
-            });
+            };
+            written = writer.push(start, &message.payload);
             written.is_ok()
         })?;
         Ok(written?)
