@@ -23,6 +23,11 @@ use crate::types::{LogId, Types};
 /// The most appends of one group to one peer that may await a response.
 const IN_FLIGHT_MAX: usize = 8;
 
+/// After an append of this size, the next is read from the log only if its connection has room. Otherwise a
+/// leader would hold [`IN_FLIGHT_MAX`] large appends for each group whose follower is behind.
+const LARGE_APPEND_BYTES: usize = 256 << 10;
+const UNSENT_BYTES_MAX: usize = 8 << 20;
+
 /// Longest wait for the response to an append, plus its transfer time. It allows for a slow disk.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,6 +38,8 @@ pub(super) trait AppendSink {
     fn send(&self, body: Vec<Bytes>);
     /// Bytes that are written before the next append, those of other groups included.
     fn unsent_bytes(&self) -> usize;
+    /// Waits until those are at most [`UNSENT_BYTES_MAX`].
+    fn wait_for_room(&self) -> impl Future<Output = ()>;
 }
 
 impl AppendSink for ClientStream {
@@ -42,6 +49,10 @@ impl AppendSink for ClientStream {
 
     fn unsent_bytes(&self) -> usize {
         Self::unsent_bytes(self)
+    }
+
+    fn wait_for_room(&self) -> impl Future<Output = ()> {
+        Box::pin(Self::wait_for_room(self, UNSENT_BYTES_MAX))
     }
 }
 
@@ -62,6 +73,8 @@ pub(super) struct Pipeline<S, W = ClientStream> {
     in_flight: VecDeque<InFlight>,
     /// For the oldest append in flight. Reused, because postponing a timer is cheaper than starting one.
     deadline: Pin<Box<Sleep>>,
+    /// Whether the previous append was large, or there was none.
+    may_be_behind: bool,
     /// An append failed or was rejected, which ends the stream. openraft then opens a new one.
     failed: bool,
 }
@@ -82,6 +95,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
             responses,
             in_flight: VecDeque::new(),
             deadline: Box::pin(sleep_until(Instant::now())),
+            may_be_behind: true,
             failed: false,
         }
     }
@@ -92,11 +106,17 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
             let waiting = self.in_flight.len();
             let requests = self.requests.as_mut().filter(|_| waiting < IN_FLIGHT_MAX);
             let has_room = requests.is_some();
+            let next_request = async {
+                if self.may_be_behind && self.sink.unsent_bytes() > UNSENT_BYTES_MAX {
+                    self.sink.wait_for_room().await;
+                }
+                requests?.next(waiting > 0).await
+            };
             let response = tokio::select! {
                 biased;
                 response = self.responses.recv(), if waiting > 0 => response,
                 () = &mut self.deadline, if waiting > 0 => None,
-                request = async { requests?.next(waiting > 0).await }, if has_room => {
+                request = next_request, if has_room => {
                     match request {
                         Some(request) => self.send(request),
                         None => self.requests = None,
@@ -114,8 +134,9 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
         let body = self.link.encode_append(request);
-        let bytes = self.sink.unsent_bytes() + body.iter().map(Bytes::len).sum::<usize>();
-        let timeout = APPEND_TIMEOUT.saturating_add(transfer_time(bytes));
+        let bytes: usize = body.iter().map(Bytes::len).sum();
+        self.may_be_behind = bytes >= LARGE_APPEND_BYTES;
+        let timeout = APPEND_TIMEOUT.saturating_add(transfer_time(self.sink.unsent_bytes() + bytes));
         if self.in_flight.is_empty() {
             self.deadline.as_mut().reset(Instant::now() + timeout);
         }
@@ -172,16 +193,27 @@ mod tests {
     use super::*;
     use crate::peer::encode_appended;
     use crate::timers::Timers;
-    use crate::types::{Entry, LeaderId, Payload, Vote};
+    use crate::types::{Entry, EntryBody, LeaderId, Payload, Vote};
 
-    /// Counts the appends.
-    impl AppendSink for Cell<usize> {
-        fn send(&self, _body: Vec<Bytes>) {
-            self.set(self.get() + 1);
+    #[derive(Default)]
+    struct Counter {
+        appends: Cell<usize>,
+        unsent_bytes: Cell<usize>,
+    }
+
+    impl AppendSink for Counter {
+        fn send(&self, body: Vec<Bytes>) {
+            self.appends.set(self.appends.get() + 1);
+            let bytes: usize = body.iter().map(Bytes::len).sum();
+            self.unsent_bytes.set(self.unsent_bytes.get() + bytes);
         }
 
         fn unsent_bytes(&self) -> usize {
-            0
+            self.unsent_bytes.get()
+        }
+
+        fn wait_for_room(&self) -> impl Future<Output = ()> {
+            std::future::pending()
         }
     }
 
@@ -191,11 +223,14 @@ mod tests {
         LogId::new(LeaderId { term: 1, node_id: 1 }, index)
     }
 
-    /// A pipeline that has sent one append per `(prev, last)` pair, and a function that confirms an index.
-    fn pipeline(appends: &[(u64, u64)]) -> (Pipeline<Requests, Cell<usize>>, impl Fn(u64) + use<>) {
+    /// A started pipeline with one append per `(prev, last)` pair, and a function that confirms an index.
+    fn pipeline(
+        appends: &[(u64, u64)],
+        entry_bytes: usize,
+    ) -> (Pipeline<Requests, Counter>, impl Fn(u64) + use<>) {
         let entry = |index| Entry {
             log_id: id(index),
-            payload: Payload::Blank,
+            payload: Payload::Normal(EntryBody(vec![0; entry_bytes].into())),
         };
         let request = |&(prev, last): &(u64, u64)| AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
@@ -214,9 +249,8 @@ mod tests {
         link.timers.pacing.set_voters(&[1, 2, 3].into());
         let (respond, responses) = mpsc::channel(8);
         let requests = stream::iter(requests).chain(stream::pending()).boxed();
-        let mut pipeline = Pipeline::new(link, 1, requests, Cell::new(0), responses);
+        let mut pipeline = Pipeline::new(link, 1, requests, Counter::default(), responses);
         assert!(pipeline.next().now_or_never().is_none());
-        assert_eq!(pipeline.sink.get(), appends.len());
         let confirm = move |index| {
             let response = encode_appended(&Ok(Some(id(index))));
             respond.try_send(Ok(response)).unwrap();
@@ -226,7 +260,8 @@ mod tests {
 
     #[tokio::test]
     async fn responses_are_those_of_the_requests_in_their_order() {
-        let (mut pipeline, confirm) = pipeline(&[(4, 5), (5, 9)]);
+        let (mut pipeline, confirm) = pipeline(&[(4, 5), (5, 9)], 1);
+        assert_eq!(pipeline.sink.appends.get(), 2);
         for index in [5, 9] {
             confirm(index);
             assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(index))));
@@ -234,8 +269,18 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn large_appends_wait_for_room_on_the_connection() {
+        let (mut pipeline, _confirm) = pipeline(&[(0, 1), (1, 2), (2, 3)], UNSENT_BYTES_MAX / 2);
+        assert_eq!(pipeline.sink.appends.get(), 2);
+        pipeline.sink.unsent_bytes.set(0);
+        assert!(pipeline.next().now_or_never().is_none());
+        assert_eq!(pipeline.sink.appends.get(), 3);
+    }
+
+    #[tokio::test]
     async fn one_response_too_many_ends_the_stream() {
-        let (mut pipeline, confirm) = pipeline(&[(4, 5), (5, 9)]);
+        let (mut pipeline, confirm) = pipeline(&[(4, 5), (5, 9)], 1);
+        assert_eq!(pipeline.sink.appends.get(), 2);
         confirm(5);
         confirm(5);
         assert!(pipeline.next().await.unwrap().is_ok());

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
@@ -55,6 +56,8 @@ pub(super) struct Client {
     frames: mpsc::UnboundedSender<(Frame, Unsent)>,
     /// Body bytes of the frames that are not written yet.
     unsent_bytes: Arc<AtomicUsize>,
+    /// Orders the streams in [`ClientStream::wait_for_room`].
+    room: tokio::sync::Mutex<()>,
     /// The number of the next call or stream.
     next: AtomicU64,
     /// Counts the requests of all this node's connections.
@@ -126,6 +129,7 @@ impl Client {
             body_bytes_max,
             frames,
             unsent_bytes: Arc::default(),
+            room: tokio::sync::Mutex::default(),
             next: AtomicU64::new(1),
             requests,
             pending: Mutex::default(),
@@ -272,6 +276,18 @@ impl ClientStream {
     /// The bytes queued on the connection ahead of the next request, including those of other streams.
     pub(crate) fn unsent_bytes(&self) -> usize {
         self.client.unsent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Waits until at most `bytes` are unsent, which is also so once the connection has ended.
+    pub(crate) async fn wait_for_room(&self, bytes: usize) {
+        let _first = self.client.room.lock().await;
+        loop {
+            // Sleeping first gives the previous stream time to queue its request.
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            if self.unsent_bytes() <= bytes {
+                return;
+            }
+        }
     }
 }
 
