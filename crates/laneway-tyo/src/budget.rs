@@ -17,6 +17,7 @@ use crate::broker::lock;
 /// Room for the largest frame, and for the largest transfer.
 pub const BUFFERS_BYTES_MIN: usize = 64 << 20;
 pub(crate) const FRAME_BYTES_MAX: usize = 50 << 20;
+const LARGE_FRAME_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -82,6 +83,19 @@ impl Budget {
 
     pub(crate) fn allows_read_ahead(&self) -> bool {
         self.used() < self.capacity / 2 && self.parent.allows_read_ahead()
+    }
+
+    /// Large frames leave half of the node's memory for work in flight free, unless one is nearly alone.
+    pub(crate) fn may_start_frame(&self, bytes: usize) -> bool {
+        match &self.parent {
+            Parent::Budget(budget) => budget.may_start_frame(bytes),
+            Parent::Memory(memory, charge) => {
+                let (used, room) = (lock(charge).bytes(), memory.in_flight_bytes_max());
+                bytes < LARGE_FRAME_BYTES
+                    || used <= room / 8
+                    || used + bytes as u64 * REQUEST_COPIES <= room / 2
+            }
+        }
     }
 
     /// Never fails, because the memory is already in use.

@@ -49,6 +49,8 @@ pub(crate) struct Flow {
     pub(crate) draining: AtomicBool,
     /// Whether the socket may exceed [`SMALL_BYTES`]. See [`Admission::is_trusted`].
     pub(crate) trusted: AtomicBool,
+    /// Whether a chunked message is incomplete.
+    pub(crate) has_transfer: AtomicBool,
     /// When the node last declined to read.
     pub(crate) paused_at: Mutex<Option<Instant>>,
     /// Pays for what the socket sends. Admission may replace it.
@@ -70,6 +72,7 @@ impl Flow {
             aborted: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             trusted: AtomicBool::new(false),
+            has_transfer: AtomicBool::new(false),
             paused_at: Mutex::default(),
             budget: Mutex::new(budget),
             readers: Mutex::default(),

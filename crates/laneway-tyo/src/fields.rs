@@ -1,14 +1,17 @@
 //! An event's payload. Values stay raw JSON, so messages keep their big numbers and lone surrogates.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, MapAccess, Visitor};
+use serde::{Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use crate::error::{Error, Result};
 
 const NAME_BYTES_MAX: usize = 512;
+/// A parsed field takes ten times its shortest text. The fields inside a message do not count.
+const FIELDS_MAX: usize = 65_536;
 
 pub(crate) type Json = Box<RawValue>;
 
@@ -20,13 +23,37 @@ pub(crate) fn to_json(value: &impl Serialize) -> Json {
 #[derive(Debug, Default)]
 pub(crate) struct Fields(pub(crate) BTreeMap<String, Json>);
 
+impl<'de> Visitor<'de> for &mut Fields {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<(), A::Error> {
+        while self.0.len() <= FIELDS_MAX
+            && let Some((key, value)) = map.next_entry()?
+        {
+            self.0.insert(key, value);
+        }
+        Ok(())
+    }
+}
+
 impl Fields {
     /// Accepts an object, or a string that holds one.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let inner = serde_json::from_str::<String>(text);
-        serde_json::from_str(inner.as_deref().unwrap_or(text))
-            .map(Self)
-            .map_err(|_| Error::invalid("The payload must be a JSON object"))
+        let mut json = serde_json::Deserializer::from_str(inner.as_deref().unwrap_or(text));
+        let mut fields = Self::default();
+        match json.deserialize_map(&mut fields).and_then(|()| json.end()) {
+            _ if fields.0.len() > FIELDS_MAX => Err(Error::new(
+                413,
+                format!("The payload exceeds {FIELDS_MAX} fields"),
+            )),
+            Ok(()) => Ok(fields),
+            Err(_) => Err(Error::invalid("The payload must be a JSON object")),
+        }
     }
 
     pub(crate) fn raw(&self, keys: &[&str]) -> Option<&RawValue> {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all};
 use serde_json::json;
+use serde_json::value::RawValue;
 use socketioxide::extract::AckSender;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -26,7 +27,7 @@ use crate::client::{Client, SMALL_BYTES};
 use crate::delivery::{Command, ack_not_found, respond_to_ack};
 use crate::directory::Address;
 use crate::error::{ANONYMOUS_REJECTED, DUPLICATE_CONSUMER, Error, Result};
-use crate::fields::{Fields, Json, to_json};
+use crate::fields::{Fields, to_json};
 use crate::ids::{iso_time, now_ms};
 
 /// The limit on every payload but a message.
@@ -69,13 +70,11 @@ impl Event {
         size_of::<Self>() + self.packet.as_ref().map_or(0, String::len)
     }
 
-    fn parse(&self) -> Result<(String, Json)> {
-        let packet = self
-            .packet
-            .as_deref()
-            .ok_or_else(|| Error::invalid("Binary attachments are not supported"))?;
-        let (name, payload): (String, Json) = serde_json::from_str(packet)
-            .or_else(|_| serde_json::from_str(packet).map(|(name,)| (name, Json::default())))
+    /// Splits a packet into its name and its payload.
+    fn parse(packet: Option<&str>) -> Result<(String, &RawValue)> {
+        let packet = packet.ok_or_else(|| Error::invalid("Binary attachments are not supported"))?;
+        let (name, payload): (String, &RawValue) = serde_json::from_str(packet)
+            .or_else(|_| serde_json::from_str(packet).map(|(name,)| (name, RawValue::NULL)))
             .map_err(|_| Error::invalid("An event takes one JSON argument"))?;
         if packet.len() > CONTROL_BYTES_MAX && !is_produce(&name) {
             return Err(Error::new(
@@ -217,7 +216,7 @@ impl Session {
 
     /// A handler that responds by itself takes the callback.
     async fn handle(&mut self, event: &mut Event) -> Result<()> {
-        let (name, payload) = event.parse()?;
+        let (name, payload) = Event::parse(event.packet.as_deref())?;
         let (payload, callback) = (payload.get(), &mut event.callback);
         if !is_produce(&name) {
             self.flush().await;
@@ -235,7 +234,8 @@ impl Session {
             "UNSUBSCRIBE" => self.unsubscribe(payload).await?,
             "PRODUCE" => self.produce(payload, callback).await?,
             "PRODUCE_CHUNK" => {
-                if let Some(whole) = self.add_chunk(&Fields::parse(payload)?).await? {
+                if let Some(whole) = self.add_chunk(payload).await? {
+                    event.charge.resize(whole.len());
                     self.produce(&whole, callback).await?;
                 }
             }

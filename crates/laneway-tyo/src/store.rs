@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use laneway_node::Node;
+use laneway_node::internal::Buffer;
 use laneway_node::messages::{ErrorCode, Messages, NewQueue, PageRequest, Queue, QueuePatch, QueueRef};
 use laneway_node::registry::{Registry, Table, Write, WriteError, tables};
 use serde::{Deserialize, Serialize};
@@ -32,15 +33,15 @@ pub(crate) const TTL_MS_DEFAULT: u64 = 86_400_000;
 
 /// The body of a queued message, stored as JSON.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct Record<E = Json> {
     pub(crate) id: String,
     pub(crate) created_ms: u64,
     pub(crate) ttl_ms: Option<u64>,
-    pub(crate) envelope: Json,
+    pub(crate) envelope: E,
 }
 
-impl Record {
-    pub(crate) fn new(envelope: Json, ttl_ms: Option<u64>) -> Self {
+impl<E> Record<E> {
+    pub(crate) fn new(envelope: E, ttl_ms: Option<u64>) -> Self {
         Self {
             id: format!("msg-{}", random_id()),
             created_ms: now_ms(),
@@ -51,9 +52,9 @@ impl Record {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value)
-        .expect("all maps have string keys")
-        .into()
+    let mut text = Buffer::with_capacity(256);
+    serde_json::to_writer(&mut text, value).expect("all maps have string keys");
+    text.into()
 }
 
 pub(crate) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {

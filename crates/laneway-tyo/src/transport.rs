@@ -263,7 +263,7 @@ impl MessageHandler<LocalAdapter, Self> for Inbox {
         };
         let callback = ack_id.and_then(|_| AckSender::from_message_parts(&socket, &mut value, &ack_id).ok());
         let packet = match value {
-            Value::Str(text, None) => Some(text.as_str().to_owned()),
+            Value::Str(text, None) => Some(text.into()),
             _ => None,
         };
         let mut event = Event {

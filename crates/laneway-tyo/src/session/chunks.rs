@@ -1,8 +1,10 @@
 //! Reassembles large messages.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use laneway_node::internal::Buffer;
 use tokio::time::{Instant, sleep};
 
 use super::{ROOM_POLL, Session};
@@ -18,15 +20,15 @@ const ROOM_WAIT: Duration = Duration::from_secs(30);
 impl Session {
     /// Reserves room for a whole transfer at its first chunk, so that unfinished transfers cannot block each
     /// other.
-    pub(super) async fn add_chunk(&mut self, chunk: &Fields) -> Result<Option<String>> {
-        let (result, started) = (self.chunks.add(chunk), Instant::now());
-        while !self
-            .chunks_charge
-            .try_resize_for_transfers(self.chunks.expected_bytes())
-        {
+    pub(super) async fn add_chunk(&mut self, payload: &str) -> Result<Option<String>> {
+        let reserved = self.chunks.expected_bytes();
+        let (result, started) = (self.chunks.add(Fields::parse(payload)?), Instant::now());
+        // The chunk's event pays for the chunk until it is handled.
+        let needed = self.chunks.expected_bytes().saturating_sub(payload.len());
+        while needed > reserved && !self.chunks_charge.try_resize_for_transfers(needed) {
             if started.elapsed() >= ROOM_WAIT {
                 self.chunks = Assembler::default();
-                self.chunks_charge.resize(0);
+                self.charge_transfers();
                 return Err(Error::new(
                     429,
                     "Too many large messages are arriving (tyo.buffers_bytes_max or memory_bytes_max); this one was dropped",
@@ -34,14 +36,21 @@ impl Session {
             }
             sleep(ROOM_POLL).await;
         }
+        self.charge_transfers();
         result
+    }
+
+    fn charge_transfers(&mut self) {
+        let bytes = self.chunks.expected_bytes();
+        self.chunks_charge.resize(bytes);
+        self.client.flow.has_transfer.store(bytes > 0, SeqCst);
     }
 
     pub(super) fn expire_chunks(&mut self) {
         self.chunks
             .0
             .retain(|_, (deadline, _)| *deadline > Instant::now());
-        self.chunks_charge.resize(self.chunks.expected_bytes());
+        self.charge_transfers();
         let error = Error::new(408, "A chunked message stayed incomplete and was dropped");
         self.client.emit_error("ERROR", &error);
     }
@@ -65,7 +74,7 @@ impl Assembler {
     }
 
     /// Returns the message once it is complete. An error drops its transfer.
-    pub(super) fn add(&mut self, chunk: &Fields) -> Result<Option<String>> {
+    pub(super) fn add(&mut self, chunk: Fields) -> Result<Option<String>> {
         let id = chunk.required(&["transferId"])?;
         let earlier = self.0.remove(&id);
         let data = chunk
@@ -87,6 +96,7 @@ impl Assembler {
             ));
         }
         parts[index] = Some(data.to_owned());
+        drop(chunk);
         let bytes: usize = self
             .0
             .values()
@@ -106,8 +116,13 @@ impl Assembler {
             self.0.insert(id, (deadline, parts));
             return Ok(None);
         }
-        let text: String = parts.into_iter().flatten().collect();
-        serde_json::from_str(&format!("\"{text}\""))
+        let mut quoted = Buffer::with_capacity(bytes + 2);
+        quoted.extend(b"\"");
+        for part in parts.into_iter().flatten() {
+            quoted.extend(part.as_bytes());
+        }
+        quoted.extend(b"\"");
+        serde_json::from_slice(quoted.as_ref())
             .map_err(|_| Error::invalid("The chunks do not form valid text"))
     }
 }
@@ -142,7 +157,7 @@ mod tests {
                 let (index, data) = parts.swap_remove(random.below(parts.len()));
                 let next = chunk(0, &index.to_string(), &total, &format!("\"{}\"", data.concat()));
                 assert_eq!(
-                    assembler.add(&next).unwrap(),
+                    assembler.add(next).unwrap(),
                     parts.is_empty().then(|| text.clone()),
                     "seed {seed}"
                 );
@@ -159,7 +174,7 @@ mod tests {
             let [index, total] = [(); 2].map(|()| random.pick(&numbers, 1)[0]);
             let data = random.pick(&[r#""""#, r#""a""#, r#""\ud83d""#, "[]"], 1)[0];
             let id = random.below(200);
-            let is_pending = matches!(assembler.add(&chunk(id, index, total, data)), Ok(None));
+            let is_pending = matches!(assembler.add(chunk(id, index, total, data)), Ok(None));
             assert_eq!(assembler.0.contains_key(&id.to_string()), is_pending);
             assert!(assembler.0.len() <= TRANSFERS_MAX);
         }

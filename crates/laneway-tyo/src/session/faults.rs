@@ -10,7 +10,7 @@ use crate::fields::Fields;
 
 impl Session {
     pub(super) async fn handle_with_faults(&mut self, event: &mut Event) -> Result<()> {
-        let (name, payload) = event.parse()?;
+        let (name, payload) = Event::parse(event.packet.as_deref())?;
         let field = |keys| Fields::parse(payload.get()).ok()?.name(keys).ok()?;
         let (kind, queue, id) = match name.as_str() {
             "PRODUCE" => (RequestKind::Send, field(&["event"]), None),

@@ -22,6 +22,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 const BATCH_BYTES: usize = 4 << 20;
 /// Bounds the copies of a batch that are in memory at once.
 const CONCURRENT_QUEUES: usize = 16;
+const CONCURRENT_BYTES: usize = 8 << 20;
 
 /// An envelope and its TTL in milliseconds.
 type Message = Arc<(Json, Option<u64>)>;
@@ -73,6 +74,7 @@ impl Session {
             "durable",
         ]) || fields.is(&["delivery", "delivery_mode"], "guaranteed");
         let message = Arc::new((envelope, ttl_ms(&fields, self.producers[&from])));
+        drop(fields);
         let mut sockets = Vec::new();
         for Route {
             id,
@@ -160,10 +162,14 @@ impl Session {
     /// Commits the batch, then confirms its messages.
     pub(super) async fn flush(&mut self) {
         let Batch {
-            queues, callbacks, ..
+            queues,
+            callbacks,
+            bytes,
+            ..
         } = std::mem::take(&mut self.batch);
         let mut result = Ok(());
-        for queues in Vec::from_iter(queues.into_values()).chunks(CONCURRENT_QUEUES) {
+        let at_once = (CONCURRENT_BYTES / bytes.max(1)).clamp(1, CONCURRENT_QUEUES);
+        for queues in Vec::from_iter(queues.into_values()).chunks(at_once) {
             let sends: Vec<_> = queues
                 .iter()
                 .map(|(subscription, messages)| enqueue(&self.broker, subscription, messages))
@@ -188,7 +194,7 @@ async fn enqueue(broker: &Broker, subscription: &Subscription, messages: &[Messa
     let messages: Vec<_> = messages
         .iter()
         .map(|message| NewMessage {
-            body: encode(&Record::new(message.0.clone(), message.1)),
+            body: encode(&Record::new(&*message.0, message.1)),
             ttl_ms: message.1,
             ..NewMessage::default()
         })

@@ -200,6 +200,37 @@ fn frames_count_in_the_memory_account_and_wait_when_it_is_full() {
 }
 
 #[test]
+fn large_frames_leave_half_of_the_memory_unless_one_is_alone() {
+    let budget = Budget::new(0, &MemoryAccount::new(120 << 20));
+    assert!(budget.may_start_frame(30 << 20));
+    let _first = budget.charge(15 << 20);
+    assert!(budget.may_start_frame(5 << 20));
+    assert!(!budget.may_start_frame(6 << 20));
+    let _second = budget.charge(15 << 20);
+    assert!(budget.may_start_frame(1 << 20));
+}
+
+#[test]
+fn characters_survive_the_fragments_of_a_large_frame() {
+    let server = Server::start(&json!({}));
+    let mut socket = server.login(&json!({}));
+    socket.confirm("SUBSCRIBE", &subscription("a", 3));
+    let text = "€".repeat(80_000);
+    socket.confirm("PRODUCE", &message("a", text.clone()));
+    assert_eq!(socket.take("CONSUME")["message"], text);
+}
+
+#[test]
+fn payload_with_too_many_fields_is_refused() {
+    let parse = |count: usize| {
+        let fields = Value::from_iter((0..count).map(|key| (key.to_string(), 0)));
+        crate::fields::Fields::parse(&fields.to_string())
+    };
+    assert_eq!(parse(65_536).unwrap().0.len(), 65_536);
+    assert_eq!(parse(70_000).unwrap_err().code, 413);
+}
+
+#[test]
 fn ping_timeout_during_a_pause_is_counted() {
     let mut server = start_with_token();
     // Only a runtime with one thread can pause its clock, so the adapter moves to one.

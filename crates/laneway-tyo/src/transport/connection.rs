@@ -160,6 +160,10 @@ impl Connection {
             (..=SMALL_BYTES, _) => Ok(true),
             (bytes @ ..=FRAME_BYTES_MAX, Some(flow)) => {
                 if state.charge.is_empty() {
+                    // A transfer frees its memory only by finishing.
+                    if !flow.has_transfer.load(SeqCst) && !self.broker.budget.may_start_frame(bytes) {
+                        return Ok(false);
+                    }
                     state.charge = lock(&flow.budget).charge(0);
                 }
                 Ok(state.charge.try_resize_for_frame(bytes))
