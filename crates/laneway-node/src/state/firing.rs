@@ -21,7 +21,11 @@ use crate::state::State;
 use crate::transactions::values::Read;
 
 const ROUND_TIMERS_MAX: usize = 1_024;
+const ROUND_BYTES_MIN: u64 = 256 << 10;
 const ROUND_BYTES_MAX: u64 = 16 << 20;
+
+/// Between those sizes, the rounds of all partitions together read the node's memory divided by this.
+const MEMORY_DIVISOR: u64 = 64;
 
 /// The pause after a round that was not full, so that timers share transactions.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
@@ -44,7 +48,9 @@ pub(in crate::state) async fn fire_timers(
     if next.borrow().is_none() {
         return Ok(Next::on_change(next));
     }
-    let find = |running: &Running| {
+    let replicas = &state.lanes.replicas;
+    let share = replicas.memory().total_bytes() / MEMORY_DIVISOR / replicas.partitions().len().max(1) as u64;
+    let find = move |running: &Running| {
         let (now, timers) = (running.now(), || running.machine.records_by_deadline(Clock::Due));
         let due = timers()
             .take_while(|timer| timer.id.deadline <= now.wall.0)
@@ -57,7 +63,7 @@ pub(in crate::state) async fn fire_timers(
             Read {
                 records,
                 now,
-                room: ROUND_BYTES_MAX,
+                room: share.clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX),
                 frames: Bytes::new(),
             },
             wait,
