@@ -150,8 +150,8 @@ def burst(port: int, requests: Sequence[Request], seconds: float = WAIT_SECONDS)
         calls = [pool.submit(it.exchange, request) for it, request in zip(connections, requests)]
         wait(calls, seconds)
         for call in as_completed(calls):
-            # A refusal for stored state also comes after the work.
-            if not call.result().is_refusal or b"memory for stored state" in call.result().body:
+            # Those who wait would get the same refusal for stored state.
+            if not call.result().is_refusal or b"stored state" in call.result().body:
                 break
         done = [call for call in calls if call.done()]
         for connection in connections:

@@ -54,8 +54,9 @@ pub use crate::waiting::workers::{Consumer, Worker};
 
 /// The runtime of a serving node.
 pub mod runtime {
+    pub use crate::process::anonymous_bytes;
     pub use crate::process::sampler::sample_memory;
-    pub use crate::runtime::{build, release_memory_after_loads};
+    pub use crate::runtime::{build, release_memory, release_memory_after_loads};
 }
 
 /// What the archive needs from a serving node.

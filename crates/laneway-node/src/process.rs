@@ -10,9 +10,13 @@ use laneway_storage::wal::WalStats;
 
 use crate::api::Histogram;
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{anonymous_bytes, cpu_seconds, memory_bytes};
+pub use linux::anonymous_bytes;
+#[cfg(target_os = "linux")]
+pub(crate) use linux::{cpu_seconds, memory_bytes};
 #[cfg(target_os = "macos")]
-pub(crate) use macos::{anonymous_bytes, cpu_seconds, memory_bytes};
+pub use macos::anonymous_bytes;
+#[cfg(target_os = "macos")]
+pub(crate) use macos::{cpu_seconds, memory_bytes};
 
 /// The WAL's sync times.
 pub(crate) fn wal_histogram(stats: &WalStats) -> Histogram {

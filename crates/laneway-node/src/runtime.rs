@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_raft::internal::IDLE_THREAD_MAX;
-use laneway_storage::{release_free_pages, release_if_asked};
+use laneway_storage::{ask_threads_to_release, release_free_pages, release_if_asked};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinSet, yield_now};
@@ -62,13 +62,19 @@ pub async fn release_memory_after_loads() {
         let before = busy();
         sleep(TICK).await;
         if has_load_ended(&mut quiet, busy().saturating_sub(before)) {
-            on_each_worker(release_free_pages, REACH_TIMEOUT).await;
-            // mimalloc skips the shared pages while another thread is returning them.
-            release_free_pages();
+            release_memory().await;
             // Keeps this work from counting as a new load.
             sleep(TICK).await;
         }
     }
+}
+
+/// Has the workers return their free memory now, and other threads before their next work.
+pub async fn release_memory() {
+    ask_threads_to_release();
+    on_each_worker(release_if_asked, REACH_TIMEOUT).await;
+    // mimalloc skips the shared pages while another thread is returning them.
+    release_free_pages();
 }
 
 /// Counts a tick in which the workers were `busy` for so long.

@@ -328,6 +328,7 @@ impl Maintainer {
             self.make_snapshot(request).await;
         }
         self.checkpoints().await;
+        let _spare = self.work.catalog.context().memory.lock_spare_memory().await;
         self.recycle().await;
         self.compact(&partitions).await;
         self.scrubs

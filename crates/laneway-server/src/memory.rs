@@ -27,10 +27,10 @@ pub(crate) fn watch(node: &Node, available: Option<u64>) {
     tokio::spawn(runtime::release_memory_after_loads());
 }
 
-/// Three quarters of the node's size, and never less than the account's total.
+/// Two thirds of the node's size, and never less than the account's total.
 fn watermark(total: u64, available: Option<u64>) -> u64 {
-    let wanted = total.saturating_add(total / 4).max(WATERMARK_BYTES_MIN);
-    available.map_or(wanted, |available| wanted.min(available / 4 * 3).max(total))
+    let wanted = total.saturating_add(total / 9).max(WATERMARK_BYTES_MIN);
+    available.map_or(wanted, |available| wanted.min(available / 3 * 2).max(total))
 }
 
 pub(crate) fn fit_defaults(setup: &mut Setup) {
@@ -206,11 +206,11 @@ mod tests {
     #[test]
     fn the_watermark_suits_small_and_generous_totals() {
         for (total, available, expected) in [
-            (600, 1000, 750),
-            (600, 9000, 750),
+            (540, 900, 600),
+            (540, 9000, 600),
             (900, 1000, 900),
             (4, 1000, 192),
-            (60, 100, 75),
+            (54, 90, 60),
         ] {
             assert_eq!(watermark(total << 20, Some(available << 20)), expected << 20);
         }

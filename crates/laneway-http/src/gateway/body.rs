@@ -17,7 +17,7 @@ use http_body_util::BodyExt;
 use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::internal::{Buffer, offload_rest, requeue};
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -25,6 +25,7 @@ use self::line::{Turn, try_grow};
 use self::room::Room;
 use crate::config::HttpConfig;
 use crate::error::ApiError;
+use crate::gateway::peak;
 use crate::json;
 
 /// Unit of the bound on all bodies together.
@@ -83,6 +84,9 @@ struct Held {
     memory: MemoryCharge,
     turn: Turn,
     work: Turn,
+    /// The process had room for this peak before the body was parsed again.
+    measured_peak: u64,
+    spare: Option<OwnedMutexGuard<()>>,
     /// Up to this size, the body may use the reserve.
     essential_bytes: usize,
 }
@@ -126,6 +130,10 @@ impl BodyReader {
             Box::pin(self.gunzip(&mut received)).await?;
         }
         received.bytes = json::or_empty_object(received.bytes);
+        let parsing = peak::parsing(received.length, 0);
+        if self.room.is_tight(&received, parsing) {
+            Box::pin(self.room.wait_for_peak(&mut received, parsing)).await?;
+        }
         Ok(received)
     }
 
@@ -149,6 +157,8 @@ impl BodyReader {
             memory: self.room.memory.charge(MemoryKind::Requests, 0),
             turn: None,
             work: None,
+            measured_peak: 0,
+            spare: None,
             essential_bytes,
         };
         let announced = announced.unwrap_or(0);
@@ -181,13 +191,26 @@ impl BodyReader {
     async fn gunzip(&self, received: &mut Received) -> Result<(), ApiError> {
         let compressed = std::mem::take(&mut received.bytes);
         let mut decoder = MultiGzDecoder::new(&compressed[..]);
-        let mut decoded = Buffer::with_capacity(0);
+        // The trailer gives the size, unless it is wrong or there are several members.
+        let declared = compressed
+            .last_chunk()
+            .map_or(0, |size| u32::from_le_bytes(*size));
+        let mut capacity = 0;
+        if declared as usize > SMALL_BYTES_MAX && self.check_size(declared as usize).is_ok() {
+            self.room
+                .extend_turn(&mut received.held, compressed.len() as u64, declared.into())
+                .await?;
+            capacity = declared as usize;
+        }
+        let mut decoded = Buffer::with_capacity(capacity);
         let corrupt = |error| ApiError::bad_body(format!("the gzip body is corrupt: {error}"));
         while std::io::copy(&mut decoder.by_ref().take(GZIP_STEP_BYTES), &mut decoded).map_err(corrupt)? > 0 {
             let length = decoded.as_ref().len();
             self.check_size(length)?;
             if length > SMALL_BYTES_MAX {
-                self.room.extend_turn(&mut received.held, length as u64).await?;
+                self.room
+                    .extend_turn(&mut received.held, length as u64, length as u64)
+                    .await?;
             }
             self.reserve(&mut received.held, length, 0)?;
             tokio::task::yield_now().await;
@@ -235,7 +258,7 @@ impl BodyReader {
             self.check_size(length)?;
             if length > announced.max(SMALL_BYTES_MAX)
                 && !is_slow
-                && Box::pin(self.room.extend_turn(&mut held, length as u64)).await?
+                && Box::pin(self.room.extend_turn(&mut held, length as u64, length as u64)).await?
             {
                 turn_ends = Some(Instant::now() + TURN_MAX);
             }

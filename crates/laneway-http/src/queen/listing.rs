@@ -9,6 +9,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use laneway_node::budget::Charge;
+use laneway_node::internal::Buffer;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -27,7 +28,7 @@ pub(super) trait Listing: Send + 'static {
 
     /// Reads the next part and writes its JSON. Returns whether it was the last. After a retryable error it
     /// can be called again.
-    fn write_part(&mut self, text: &mut Vec<u8>) -> impl Future<Output = Result<bool, ApiError>> + Send;
+    fn write_part(&mut self, text: &mut Buffer) -> impl Future<Output = Result<bool, ApiError>> + Send;
 }
 
 /// An error in the first part gets its status. A later one breaks the connection, so that no client sees a
@@ -51,20 +52,20 @@ pub(super) async fn respond(gateway: Gateway, mut listing: impl Listing) -> Resu
 
 /// Text that stays charged to the budget until the socket has taken it.
 struct Part {
-    text: Vec<u8>,
+    text: Buffer,
     _charge: Charge,
 }
 
 impl AsRef<[u8]> for Part {
     fn as_ref(&self) -> &[u8] {
-        &self.text
+        self.text.as_ref()
     }
 }
 
 async fn part(gateway: &Gateway, listing: &mut impl Listing) -> Result<(Part, bool), ApiError> {
-    let mut text = Vec::new();
+    let mut text = Buffer::with_capacity(0);
     let (is_last, mut charge) = gateway.responses.scope(listing.write_part(&mut text)).await;
-    charge.resize(text.len() as u64);
+    charge.resize(text.as_ref().len() as u64);
     Ok((
         Part {
             text,
@@ -112,13 +113,13 @@ impl ArrayWriter {
 
     pub(super) fn write<T: Serialize>(
         &mut self,
-        text: &mut Vec<u8>,
+        text: &mut Buffer,
         items: impl Iterator<Item = Result<T, ApiError>>,
     ) -> Result<(), ApiError> {
         text.extend(self.opening.take().unwrap_or_default().as_bytes());
         for item in items {
             if self.count > 0 {
-                text.push(b',');
+                text.extend(b",");
             }
             serde_json::to_writer(&mut *text, &item?).expect("plain data is written to memory");
             self.count += 1;
@@ -129,7 +130,7 @@ impl ArrayWriter {
 
 /// Closes the last array and writes the members after it. `rest` is the response with empty arrays, which
 /// come first in it.
-pub(super) fn write_end(text: &mut Vec<u8>, rest: &impl Serialize) {
+pub(super) fn write_end(text: &mut Buffer, rest: &impl Serialize) {
     let rest = serde_json::to_string(rest).expect("plain data is written to memory");
     let end = rest.rfind("[]").expect("the response has an empty array");
     text.extend(&rest.as_bytes()[end + 1..]);

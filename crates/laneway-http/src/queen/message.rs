@@ -10,6 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, UuidText};
 use laneway_core::time::WallTime;
+use laneway_node::internal::Buffer;
 use laneway_node::internal::Page;
 use laneway_node::{MessageFilter, MessageGroup, MessageInfo, MessageStatus, budget};
 use laneway_wire::limits::{GROUP_DEFAULT, MESSAGES_DEFAULT, MESSAGES_MAX, MESSAGES_SKIP_MAX};
@@ -52,7 +53,7 @@ struct Messages {
 impl Listing for Messages {
     const VERB: &str = "message";
 
-    async fn write_part(&mut self, text: &mut Vec<u8>) -> Result<bool, ApiError> {
+    async fn write_part(&mut self, text: &mut Buffer) -> Result<bool, ApiError> {
         let infos = self.page.read().await?;
         self.rows.write(text, infos.iter().map(row))?;
         let groups = infos.into_iter().flat_map(|info| info.groups);

@@ -10,6 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::DeadLetterId;
 use laneway_node::access::Permission;
+use laneway_node::internal::Buffer;
 use laneway_node::internal::{Audience, DeadLetterScope, Page};
 use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, FeatureLevel, ReplayReply};
 use laneway_wire::dead_letters::ReplayOptions;
@@ -57,7 +58,7 @@ struct Letters {
 impl Listing for Letters {
     const VERB: &str = "dead_letters";
 
-    async fn write_part(&mut self, text: &mut Vec<u8>) -> Result<bool, ApiError> {
+    async fn write_part(&mut self, text: &mut Buffer) -> Result<bool, ApiError> {
         let letters = self.page.read().await?;
         self.rows.write(text, letters.iter().map(row))?;
         if self.page.is_complete() {

@@ -10,6 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::UuidText;
 use laneway_node::access::LaneObject;
+use laneway_node::internal::Buffer;
 use laneway_node::internal::TraceReader;
 use laneway_node::{PoppedMessage, Trace, TraceFilter};
 use laneway_wire::limits::{
@@ -23,7 +24,7 @@ use super::listing::{self, ArrayWriter, Listing};
 use super::message::Address;
 use crate::access::scope;
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, peak};
 use crate::json;
 use crate::names::{Segments, check_group, check_name, check_transaction_id, quoted};
 use crate::query::Query;
@@ -33,8 +34,10 @@ use crate::stamp;
 const EVENT_DEFAULT: &str = "info";
 
 pub(crate) async fn record(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(request).await?;
+    let (_, mut received) = gateway.receive(request).await?;
     let trace = parse(&received.bytes)?;
+    let peak = peak::batch(trace.body.len() * (trace.names.len() + 1));
+    gateway.bodies.reserve_peak(&mut received, peak).await?;
     let lane = trace.lane;
     scope::check_objects(&gateway, gateway.principal(), &[LaneObject::Lane(lane)]).await?;
     let Some(id) = gateway.node.record_trace(trace).await? else {
@@ -177,7 +180,7 @@ struct Traces {
 impl Listing for Traces {
     const VERB: &str = "traces";
 
-    async fn write_part(&mut self, text: &mut Vec<u8>) -> Result<bool, ApiError> {
+    async fn write_part(&mut self, text: &mut Buffer) -> Result<bool, ApiError> {
         let part = self.reader.read().await?;
         let rows = part.traces.iter().map(row);
         if self.total.is_none() && self.reader.is_complete() {

@@ -9,7 +9,7 @@ pub(crate) fn memory_bytes() -> u64 {
 }
 
 /// The resident memory that no file backs, and that the system therefore cannot drop.
-pub(crate) fn anonymous_bytes() -> u64 {
+pub fn anonymous_bytes() -> u64 {
     status_bytes("RssAnon:")
 }
 

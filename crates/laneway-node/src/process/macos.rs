@@ -9,7 +9,7 @@ pub(crate) fn memory_bytes() -> u64 {
 }
 
 /// macOS does not report it apart, so this includes the program.
-pub(crate) fn anonymous_bytes() -> u64 {
+pub fn anonymous_bytes() -> u64 {
     memory_bytes()
 }
 

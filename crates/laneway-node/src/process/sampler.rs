@@ -7,37 +7,33 @@ use tokio::time::{Instant, sleep};
 
 use crate::memory::MemoryAccount;
 
-const INTERVAL: Duration = Duration::from_millis(250);
-
-/// The interval while memory is changing quickly, and for [`SETTLE`] afterwards.
-const SHORT_INTERVAL: Duration = Duration::from_millis(10);
-const SETTLE: Duration = Duration::from_secs(5);
-
 /// Free pages are returned whenever the process has grown by the watermark divided by this.
 const STEP_DIVISOR: u64 = 16;
 
 /// Far below the watermark, free pages are returned at most this often.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Above it, they are returned at least this often.
+const SETTLE: Duration = Duration::from_secs(5);
+
 /// Never returns. Only a node that has the process to itself may run this.
 pub async fn sample_memory(account: MemoryAccount, watermark: u64) {
-    let (mut lowest, mut released_at, mut grew_at) = (u64::MAX, Instant::now(), None);
+    let (mut lowest, mut released_at) = (u64::MAX, Instant::now());
     loop {
         let bytes = super::anonymous_bytes();
         account.record_sample(bytes, watermark);
         lowest = lowest.min(bytes);
-        let has_grown = bytes - lowest > watermark / STEP_DIVISOR;
-        if has_grown {
-            grew_at = Some(Instant::now());
-        }
+        // The closer the watermark, the smaller the steps.
+        let (room, step_max) = (watermark.saturating_sub(bytes), watermark / STEP_DIVISOR);
+        let has_grown = bytes - lowest > (room / 4).clamp(step_max / 4, step_max);
         if has_grown || is_release_due(bytes, lowest, watermark, released_at.elapsed()) {
             ask_threads_to_release();
             release_if_asked();
             lowest = bytes;
             released_at = Instant::now();
         }
-        let is_changing = grew_at.is_some_and(|at| at.elapsed() < SETTLE);
-        sleep(if is_changing { SHORT_INTERVAL } else { INTERVAL }).await;
+        // A burst can take about 1 MiB per millisecond, so it is seen within a quarter of the room.
+        sleep(Duration::from_millis(((room >> 20) / 4).clamp(10, 250))).await;
     }
 }
 

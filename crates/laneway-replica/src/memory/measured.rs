@@ -1,9 +1,14 @@
 //! Compares the account with what the process holds.
 //!
-//! A measurement only lowers how much work runs at once. It never limits stored state or connections, and
+//! The watermark only lowers how much work runs at once. It never limits stored state or connections, and
 //! never stops a request that runs alone, so memory that does not fall cannot leave a node stuck.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::timeout;
 
 use super::{MemoryAccount, MemoryKind};
 
@@ -11,11 +16,14 @@ use super::{MemoryAccount, MemoryKind};
 /// as much for a long time.
 const UNTHROTTLED_DIVISOR: u64 = 8;
 
+const SPARE_WAIT_MAX: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Default)]
 pub(super) struct Measured {
     untracked: AtomicU64,
     /// 0 until the first sample.
     watermark: AtomicU64,
+    spare: Arc<Mutex<()>>,
 }
 
 impl MemoryAccount {
@@ -29,6 +37,14 @@ impl MemoryAccount {
     /// What the process held beyond all charges at the last sample.
     pub fn untracked_bytes(&self) -> u64 {
         self.0.measured.untracked.load(Ordering::Relaxed)
+    }
+
+    /// Maintenance copies whole messages, so it takes turns with requests that leave no room for the largest.
+    /// After a few seconds the caller goes on without the lock, so neither can stop the other.
+    #[doc(hidden)]
+    pub async fn lock_spare_memory(&self) -> Option<OwnedMutexGuard<()>> {
+        let lock = Arc::clone(&self.0.measured.spare).lock_owned();
+        timeout(SPARE_WAIT_MAX, lock).await.ok()
     }
 
     /// Whether work of `kind` that holds `own` bytes must let other such work end before it takes `more`.

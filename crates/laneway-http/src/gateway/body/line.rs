@@ -22,9 +22,13 @@ impl Line {
         }
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        u64::from(self.kib_max) * 1024
+    }
+
     /// Grows `turn` to `bytes`, unless that would have to wait.
     pub(super) fn try_grow(&self, turn: &mut Turn, bytes: u64) -> bool {
-        try_grow(&self.free_kib, turn, bytes.min(u64::from(self.kib_max) * 1024))
+        try_grow(&self.free_kib, turn, bytes.min(self.bytes()))
     }
 
     /// Gives up `turn` first, because requests that each kept a part could wait for one another.

@@ -12,8 +12,8 @@ impl BodyReader {
     ///
     /// Errors: 413 or 429 if it could not fit alone, and 429 if its turn does not come in time.
     pub(crate) async fn reserve_peak(&self, received: &mut Received, peak: u64) -> Result<(), ApiError> {
-        while !self.room.try_start_work(&mut received.held, peak)? {
-            Box::pin(self.room.wait_for_work(&mut received.held, peak)).await?;
+        while !self.room.try_start_work(received, peak)? {
+            Box::pin(self.room.wait_for_peak(received, peak)).await?;
         }
         Ok(())
     }
@@ -37,31 +37,38 @@ impl BodyReader {
                 spare = spare.max(self.room.alone_bytes().saturating_sub(peak::parsing(length, 0)));
             }
             let items_max = usize::try_from(spare / peak::PARSED_ITEM_BYTES).unwrap_or(usize::MAX);
-            let needed = match json::with_room_for(items_max, || parse(received)) {
+            let known_peak = match json::with_room_for(items_max, || parse(received)) {
                 Some(parsed) => {
                     let (parsed, peak) = parsed?;
-                    if self.room.try_start_work(&mut received.held, peak)? {
+                    if self.room.try_start_work(received, peak)? {
                         return Ok(parsed);
                     }
-                    peak
+                    Some(peak)
                 }
                 None if has_turn => {
                     let items = ITEMS_MAX.max(items_max.saturating_add(1));
-                    return Err(self.room.refusal(peak::parsing(length, items)).into());
+                    let stored = self.room.memory.stored_bytes();
+                    return Err(self.room.refusal(peak::parsing(length, items), stored).into());
                 }
-                None => peak::parsing(length, ITEMS_MAX.min(length / peak::ITEM_TEXT_BYTES)),
+                None => None,
             };
             // The next attempt charges again for what it unpacks.
             received.length = length;
             received.held.memory.resize(charged);
             line::shrink(&mut received.held.units, length as u64);
-            Box::pin(self.room.wait_for_work(&mut received.held, needed)).await?;
+            if let Some(peak) = known_peak {
+                Box::pin(self.room.wait_for_peak(received, peak)).await?;
+            } else {
+                let parsing = peak::parsing(length, ITEMS_MAX.min(length / peak::ITEM_TEXT_BYTES));
+                Box::pin(self.room.wait_for_work(&mut received.held, parsing)).await?;
+            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::time::Duration;
 
     use axum::http::HeaderMap;
@@ -73,12 +80,18 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
+    thread_local! {
+        static RESIDENT: Cell<u64> = const { Cell::new(0) };
+    }
+
     fn reader(process_mib: u64) -> BodyReader {
         let config = HttpConfig {
             process_bytes_max: Some(process_mib * MIB),
             ..HttpConfig::default()
         };
-        BodyReader::new(&config, &MemoryAccount::new(process_mib * MIB / 5 * 3))
+        let mut reader = BodyReader::new(&config, &MemoryAccount::new(process_mib * MIB / 5 * 3));
+        reader.room.measure = || RESIDENT.get();
+        reader
     }
 
     async fn start(reader: &BodyReader, items: usize, peak: u64) -> Result<Received, ApiError> {
@@ -122,6 +135,18 @@ mod tests {
         assert_eq!(start(&reader, 1, 150 * MIB).await.unwrap_err().parts().0, 429);
         drop(stored);
         start(&reader, 1, 150 * MIB).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_request_that_runs_alone_waits_for_resident_memory_to_fall() {
+        let reader = reader(256);
+        RESIDENT.set(250 * MIB);
+        start(&reader, 1, 30 * MIB).await.unwrap();
+        assert_eq!(start(&reader, 1, 100 * MIB).await.unwrap_err().parts().0, 429);
+        let mut waiting = Box::pin(start(&reader, 1, 100 * MIB));
+        assert!(timeout(Duration::from_millis(200), &mut waiting).await.is_err());
+        RESIDENT.set(150 * MIB);
+        waiting.await.unwrap();
     }
 
     #[tokio::test]
