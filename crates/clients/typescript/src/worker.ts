@@ -41,10 +41,12 @@ const UNSETTLED_MAX = 10_000;
 const HOLD_MS_MAX = 5_000;
 /** Handlers that never wait for I/O would otherwise keep timers, signals and responses from being processed. */
 const TURN_MS_MAX = 20;
-/** Aborting a poll whose response is on its way would leave its messages leased, so a busy queue gets time to respond. */
+/** A poll gets this time to respond before a stop aborts it, because a broker before 0.6 ignores lost receives. */
 const POLL_GRACE_MS = 250;
 /** The time after the last handler, or after the shutdown timeout, for the last acks. */
 const FLUSH_MS = 10_000;
+/** How long a stop retries the report of its lost receives. It covers a failover, and delays a stop in an outage. */
+const REPORT_MS = 3_000;
 const WARN_INTERVAL_MS = 10_000;
 const RETRY_DELAY_MS_MAX = 60_000;
 const ERROR_CHARS_MAX = 1_024;
@@ -120,6 +122,7 @@ export class QueueWorker<R> implements Worker {
   #scheduled = false;
   #stoppedAt: number | undefined;
   #flushUntil = Infinity;
+  #reportUntil = Infinity;
   #fatal: Error | undefined;
   #finish: (() => void) | undefined;
   /** The asynchronous context of the caller of `run`. */
@@ -190,8 +193,16 @@ export class QueueWorker<R> implements Worker {
     this.#startHandlers();
     for (let limit = this.#nextReceive(); limit > 0; limit = this.#nextReceive()) void this.#receive(limit);
     this.#settler.flush(!this.#polls.hasBacklog);
-    if (this.#stoppedAt !== undefined && this.#leases.size + this.#requested.length + this.#running.size === 0)
-      this.#finish?.();
+    if (this.#stoppedAt === undefined || this.#requested.length > 0) return;
+    if (this.#source.hasLostReceives && !this.#fatal && this.#turnAt < this.#reportUntil) this.#reportLostReceives();
+    else if (this.#leases.size + this.#running.size === 0) this.#finish?.();
+  }
+
+  /** An aborted poll may have leased messages. Only a receive can report it, and what that gets is given back. */
+  #reportLostReceives(): void {
+    const isFirst = this.#reportUntil === Infinity;
+    if (isFirst) this.#reportUntil = this.#turnAt + REPORT_MS;
+    if (isFirst || this.#turnAt >= this.#receiveAt) void this.#receive(1);
   }
 
   #tick(): void {
@@ -257,7 +268,9 @@ export class QueueWorker<R> implements Worker {
   async #receive(limit: number): Promise<void> {
     const isPrompt = this.#isPrompt();
     const acks = isPrompt && !this.#polls.expectsMessages ? [] : this.#settler.takeAcks();
-    const poll = (isPrompt || this.#lastReceive === 'empty') && acks.length === 0 ? this.#polls.open() : undefined;
+    const isReport = this.#stoppedAt !== undefined;
+    const mayWait = !isReport && acks.length === 0;
+    const poll = mayWait && (isPrompt || this.#lastReceive === 'empty') ? this.#polls.open() : undefined;
     const signal = poll?.controller.signal;
     const failures = this.#receiveFailures;
     const requestedAt = performance.now();
@@ -290,7 +303,9 @@ export class QueueWorker<R> implements Worker {
       const isCut = poll && error instanceof UnavailableError && performance.now() - requestedAt >= LONG_POLL_LATE_MS;
       // The settler sends the acks again, and splits them.
       const isHandled = isCut || signal?.aborted || (acks.length > 0 && isTooLarge(error));
-      if (!isHandled && !this.#noteError(error)) this.#fail(error);
+      // A refused report, as for a deleted queue or a revoked key, does not fail the stop.
+      if (isReport && !isTransient(error)) this.#reportUntil = -Infinity;
+      else if (!isHandled && !this.#noteError(error)) this.#fail(error);
     }
     if (poll) this.#polls.close(poll);
     this.#requested.splice(this.#requested.indexOf(limit), 1);
@@ -549,7 +564,7 @@ export class QueueWorker<R> implements Worker {
       this.#fail(error);
       return false;
     }
-    const transient = error instanceof UnavailableError || (error instanceof LanewayError && error.retryable);
+    const transient = isTransient(error);
     // With several nodes, only the failure of the last one names the remedy.
     const isOutage = this.#transport.outage !== undefined;
     if (isOutage && !this.#wasOutage) this.#warnedAt = -Infinity;
@@ -569,4 +584,8 @@ export class QueueWorker<R> implements Worker {
   #warn(text: string): void {
     this.#settings.log.warn(`queue ${JSON.stringify(this.#source.queue)}: ${text}`);
   }
+}
+
+function isTransient(error: unknown): boolean {
+  return error instanceof UnavailableError || (error instanceof LanewayError && error.retryable);
 }

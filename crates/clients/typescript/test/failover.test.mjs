@@ -118,6 +118,29 @@ describe('failover', { concurrency: true }, () => {
     });
   }
 
+  for (const kind of ['lane', 'fifo', 'standard']) {
+    test(`${kind}: a stop returns what its aborted poll has leased, without using an attempt`, async (t) => {
+      const { queue, send } = await createQueue(connect(t), kind, 1);
+      const faults = ['lose'];
+      const proxy = await startProxy(t, (request) => {
+        if (request.headers['x-laneway-lost-receives']) return faults.shift();
+        return isPoll(request) ? 'withhold' : undefined;
+      });
+      const proxied = connect(t, { urls: proxy.url })[kind === 'lane' ? 'laneQueue' : 'messageQueue'](queue.name);
+      const worker = proxied.worker(assert.fail, { ...groupFor(queue), leaseSeconds: 600 });
+      const running = worker.run();
+      await until(() => proxy.requests.some(isPoll));
+      await send('a', 'a');
+      await until(() => proxy.requests.some(({ isWithheld }) => isWithheld));
+      // The reports lease these.
+      await Promise.all([send('b', 'b'), send('c', 'c')]);
+      worker.stop();
+      await running;
+      assert.deepEqual(faults, []);
+      assert.deepEqual((await contents(queue)).sort(), ['a', 'b', 'c']);
+    });
+  }
+
   for (const kind of ['lane', 'standard']) {
     test(`${kind}: a long poll moves, and is reported as lost until a receive succeeds`, async (t) => {
       const { client, first, second } = await cluster(t);

@@ -82,7 +82,8 @@ export async function contents(queue) {
 
 /**
  * Forwards to the broker. `fault(request)` may return `{status, body, headers}` to respond itself, 'hang' to never respond,
- * 'lose' to forward the request and lose the response, or `{revive}` to pass the response's JSON through that reviver.
+ * 'lose' to forward the request and lose the response, 'withhold' to do so with the connection left open,
+ * or `{revive}` to pass the response's JSON through that reviver.
  */
 export async function startProxy(t, fault = () => undefined, tls = undefined) {
   const requests = [];
@@ -97,6 +98,7 @@ export async function startProxy(t, fault = () => undefined, tls = undefined) {
       { method: incoming.method, headers: incoming.headers, agent: false },
       (response) => {
         if (action === 'lose') outgoing.destroy();
+        else if (action === 'withhold') request.isWithheld = true;
         else if (action?.revive)
           text(response).then(
             (json) =>

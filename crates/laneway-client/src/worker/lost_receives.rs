@@ -14,6 +14,23 @@ const KEPT_MAX: usize = 4 * LOST_RECEIVES_MAX;
 #[derive(Debug, Default)]
 pub(super) struct LostReceives(Mutex<Vec<String>>);
 
+/// Counts as lost if it is dropped with its id, as when a stop cancels a long poll.
+struct Attempt<'a> {
+    lost: &'a LostReceives,
+    id: Option<String>,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let Some(id) = self.id.take() else { return };
+        let mut ids = self.lost.ids();
+        ids.push(id);
+        if ids.len() > KEPT_MAX {
+            ids.remove(0);
+        }
+    }
+}
+
 impl LostReceives {
     /// Makes one attempt of a receive under a new id.
     pub(super) async fn track<T, F>(
@@ -30,21 +47,76 @@ impl LostReceives {
         if !reported.is_empty() {
             client.headers.push((LOST_RECEIVES_HEADER, reported.join(",")));
         }
+        let mut attempt = Attempt {
+            lost: self,
+            id: Some(id),
+        };
         let result = receive(client).await;
-        let mut ids = self.ids();
         match &result {
-            Ok(_) => ids.retain(|id| !reported.contains(id)),
-            Err(error) if error.outcome_unknown() => ids.push(id),
+            Ok(_) => self.ids().retain(|id| !reported.contains(id)),
+            Err(error) if error.outcome_unknown() => return result,
             // The rejections during an election leased nothing, and must not displace an id that did.
             Err(_) => {}
         }
-        if ids.len() > KEPT_MAX {
-            ids.remove(0);
-        }
+        attempt.id.take();
         result
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.ids().is_empty()
     }
 
     fn ids(&self) -> MutexGuard<'_, Vec<String>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncBufReadExt, BufReader};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::sync::Notify;
+
+    use super::*;
+    use crate::{Cluster, Message};
+
+    /// Waits for a request with this header, and returns the value and the open connection.
+    async fn next_with(listener: &TcpListener, header: &str) -> (String, BufReader<TcpStream>) {
+        let prefix = format!("{header}: ");
+        loop {
+            let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+            while let Ok(Some(line)) = lines.next_line().await {
+                match line.strip_prefix(&prefix) {
+                    Some(value) => return (value.to_owned(), lines.into_inner()),
+                    None if line.is_empty() => break,
+                    None => {}
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stop_reports_its_cancelled_poll_and_succeeds_even_if_that_fails() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let worker = Cluster::new([client]).unwrap().message_queue("q").worker();
+        let stop = Notify::new();
+        let running = worker.run(|_: Message| async { Ok(()) }, stop.notified());
+        let broker = async {
+            let (id, _poll) = next_with(&listener, RECEIVE_ID_HEADER).await;
+            stop.notify_one();
+            for _ in 0..2 {
+                let (lost, _) = next_with(&listener, LOST_RECEIVES_HEADER).await;
+                assert!(lost.contains(&id));
+            }
+            drop(listener);
+        };
+        let both = Box::pin(async { tokio::join!(running, broker).0 });
+        tokio::time::timeout(Duration::from_secs(60), both)
+            .await
+            .unwrap()
+            .unwrap();
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use laneway_wire::queues::BATCH_MAX;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Worker;
 use super::batch::Gatherer;
@@ -41,6 +41,21 @@ const TASKS_MAX: usize = 20_000;
 /// given back.
 const POLL_GRACE: Duration = Duration::from_millis(250);
 
+/// How long a stop retries the report of its lost receives. It covers a failover, and delays a stop in an
+/// outage.
+const REPORT_RETRIES: Duration = Duration::from_secs(3);
+
+/// The last attempt gets more time, because it may lease a message itself.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The report of lost receives during a stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Report {
+    Idle,
+    InFlight,
+    Failed,
+}
+
 enum Event {
     Polled {
         offset: usize,
@@ -53,6 +68,8 @@ enum Event {
         runs: Vec<Run>,
         undecided: Option<(Vec<Ack>, LanewayError)>,
     },
+    /// `None` if the report failed.
+    Reported(Option<Vec<Run>>),
     Settled,
 }
 
@@ -64,6 +81,7 @@ struct Scheduler {
     polls: Polls,
     /// A receive was lost, and reporting it should not wait for the end of a long poll.
     has_lost_receive: bool,
+    report: Report,
     tasks: JoinSet<Result<Event, LanewayError>>,
 }
 
@@ -103,6 +121,9 @@ pub(super) async fn run(
         tokio::select! {
             biased;
             () = &mut shutdown => {
+                if scheduler.report == Report::InFlight && scheduler.tasks.len() == 1 {
+                    return Ok(());
+                }
                 let text = "the worker stopped before it could settle all messages; they return when their leases end";
                 return Err(LanewayError::new("shutdown_timeout", text));
             }
@@ -149,6 +170,7 @@ impl Scheduler {
             requests: 0,
             polls: Polls::new(),
             has_lost_receive: false,
+            report: Report::Idle,
             tasks: JoinSet::new(),
         }
     }
@@ -164,6 +186,14 @@ impl Scheduler {
     fn on_event(&mut self, event: Event) {
         let (asked, runs) = match event {
             Event::Settled => return,
+            Event::Reported(runs) => {
+                self.report = if runs.is_some() {
+                    Report::Idle
+                } else {
+                    Report::Failed
+                };
+                (None, runs.unwrap_or_default())
+            }
             Event::Polled {
                 offset,
                 asked,
@@ -208,6 +238,16 @@ impl Scheduler {
     fn start_requests(&mut self) {
         self.start_acks();
         self.start_polls();
+        self.start_report();
+    }
+
+    fn start_report(&mut self) {
+        let worker = &self.shared.worker;
+        let polls_have_ended = self.polls.count() == 0 && *self.shared.phase.borrow() > Phase::Running;
+        if polls_have_ended && self.report == Report::Idle && !worker.lost_receives.is_empty() {
+            self.report = Report::InFlight;
+            self.tasks.spawn(report_lost_receives(Arc::clone(worker)));
+        }
     }
 
     /// Whether a second long poll would gain nothing.
@@ -301,7 +341,7 @@ async fn long_poll(
     let mut runs = tokio::select! {
         biased;
         received = cluster.long_poll_at(node, LONG_POLL, None, receive) => received?.0,
-        // The broker releases what it has claimed for a client that is gone.
+        // A response may be on its way, so the receive counts as lost.
         () = stopped => Vec::new(),
     };
     let was_retried = was_retried.load(SeqCst);
@@ -314,6 +354,20 @@ async fn long_poll(
         runs,
         was_retried,
     })
+}
+
+/// Only a receive can carry the report. What it gets is given back, because the worker is stopping.
+async fn report_lost_receives(worker: Arc<Worker>) -> Result<Event, LanewayError> {
+    let worker = &worker;
+    let receive = |client| worker.receive(client, 1, false, &[], Duration::ZERO);
+    let deadline = Some(Instant::now() + REPORT_RETRIES);
+    let report = Box::pin(worker.queue.cluster.retry(None, deadline, receive));
+    let Ok(Ok((runs, _))) = timeout(REPORT_TIMEOUT, report).await else {
+        let queue = &worker.queue.name;
+        tracing::warn!(%queue, "cannot report lost receives; any messages of theirs return when their leases end");
+        return Ok(Event::Reported(None));
+    };
+    Ok(Event::Reported(Some(runs)))
 }
 
 /// Makes the first attempt, with a receive if messages are `asked` for.

@@ -78,6 +78,10 @@ export class LaneSource implements Source<LaneReceipt> {
     };
   }
 
+  get hasLostReceives(): boolean {
+    return this.#lost.mayHoldMessages;
+  }
+
   weight(): number {
     return 1;
   }

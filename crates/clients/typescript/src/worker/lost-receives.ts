@@ -12,6 +12,11 @@ export class LostReceives {
   /** Oldest first. Of a refused receive, the broker has said that it did nothing. */
   #lost: { readonly id: string; readonly wasRefused: boolean }[] = [];
 
+  /** Whether an unreported receive may have leased messages. */
+  get mayHoldMessages(): boolean {
+    return this.#lost.some((lost) => !lost.wasRefused);
+  }
+
   /** Makes one attempt of a receive, which must send the headers that it gets. */
   async track<T>(receive: (headers: Record<string, string>) => Promise<T>): Promise<T> {
     const id = randomUUID().replaceAll('-', '');

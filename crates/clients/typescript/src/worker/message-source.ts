@@ -85,6 +85,10 @@ export class MessageSource implements Source<string> {
     this.identity = identify(concurrency);
   }
 
+  get hasLostReceives(): boolean {
+    return this.#lost.mayHoldMessages;
+  }
+
   weight(batch: Batch<string>): number {
     let weight = (batch.ending ? batch.deliveries.length : batch.completed) - batch.confirmed;
     for (let at = batch.confirmed; at < batch.completed; at++)

@@ -91,6 +91,8 @@ export interface Source<R> {
   readonly identity: Record<string, string>;
   /** Whether the broker can delay a failed message. If not, the worker holds it for the delay. */
   readonly delaysRetries: boolean;
+  /** Whether messages may be leased to a lost receive, which the next receive reports. */
+  readonly hasLostReceives: boolean;
   /** The share of a request that settling `batch` takes, out of `REQUEST_WEIGHT_MAX`. */
   weight(batch: Batch<R>): number;
   receive(receive: Receive<R>): Promise<Received<R>>;
