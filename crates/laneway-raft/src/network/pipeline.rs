@@ -4,8 +4,10 @@
 //! same order. openraft sets no time limit on a stream, so each append gets one here.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,9 +25,8 @@ use crate::types::{LogId, Types};
 /// The most appends of one group to one peer that may await a response.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// After an append of this size, the next is read from the log only if its connection has room. Otherwise a
-/// leader would hold [`IN_FLIGHT_MAX`] large appends for each group whose follower is behind.
-const LARGE_APPEND_BYTES: usize = 256 << 10;
+/// No append is read from the log while its connection has more to write. Otherwise a leader would hold
+/// [`IN_FLIGHT_MAX`] large appends for each group whose follower is behind.
 const UNSENT_BYTES_MAX: usize = 8 << 20;
 
 /// Longest wait for the response to an append, plus its transfer time. It allows for a slow disk.
@@ -38,8 +39,8 @@ pub(super) trait AppendSink {
     fn send(&self, body: Vec<Bytes>);
     /// Bytes that are written before the next append, those of other groups included.
     fn unsent_bytes(&self) -> usize;
-    /// Waits until those are at most [`UNSENT_BYTES_MAX`].
-    fn wait_for_room(&self) -> impl Future<Output = ()>;
+    /// Waits until those are at most [`UNSENT_BYTES_MAX`]. Other groups wait until the result is dropped.
+    fn wait_for_room(&self) -> impl Future<Output = impl Send>;
 }
 
 impl AppendSink for ClientStream {
@@ -51,7 +52,7 @@ impl AppendSink for ClientStream {
         Self::unsent_bytes(self)
     }
 
-    fn wait_for_room(&self) -> impl Future<Output = ()> {
+    fn wait_for_room(&self) -> impl Future<Output = impl Send> {
         Box::pin(Self::wait_for_room(self, UNSENT_BYTES_MAX))
     }
 }
@@ -73,8 +74,6 @@ pub(super) struct Pipeline<S, W = ClientStream> {
     in_flight: VecDeque<InFlight>,
     /// For the oldest append in flight. Reused, because postponing a timer is cheaper than starting one.
     deadline: Pin<Box<Sleep>>,
-    /// Whether the previous append was large, or there was none.
-    may_be_behind: bool,
     /// An append failed or was rejected, which ends the stream. openraft then opens a new one.
     failed: bool,
 }
@@ -95,7 +94,6 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
             responses,
             in_flight: VecDeque::new(),
             deadline: Box::pin(sleep_until(Instant::now())),
-            may_be_behind: true,
             failed: false,
         }
     }
@@ -106,12 +104,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
             let waiting = self.in_flight.len();
             let requests = self.requests.as_mut().filter(|_| waiting < IN_FLIGHT_MAX);
             let has_room = requests.is_some();
-            let next_request = async {
-                if self.may_be_behind && self.sink.unsent_bytes() > UNSENT_BYTES_MAX {
-                    self.sink.wait_for_room().await;
-                }
-                requests?.next(waiting > 0).await
-            };
+            let next_request = async { while_room(&self.sink, pin!(requests?.next(waiting > 0))).await };
             let response = tokio::select! {
                 biased;
                 response = self.responses.recv(), if waiting > 0 => response,
@@ -135,7 +128,6 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
         let last = last.or(request.prev_log_id);
         let body = self.link.encode_append(request);
         let bytes: usize = body.iter().map(Bytes::len).sum();
-        self.may_be_behind = bytes >= LARGE_APPEND_BYTES;
         let timeout = APPEND_TIMEOUT.saturating_add(transfer_time(self.sink.unsent_bytes() + bytes));
         if self.in_flight.is_empty() {
             self.deadline.as_mut().reset(Instant::now() + timeout);
@@ -177,6 +169,25 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipel
     }
 }
 
+/// Polls `read` only while the connection has room.
+async fn while_room<F: Future>(sink: &impl AppendSink, mut read: Pin<&mut F>) -> F::Output {
+    let mut turn = None;
+    loop {
+        let polling = poll_fn(|context| {
+            // The log is read within this poll, so the next group waits until the append exists.
+            let turn = turn.take();
+            if turn.is_none() && sink.unsent_bytes() > UNSENT_BYTES_MAX {
+                return Poll::Ready(None);
+            }
+            read.as_mut().poll(context).map(Some)
+        });
+        match polling.await {
+            Some(output) => return output,
+            None => turn = Some(sink.wait_for_room().await),
+        }
+    }
+}
+
 impl<S, W> Drop for Pipeline<S, W> {
     fn drop(&mut self) {
         self.link.timers.pacing.stream_ended();
@@ -212,8 +223,8 @@ mod tests {
             self.unsent_bytes.get()
         }
 
-        fn wait_for_room(&self) -> impl Future<Output = ()> {
-            std::future::pending()
+        fn wait_for_room(&self) -> impl Future<Output = impl Send> {
+            std::future::pending::<()>()
         }
     }
 

@@ -279,15 +279,13 @@ impl ClientStream {
     }
 
     /// Waits until at most `bytes` are unsent, which is also so once the connection has ended.
-    pub(crate) async fn wait_for_room(&self, bytes: usize) {
-        let _first = self.client.room.lock().await;
-        loop {
-            // Sleeping first gives the previous stream time to queue its request.
-            tokio::time::sleep(Duration::from_millis(2)).await;
-            if self.unsent_bytes() <= bytes {
-                return;
-            }
+    /// The streams behind this one wait until the result is dropped.
+    pub(crate) async fn wait_for_room(&self, bytes: usize) -> tokio::sync::MutexGuard<'_, ()> {
+        let first = self.client.room.lock().await;
+        while self.unsent_bytes() > bytes {
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
+        first
     }
 }
 
