@@ -139,6 +139,9 @@ class Connection:
             more = self.socket.recv(MIB)
             if not more:
                 raise ConnectionError(received[-300:])
+            if b"\x81\x012" in received[-2:] + more:
+                # Answers a ping of Engine.IO.
+                self.send_frame(b"3")
             received = received[-MIB:] + more
         return received
 

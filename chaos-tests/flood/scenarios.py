@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
 
-from client import Connection, Request, burst, require, tally, wait_until
+from client import WAIT_SECONDS, Connection, Request, burst, require, tally, wait_until
 from judge import CALLERS, Neighbour, Run
 from node import Node, cluster
 from table import expand
@@ -83,6 +83,26 @@ def list_messages(node: Node) -> None:
     in_parallel(16, 16, lambda _: node.call("GET /api/v1/messages?queue=q&limit=1000"))
 
 
+def fan_out(node: Node) -> None:
+    """Each durable tyo-mq subscriber reads its copy of one message, and leaves without an ACK."""
+    subscribe = '{"consumer":"c#","producer":"p","event":"e","ack":true,"durable":true}'
+    produce = '{"from":"p","event":"e","message":"«x*10000000»THE END"}'
+    subscribed = threading.Barrier(CALLERS + 1, timeout=WAIT_SECONDS)
+
+    def take_part(at: int) -> None:
+        connection = Connection(node.tyo_port)
+        with connection.socket:
+            if at == CALLERS:
+                subscribed.wait()
+                require(connection.emit(Request("tyo PRODUCE", expand(produce))).ok, "the message was refused")
+            else:
+                connection.emit(Request("tyo SUBSCRIBE", expand(subscribe)))
+                subscribed.wait()
+                connection.read_until(b"THE END")
+
+    in_parallel(CALLERS + 1, CALLERS + 1, take_part)
+
+
 def regressions(run: Run) -> None:
     """Loads that ended a node of release 0.6, or took it to its size and beyond."""
     cases: list[tuple[str, int, bool, Callable[[Node], None]]] = [
@@ -93,6 +113,7 @@ def regressions(run: Run) -> None:
         ("eight batches of 60 MB in turn", 256, False, send_huge_batches),
         ("the largest pushes that fitted before", 256, False, send_what_fitted),
         ("16 listings of 1,000 messages of 60 kB", 256, False, list_messages),
+        ("one tyo-mq message of 10 MB for 32 subscribers", 256, False, fan_out),
     ]
     for name, size_mib, capped, load in cases:
         if re.search(run.only, name):

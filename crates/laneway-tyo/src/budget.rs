@@ -60,6 +60,12 @@ fn free_bytes(memory: &MemoryAccount) -> usize {
     usize::try_from(memory.free_bytes(MemoryKind::Requests) / REQUEST_COPIES).unwrap_or(usize::MAX)
 }
 
+/// Whether a large message beside `used` bytes leaves half of the memory in flight free, or is nearly alone.
+pub(crate) fn leaves_half_free(memory: &MemoryAccount, used: u64, bytes: usize) -> bool {
+    let room = memory.in_flight_bytes_max();
+    used <= room / 8 || used + bytes as u64 * REQUEST_COPIES <= room / 2
+}
+
 impl Budget {
     pub(crate) fn new(capacity: usize, memory: &MemoryAccount) -> Arc<Self> {
         Arc::new(Self {
@@ -85,15 +91,11 @@ impl Budget {
         self.used() < self.capacity / 2 && self.parent.allows_read_ahead()
     }
 
-    /// Large frames leave half of the node's memory for work in flight free, unless one is nearly alone.
     pub(crate) fn may_start_frame(&self, bytes: usize) -> bool {
         match &self.parent {
             Parent::Budget(budget) => budget.may_start_frame(bytes),
             Parent::Memory(memory, charge) => {
-                let (used, room) = (lock(charge).bytes(), memory.in_flight_bytes_max());
-                bytes < LARGE_FRAME_BYTES
-                    || used <= room / 8
-                    || used + bytes as u64 * REQUEST_COPIES <= room / 2
+                bytes < LARGE_FRAME_BYTES || leaves_half_free(memory, lock(charge).bytes(), bytes)
             }
         }
     }

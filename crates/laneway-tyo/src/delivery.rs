@@ -7,6 +7,7 @@
 //! message that crashes its consumer stops, and its neighbours do not.
 
 mod isolation;
+mod large;
 mod settle;
 
 use std::collections::{HashMap, HashSet};
@@ -17,6 +18,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use laneway_node::budget::ResponseBudget;
+use laneway_node::internal::Buffer;
 use laneway_node::memory::{MemoryCharge, MemoryKind};
 use laneway_node::messages::{
     BATCH_MESSAGES_MAX, MessageState, PageRequest, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage,
@@ -36,6 +38,7 @@ use crate::fields::to_json;
 use crate::store::{FAILOVER_WAIT, RETRY_PAUSE, Record, decode};
 use crate::subscription::Subscription;
 pub(crate) use isolation::Isolation;
+use large::LargeMessages;
 
 const IN_FLIGHT_MAX: usize = 10_000;
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
@@ -104,6 +107,7 @@ struct Delivery {
     queue: Arc<Queue>,
     commands: Commands,
     pending: HashMap<String, Pending>,
+    large: LargeMessages,
     /// The subscription's id.
     id: u128,
     /// Whether messages are sent one at a time.
@@ -132,6 +136,7 @@ pub(crate) fn spawn(
         queue,
         commands: commands.clone(),
         pending: HashMap::new(),
+        large: LargeMessages::default(),
     };
     (commands, tokio::spawn(delivery.run(inbox)))
 }
@@ -161,7 +166,12 @@ impl Delivery {
             {
                 reclaim = None;
             }
-            if receiving.is_none() && reclaim.is_none() && self.has_room() && self.has_turn() {
+            if receiving.is_none()
+                && reclaim.is_none()
+                && self.has_room()
+                && self.has_turn()
+                && self.large.may_receive(self.broker.node.memory())
+            {
                 receiving = Some(self.receive());
             }
             let idle = Instant::now()
@@ -366,6 +376,8 @@ impl Delivery {
 
     fn send(&mut self, batch: Vec<ReceivedMessage>) -> Result<()> {
         let (events, was_isolating) = (self.subscription.delivery_events(), self.is_isolating);
+        let bytes = batch.iter().map(|it| it.message.body.len()).max().unwrap_or(0);
+        let room = self.large.admit(self.broker.node.memory(), bytes);
         if batch.is_empty() {
             self.timed_out.clear();
             self.end_isolation();
@@ -374,10 +386,11 @@ impl Delivery {
         let mut may_send = {
             let mut isolation = lock(&self.client.isolation);
             isolation.set_busy(self.id, true);
-            isolation.allows(self.id)
+            isolation.allows(self.id) && room.is_some()
         };
         for ReceivedMessage { message, receipt, .. } in batch {
-            let (record, attempt) = (decode::<Record>(&message.body)?, message.receive_count);
+            let (mut record, attempt) = (decode::<Record>(&message.body)?, message.receive_count);
+            drop(message);
             match (self.is_suspect(&record.id, attempt), was_isolating) {
                 (true, true) => self.is_alone = true,
                 (true, false) => (self.is_isolating, may_send) = (true, false),
@@ -387,6 +400,7 @@ impl Delivery {
             let (phase, wait) = if may_send && self.client.is_open() {
                 self.emit(&events, &record, attempt)?
             } else {
+                record.envelope = Box::default();
                 (Phase::Withheld, Duration::ZERO)
             };
             let bytes = size_of::<Pending>() + record.envelope.get().len();
@@ -415,12 +429,14 @@ impl Delivery {
     fn emit(&mut self, events: &[String], record: &Record, attempt: u32) -> Result<(Phase, Duration)> {
         let next = if let Some(policy) = self.subscription.ack {
             let (id, members) = (&record.id, &record.envelope.get()[1..]);
-            let envelope =
-                format!(r#"{{"msgId":"{id}","msg_id":"{id}","delivery_attempt":{attempt},{members}"#);
+            let start = format!(r#"{{"msgId":"{id}","msg_id":"{id}","delivery_attempt":{attempt},"#);
+            let mut envelope = Buffer::with_capacity(start.len() + members.len());
+            envelope.extend(start.as_bytes());
+            envelope.extend(members.as_bytes());
             lock(&self.broker.unacked).insert(id.clone(), (self.client.id.clone(), self.commands.clone()));
             self.timed_out.remove(id);
             self.client
-                .deliver(events, &decode::<Box<RawValue>>(envelope.as_bytes())?);
+                .deliver(events, decode::<&RawValue>(envelope.as_ref())?);
             (Phase::AwaitingAck, policy.timeout)
         } else {
             self.client.deliver(events, &record.envelope);

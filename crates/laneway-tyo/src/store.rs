@@ -57,7 +57,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     text.into()
 }
 
-pub(crate) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+pub(crate) fn decode<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T> {
     serde_json::from_slice(bytes)
         .map_err(|error| Error::new(500, format!("A stored record is unreadable: {error}")))
 }

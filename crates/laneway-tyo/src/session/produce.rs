@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use laneway_node::internal::runtime::release_memory;
 use laneway_node::messages::{BATCH_MESSAGES_MAX, ErrorCode, NewMessage};
+use serde_json::value::RawValue;
 use socketioxide::extract::AckSender;
 
 use super::Session;
@@ -167,6 +169,10 @@ impl Session {
             bytes,
             ..
         } = std::mem::take(&mut self.batch);
+        if bytes > BATCH_BYTES {
+            // The copies from parsing are free, but storing maps new memory.
+            release_memory().await;
+        }
         let mut result = Ok(());
         let at_once = (CONCURRENT_BYTES / bytes.max(1)).clamp(1, CONCURRENT_QUEUES);
         for queues in Vec::from_iter(queues.into_values()).chunks(at_once) {
@@ -229,7 +235,15 @@ fn envelope(fields: &Fields, from: &str) -> Json {
     ] {
         members.extend(fields.raw(keys).map(|value| (keys[0], value)));
     }
-    to_json(&members)
+    // A buffer that grows would copy a large message.
+    let mut text = Vec::with_capacity(
+        members
+            .iter()
+            .map(|(key, value)| key.len() + value.get().len() + 5)
+            .sum(),
+    );
+    serde_json::to_writer(&mut text, &members).expect("all maps have string keys");
+    RawValue::from_string(String::from_utf8(text).expect("JSON is text")).expect("its members are JSON")
 }
 
 /// A negative or unreadable TTL means none.
