@@ -37,6 +37,9 @@ const SMALL_BYTES_MAX: usize = 1024 * 1024;
 /// A large body that takes longer to arrive loses its reservation, so that a slow sender holds up no other.
 const TURN_MAX: Duration = Duration::from_secs(3);
 
+/// So does one that pauses for longer than this.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
 /// How much of a refused body is still received, so that its sender gets to read the answer.
 const DISCARD_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -230,7 +233,7 @@ impl BodyReader {
         let mut all = Buffer::with_capacity(0);
         let mut length = 0usize;
         while !body.is_end_stream() {
-            let next = match turn_ends {
+            let next = match turn_ends.map(|end| end.min(Instant::now() + PAUSE_MAX)) {
                 Some(end) => Box::pin(timeout_at(end, self.next_frame(body))).await,
                 None => Ok(self.next_frame(body).await),
             };
@@ -537,6 +540,18 @@ mod tests {
             reader.read(&headers, vec![b'1'; LARGE].into(), false)
         );
         assert!(slow.unwrap().bytes == fast.unwrap().bytes);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_senders_do_not_use_up_the_wait_of_another() {
+        let (reader, headers) = small_node();
+        let nothing = || Body::from_stream(futures_util::stream::pending::<std::io::Result<Bytes>>());
+        let stalled = (0..10).map(|_| reader.read(&headers, nothing(), false));
+        tokio::select! {
+            biased;
+            _ = futures_util::future::join_all(stalled) => panic!("the stalled bodies ended first"),
+            read = reader.read(&headers, vec![b'1'; LARGE].into(), false) => assert_eq!(read.unwrap().length, LARGE),
+        }
     }
 
     #[tokio::test(start_paused = true)]
