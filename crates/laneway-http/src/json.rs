@@ -58,9 +58,13 @@ pub(crate) fn response_of_size<T: Serialize>(status: StatusCode, body: &T, bytes
 
 /// As [`response`], for a body that may have megabytes, which the allocator would keep.
 pub(crate) fn large_response<T: Serialize>(status: StatusCode, body: &T) -> Response {
+    encoded_response(status, large_text(body))
+}
+
+pub(crate) fn large_text<T: Serialize>(body: &T) -> Bytes {
     let mut text = laneway_node::internal::Buffer::with_capacity(256);
     serde_json::to_writer(&mut text, body).expect("plain data is written to memory");
-    encoded_response(status, text.into())
+    text.into()
 }
 
 pub(crate) fn encoded_response(status: StatusCode, text: Bytes) -> Response {

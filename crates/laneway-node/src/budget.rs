@@ -51,6 +51,9 @@ const OVERSIZED_READ_BYTES: u64 = 128 << 20;
 /// Estimated size of a large listing of lanes or groups.
 const LISTING_BYTES: u64 = 16 * 1024 * 1024;
 
+/// Even the smallest node runs this many listings at once.
+const LISTINGS_MIN: usize = 3;
+
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The memory account does not say when others free it, so the first read in line polls.
@@ -109,8 +112,8 @@ impl ResponseBudget {
         let reads = usize::try_from(memory.total_bytes() / OVERSIZED_READ_BYTES).unwrap_or(usize::MAX);
         let semaphore = || Arc::new(Semaphore::new(reads.clamp(1, UNSIZED_READS_MAX)));
         self.0.shared.oversized_reads.get_or_init(semaphore);
-        let listings = u16::try_from(memory.total_bytes() / 2 / LISTING_BYTES).unwrap_or(u16::MAX);
-        let semaphore = || Arc::new(Semaphore::new(usize::from(listings).max(UNSIZED_READS_MAX)));
+        let listings = u16::try_from(memory.total_bytes() / 3 / LISTING_BYTES).unwrap_or(u16::MAX);
+        let semaphore = || Arc::new(Semaphore::new(usize::from(listings).max(LISTINGS_MIN)));
         self.0.shared.listings.get_or_init(semaphore);
         Self(Handle {
             shared: Arc::clone(&self.0.shared),
@@ -332,7 +335,7 @@ pub(crate) async fn reserve_exactly(bytes: u64) -> Result<Grant, RequestError> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Shrinks,
-    /// A listing does not shrink with its grant, so only as many run as fit half of the memory.
+    /// A listing does not shrink with its grant, so only as many run as fit a third of the memory.
     Listing,
     /// The read may exceed its grant.
     Unsized,

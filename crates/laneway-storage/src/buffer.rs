@@ -79,7 +79,8 @@ impl Buffer {
     pub fn extend(&mut self, bytes: &[u8]) {
         if bytes.len() > self.room() {
             let len = self.as_ref().len();
-            self.set_capacity(len + bytes.len().max(len));
+            // A large value is usually followed by a few more bytes.
+            self.set_capacity(len + (bytes.len() + bytes.len() / 8).max(len));
         }
         self.put(|out| out.put_slice(bytes));
     }

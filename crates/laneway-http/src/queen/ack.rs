@@ -126,8 +126,9 @@ pub(crate) fn parse_batch(request_id: Option<RequestId>, body: &[u8]) -> Result<
     let given: AckBatchRequest<'_> = json::parse(body)?;
     let mut groups = Groups::default();
     let mut items = Vec::with_capacity(given.acknowledgments.len());
-    for ack in &given.acknowledgments {
-        items.push(item(ack, given.consumer_group.as_deref(), &mut groups)?);
+    // Each parsed error is freed as soon as it is copied.
+    for ack in given.acknowledgments {
+        items.push(item(&ack, given.consumer_group.as_deref(), &mut groups)?);
     }
     Ok(AckRequest { request_id, items })
 }

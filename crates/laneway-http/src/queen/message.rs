@@ -79,7 +79,7 @@ pub(crate) async fn detail(gateway: Gateway, request: Request) -> Result<Respons
         None => None,
     };
     match info {
-        Some(info) => Ok(json::response(StatusCode::OK, &answer(&info)?)),
+        Some(info) => Ok(json::large_response(StatusCode::OK, &answer(&info)?)),
         None => {
             let why = address.nothing("message");
             Err(ApiError::not_found(format!("Message not found: {why}")))

@@ -175,7 +175,7 @@ pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response,
         .map(|(peeked, job)| peeked_job(peeked, job, prefix))
         .collect();
     body.next_cursor = page.next_cursor;
-    Ok(json::response(StatusCode::OK, &body))
+    Ok(json::large_response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

@@ -100,8 +100,8 @@ impl Protocol {
             omit_empty(&mut output);
         }
         let body = match self {
-            Self::Json if output.is_null() => b"{}".to_vec(),
-            Self::Json => serde_json::to_vec(&output).expect("writing to memory cannot fail"),
+            Self::Json if output.is_null() => Bytes::from_static(b"{}"),
+            Self::Json => crate::json::large_text(&output),
             Self::Query => xml::document(
                 service,
                 action,
@@ -109,7 +109,8 @@ impl Protocol {
                     (&format!("{action}Result"), output),
                     ("ResponseMetadata", json!({"RequestId": &*id})),
                 ],
-            ),
+            )
+            .into(),
         };
         self.response(&id, body)
     }
@@ -134,7 +135,7 @@ impl Protocol {
                 xml::document(service, "Error", [("Error", detail), ("RequestId", json!(&*id))])
             }
         };
-        let mut response = self.response(&id, body);
+        let mut response = self.response(&id, body.into());
         *response.status_mut() = code.status();
         let query_error = format!("{};{fault}", service.spell(*code))
             .try_into()
@@ -144,7 +145,7 @@ impl Protocol {
         response
     }
 
-    fn response(self, request_id: &str, body: Vec<u8>) -> Response {
+    fn response(self, request_id: &str, body: Bytes) -> Response {
         let content_type = match self {
             Self::Json => "application/x-amz-json-1.0",
             Self::Query => "text/xml",

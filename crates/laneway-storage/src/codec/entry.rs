@@ -273,6 +273,11 @@ pub(super) fn assemble(
     SCRATCH.with_borrow_mut(|commands| {
         commands.clear();
         encode(commands);
+        let is_huge = commands.len() > 4 * SCRATCH_BYTES_MAX;
+        if is_huge {
+            // The buffers that it has outgrown are as large again.
+            crate::release_free_pages();
+        }
         let blob_bytes: usize = blob.iter().map(Bytes::len).sum();
         let mut body = Buffer::with_capacity(ENTRY_HEADER_BYTES + commands.len() + blob_bytes);
         body.put(|out| {
@@ -290,6 +295,9 @@ pub(super) fn assemble(
         });
         if commands.capacity() > SCRATCH_BYTES_MAX {
             *commands = Vec::new();
+        }
+        if is_huge {
+            crate::release_free_pages();
         }
         body.into()
     })
