@@ -94,7 +94,9 @@ def fan_out(node: Node) -> None:
         with connection.socket:
             if at == CALLERS:
                 subscribed.wait()
-                require(connection.emit(Request("tyo PRODUCE", expand(produce))).ok, "the message was refused")
+                require(
+                    connection.emit(Request("tyo PRODUCE", expand(produce))).ok, "the message was refused"
+                )
             else:
                 connection.emit(Request("tyo SUBSCRIBE", expand(subscribe)))
                 subscribed.wait()

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all};
+use laneway_node::internal::runtime::release_memory;
 use serde_json::json;
 use serde_json::value::RawValue;
 use socketioxide::extract::AckSender;
@@ -152,6 +153,13 @@ impl Session {
             };
             let Some(mut event) = event else { break };
             Box::pin(self.wait_for_reader()).await;
+            let (memory, mut _spare) = (self.broker.node.memory(), None);
+            if event.bytes() > produce::BATCH_BYTES && event.bytes() as u64 > memory.in_flight_bytes_max() / 8
+            {
+                // The copies of such a message take most of a small node's spare memory.
+                _spare = Box::pin(memory.lock_spare_memory()).await;
+                Box::pin(release_memory()).await;
+            }
             let result = if self.broker.node.dev().is_some_and(|link| link.has_faults()) {
                 Box::pin(self.handle_with_faults(&mut event)).await
             } else {

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use laneway_node::{AckItem, Node, PushItem};
 
 /// An item of a list, while the body is parsed.
-pub(super) const PARSED_ITEM_BYTES: u64 = 350;
+pub(super) const PARSED_ITEM_BYTES: u64 = 460;
 
 /// The shortest text of an item that takes that much.
 pub(super) const ITEM_TEXT_BYTES: usize = 16;

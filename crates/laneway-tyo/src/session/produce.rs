@@ -21,7 +21,7 @@ use crate::store::{Record, TTL_MS_DEFAULT, encode, queue_of};
 use crate::subscription::{ANONYMOUS, Subscription};
 
 pub(crate) const MESSAGE_BYTES_MAX: usize = 15 << 20;
-const BATCH_BYTES: usize = 4 << 20;
+pub(super) const BATCH_BYTES: usize = 4 << 20;
 /// Bounds the copies of a batch that are in memory at once.
 const CONCURRENT_QUEUES: usize = 16;
 const CONCURRENT_BYTES: usize = 8 << 20;
