@@ -149,6 +149,9 @@ def beside_batches(node: Node) -> Iterator[None]:
 def split(node: Node) -> None:
     node.call("POST /admin/v1/cluster/growth", b'{"partitions":8}')
     wait_until("the splits end", lambda: node.call("GET /api/v1/cluster/growth").json()["partitions"] == 8)
+    # The count rises before the last new partition has loaded its state.
+    wait_until("that partition is open", lambda: "7" in applied(node))
+    node.wait_until_ready()
 
 
 def upload_base(node: Node) -> None:
