@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::broker::lock;
 
@@ -24,6 +24,7 @@ pub(crate) struct Budget {
     capacity: usize,
     /// Locked before the parent's.
     used: Mutex<usize>,
+    admission: Mutex<()>,
     parent: Parent,
 }
 
@@ -71,6 +72,7 @@ impl Budget {
         Arc::new(Self {
             capacity: capacity.max(BUFFERS_BYTES_MIN),
             used: Mutex::new(0),
+            admission: Mutex::new(()),
             parent: Parent::Memory(memory.clone(), Mutex::new(memory.charge(MemoryKind::Requests, 0))),
         })
     }
@@ -79,6 +81,7 @@ impl Budget {
         Arc::new(Self {
             capacity: capacity.max(FRAME_BYTES_MAX),
             used: Mutex::new(0),
+            admission: Mutex::new(()),
             parent: Parent::Budget(Arc::clone(self)),
         })
     }
@@ -91,11 +94,14 @@ impl Budget {
         self.used() < self.capacity / 2 && self.parent.allows_read_ahead()
     }
 
-    pub(crate) fn may_start_frame(&self, bytes: usize) -> bool {
+    /// Hold the guard until the frame is charged, or two sockets could be admitted to the same room.
+    pub(crate) fn admit_frame(&self, bytes: usize) -> Option<MutexGuard<'_, ()>> {
         match &self.parent {
-            Parent::Budget(budget) => budget.may_start_frame(bytes),
+            Parent::Budget(budget) => budget.admit_frame(bytes),
             Parent::Memory(memory, charge) => {
-                bytes < LARGE_FRAME_BYTES || leaves_half_free(memory, lock(charge).bytes(), bytes)
+                let guard = lock(&self.admission);
+                let fits = bytes < LARGE_FRAME_BYTES || leaves_half_free(memory, lock(charge).bytes(), bytes);
+                fits.then_some(guard)
             }
         }
     }

@@ -202,12 +202,12 @@ fn frames_count_in_the_memory_account_and_wait_when_it_is_full() {
 #[test]
 fn large_frames_leave_half_of_the_memory_unless_one_is_alone() {
     let budget = Budget::new(0, &MemoryAccount::new(120 << 20));
-    assert!(budget.may_start_frame(30 << 20));
+    assert!(budget.admit_frame(30 << 20).is_some());
     let _first = budget.charge(15 << 20);
-    assert!(budget.may_start_frame(5 << 20));
-    assert!(!budget.may_start_frame(6 << 20));
+    assert!(budget.admit_frame(5 << 20).is_some());
+    assert!(budget.admit_frame(6 << 20).is_none());
     let _second = budget.charge(15 << 20);
-    assert!(budget.may_start_frame(1 << 20));
+    assert!(budget.admit_frame(1 << 20).is_some());
 }
 
 #[test]

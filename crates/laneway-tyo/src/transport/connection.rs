@@ -159,9 +159,11 @@ impl Connection {
         match (state.incoming, trusted) {
             (..=SMALL_BYTES, _) => Ok(true),
             (bytes @ ..=FRAME_BYTES_MAX, Some(flow)) => {
+                let admission;
                 if state.charge.is_empty() {
+                    admission = self.broker.budget.admit_frame(bytes);
                     // A transfer frees its memory only by finishing.
-                    if !flow.has_transfer.load(SeqCst) && !self.broker.budget.may_start_frame(bytes) {
+                    if admission.is_none() && !flow.has_transfer.load(SeqCst) {
                         return Ok(false);
                     }
                     state.charge = lock(&flow.budget).charge(0);

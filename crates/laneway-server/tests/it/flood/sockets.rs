@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::ops::Range;
 
 use serde_json::{Value, json};
 
@@ -135,19 +136,26 @@ fn names_and_subscriptions_of_tyo_sockets_are_refused() {
     node.check_peak();
 }
 
-/// The node charges a frame before it knows the event.
 #[test]
 fn unfinished_tyo_frames_wait_for_memory() {
+    check_unfinished_frames(MIB, TOTAL_BYTES / 2..TOTAL_BYTES);
+}
+
+#[test]
+fn large_tyo_frames_leave_half_of_the_memory_free() {
+    check_unfinished_frames(2 * MIB, TOTAL_BYTES / 4..TOTAL_BYTES / 2);
+}
+
+/// The node charges a frame before it knows the event.
+fn check_unfinished_frames(bytes: usize, expected: Range<u64>) {
     let node = start(&Table::read());
     let leased = node.prepare_essentials();
     let sockets: Vec<_> = (0..64).map(|_| node.connect_tyo()).collect();
-    let header = [&[0x81, 0xff][..], &(2 * MIB as u64).to_be_bytes(), &[0; 4]].concat();
+    let header = [&[0x81, 0xff][..], &(bytes as u64).to_be_bytes(), &[0; 4]].concat();
     for socket in &sockets {
-        socket.write_raw([&header[..], &vec![b'x'; 2 * MIB - 1]].concat());
+        socket.write_raw([&header[..], &vec![b'x'; bytes - 1]].concat());
     }
-    node.wait_for_use("frames", "requests", |bytes| {
-        (TOTAL_BYTES / 2..TOTAL_BYTES).contains(&bytes)
-    });
+    node.wait_for_use("frames", "requests", |used| expected.contains(&used));
     node.check_essentials(&leased);
     node.check_peak();
 }
