@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use laneway_client::wire::input::is_alias;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
@@ -63,6 +63,10 @@ impl Document {
                 hint => anyhow!("{place}: {message}{hint}"),
             }
         })?;
+        // YAML's parser has made it part of a value, such as a queue's name.
+        if let Some(mistake) = json_mistake(&document.text) {
+            bail!("{}: {mistake}", document.name);
+        }
         Ok(document)
     }
 
@@ -148,24 +152,36 @@ fn hint(line: &str) -> &'static str {
     }
 }
 
+/// A comment or a no-break space in text that is JSON up to there.
+fn json_mistake(text: &str) -> Option<String> {
+    let error = serde_json::from_str::<IgnoredAny>(text).err()?;
+    let line = text.lines().nth(error.line().saturating_sub(1))?;
+    let rest = line.get(error.column().saturating_sub(1)..)?;
+    let mistake = if rest.starts_with("//") || rest.starts_with("/*") {
+        "a comment"
+    } else {
+        rest.starts_with('\u{a0}').then_some("a no-break space")?
+    };
+    Some(format!(
+        "line {} has {mistake}, which JSON does not allow",
+        error.line()
+    ))
+}
+
 /// The first place where YAML's parser takes a mistake for text. The error then comes on another line, or
 /// only when the values are checked.
 fn hidden_cause(text: &str) -> Option<String> {
-    if let Err(error) = serde_json::from_str::<IgnoredAny>(text)
-        && let Some(line) = text.lines().nth(error.line().saturating_sub(1))
-        && let Some(rest) = line.get(error.column().saturating_sub(1)..)
-        && (rest.starts_with("//") || rest.starts_with("/*"))
-    {
-        return Some(format!(
-            "line {} has a comment, which JSON does not allow",
-            error.line()
-        ));
+    if let Some(mistake) = json_mistake(text) {
+        return Some(mistake);
     }
     let at = text.lines().position(|line| {
         // One inside a value or a comment is harmless.
-        line.split_once('\u{a0}').is_some_and(|(before, _)| {
+        line.split_once('\u{a0}').is_some_and(|(before, after)| {
             let before = before.trim_matches([' ', '-']);
-            before.is_empty() || (before.ends_with(':') && !before.contains([' ', '#']))
+            let is_at_colon = before.ends_with(':') || after.starts_with(':');
+            before.is_empty()
+                || (is_at_colon && !before.contains([' ', '#']))
+                || (before.contains('{') && before.ends_with([',', ':', '{']))
         })
     })?;
     Some(format!(
@@ -234,6 +250,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_mistake_in_json_does_not_become_part_of_a_name() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (gap, cause) in [(" /* c */ ", "a comment"), ("\u{a0}", "a no-break space")] {
+            std::fs::write(&file, format!(r#"{{"laneQueues":[{{"name":{gap}"a"}}]}}"#)).unwrap();
+            let error = Document::load(file.path()).err().unwrap().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+
+    #[test]
     fn comments_and_no_break_spaces_are_found_outside_values() {
         for (text, cause) in [
             ("// c\n{}", "line 1 has a comment"),
@@ -243,6 +269,8 @@ mod tests {
             ("queues:\n\u{a0}- name: a", "line 2 has a no-break space"),
             ("queues:\n  -\u{a0}name: a", "line 2 has a no-break space"),
             ("queues:\n  - name:\u{a0}a", "line 2 has a no-break space"),
+            ("queues:\n  - name\u{a0}: a", "line 2 has a no-break space"),
+            ("- {name: a,\u{a0}delay: 5}", "line 1 has a no-break space"),
         ] {
             assert!(hidden_cause(text).unwrap().starts_with(cause), "{text}");
         }
