@@ -54,71 +54,71 @@ pub struct ConfigureRequest<'a> {
     pub mode: Option<Text<'a>>,
 }
 
-/// Options of a configure. What each does is in the configuration reference.
+/// Options of a configure. The manual's page on lane queues has their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct QueueOptionsPatch<'a> {
-    /// Text.
+    /// For pops by namespace and task.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub namespace: Given<Text<'a>>,
-    /// Text.
+    /// For pops by namespace and task.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub task: Given<Text<'a>>,
-    /// Seconds.
+    /// The length of a lease, in seconds.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub lease_time: Given<Int>,
     /// Failures allowed before a message is dead-lettered.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub retry_limit: Given<Int>,
-    /// Milliseconds.
+    /// Milliseconds. Stored but not enforced.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub retry_delay: Given<Int>,
-    /// Messages.
+    /// Messages. Stored but not enforced.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub max_size: Given<Int>,
-    /// Seconds.
+    /// Seconds. Stored but not enforced.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub ttl: Given<Int>,
-    /// Any integer.
+    /// Any integer. Stored but not enforced.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub priority: Given<Int>,
-    /// Boolean.
+    /// If this and `dlqAfterMaxRetries` are false, an exhausted message is dropped.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub dead_letter_queue: Given<bool>,
-    /// Boolean.
+    /// If this and `deadLetterQueue` are false, an exhausted message is dropped.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub dlq_after_max_retries: Given<bool>,
-    /// Seconds.
+    /// Seconds between a push and its delivery.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub delayed_processing: Given<Int>,
-    /// Seconds.
+    /// A lane delivers only after this many seconds without a push.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub window_buffer: Given<Int>,
-    /// Seconds.
+    /// Deletes messages at this age, settled or not. 0 means never.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub retention_seconds: Given<Int>,
-    /// Seconds.
+    /// Deletes messages at this age once every group has settled them. 0 means never.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub completed_retention_seconds: Given<Int>,
-    /// Boolean.
+    /// Enables `retentionSeconds` and `completedRetentionSeconds`.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub retention_enabled: Given<bool>,
-    /// Boolean.
+    /// Encrypts new payloads.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub encryption_enabled: Given<bool>,
-    /// Seconds.
+    /// Dead-letters an unsettled message at this age, unless its lane is leased or parked. 0 means never.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub max_wait_time_seconds: Given<Int>,
-    /// Milliseconds, clamped to 0 ..= 60 000.
+    /// Milliseconds, clamped to between 0 and 60,000. Stored but not enforced.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub min_pop_wait_time: Given<Int>,
-    /// Seconds, below 0 means 0.
+    /// How long a transaction id is remembered. 0 or less turns deduplication off.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub dedup_window_seconds: Given<Int>,
-    /// `[A-Za-z0-9._-]{0,64}`.
+    /// A name that matches `[A-Za-z0-9._-]{0,64}`. Stored but not enforced.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub retention_sink_hold: Given<Text<'a>>,
-    /// Seconds.
+    /// Stored but not enforced.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub retention_sink_hold_max_seconds: Given<Int>,
 }
@@ -304,43 +304,43 @@ pub struct QueueOptions<'a> {
     pub namespace: Cow<'a, str>,
     /// For pops by namespace and task.
     pub task: Cow<'a, str>,
-    /// Seconds.
+    /// The length of a lease, in seconds.
     pub lease_time: u64,
     /// Failures allowed before a message is dead-lettered.
     pub retry_limit: u32,
-    /// Milliseconds.
+    /// Milliseconds. Stored but not enforced.
     pub retry_delay: u64,
-    /// Messages.
+    /// Messages. Stored but not enforced.
     pub max_size: u64,
-    /// Seconds.
+    /// Seconds. Stored but not enforced.
     pub ttl: u64,
-    /// Any integer.
+    /// Any integer. Stored but not enforced.
     pub priority: i64,
-    /// Boolean.
+    /// If this and `dlqAfterMaxRetries` are false, an exhausted message is dropped.
     pub dead_letter_queue: bool,
-    /// Boolean.
+    /// If this and `deadLetterQueue` are false, an exhausted message is dropped.
     pub dlq_after_max_retries: bool,
-    /// Seconds.
+    /// Seconds between a push and its delivery.
     pub delayed_processing: u64,
-    /// Seconds.
+    /// A lane delivers only after this many seconds without a push.
     pub window_buffer: u64,
-    /// Seconds.
+    /// Deletes messages at this age, settled or not. 0 means never.
     pub retention_seconds: u64,
-    /// Seconds.
+    /// Deletes messages at this age once every group has settled them. 0 means never.
     pub completed_retention_seconds: u64,
-    /// Boolean.
+    /// Enables `retentionSeconds` and `completedRetentionSeconds`.
     pub retention_enabled: bool,
-    /// Boolean.
+    /// Encrypts new payloads.
     pub encryption_enabled: bool,
-    /// Seconds.
+    /// Dead-letters an unsettled message at this age, unless its lane is leased or parked. 0 means never.
     pub max_wait_time_seconds: u64,
-    /// Milliseconds.
+    /// Milliseconds, clamped to between 0 and 60,000. Stored but not enforced.
     pub min_pop_wait_time: u64,
-    /// Seconds.
+    /// How long a transaction id is remembered. 0 or less turns deduplication off.
     pub dedup_window_seconds: u64,
-    /// Name of a sink.
+    /// A name that matches `[A-Za-z0-9._-]{0,64}`. Stored but not enforced.
     pub retention_sink_hold: Cow<'a, str>,
-    /// Seconds.
+    /// Stored but not enforced.
     pub retention_sink_hold_max_seconds: u64,
 }
 

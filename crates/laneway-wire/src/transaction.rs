@@ -166,7 +166,8 @@ pub struct TransactionResponse<'a> {
     pub transaction_id: Cow<'a, str>,
     /// Whether it committed; otherwise it was rolled back.
     pub success: bool,
-    /// Why not (machine-readable): `bad_request`, `duplicate` or `ack_rejected`.
+    /// Why not (machine-readable): `bad_request`, `duplicate`, `ack_rejected`, `kv_precondition`,
+    /// `queue_not_found` or `offset_out_of_range`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Cow<'a, str>>,
     /// Why not (human-readable).

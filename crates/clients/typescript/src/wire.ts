@@ -4043,7 +4043,7 @@ export interface components {
       'GET /v1/me': {
         response: components['schemas']['Caller'];
       };
-      /** Delete one message of a queue of either kind */
+      /** Delete one message of a queue of either kind, by its messageId or offset */
       'POST /v1/messages/delete': {
         query: {
           kind?: string;

@@ -15,6 +15,8 @@ use crate::routing::Routing;
 const KIND: Parameter = ("kind", Text, "lane, message or realm.");
 const ROUTED_KIND: Parameter = ("kind", Text, "lane or message. Default: message.");
 const QUEUE: Parameter = ("queue", Text, "Exact name of the queue or realm.");
+const ONE_KIND: Parameter = ("kind", Text, "Required. lane, message or realm.");
+const ONE_QUEUE: Parameter = ("queue", Text, "Required. Exact name of the queue or realm.");
 const SEARCH: Parameter = ("search", Text, "Text to find, in any letter case.");
 const GROUP: Parameter = ("group", Text, "Id of an error group.");
 const OFFSET: Parameter = ("offset", Number, "Number of rows to skip.");
@@ -38,13 +40,13 @@ macro_rules! inspect_routes { ($expand:ident) => { $expand! {
         doc("Search queues of every kind by name")
             .query(&[KIND, QUEUE, SEARCH, ATTENTION, SORT, LIMIT, OFFSET]).json::<QueueReports>();
     get "/v1/overview/groups" => inspect::overview::groups, QueuesList, "inspect",
-        doc("List the consumer groups of one lane queue").query(&[QUEUE, LIMIT, OFFSET]).json::<GroupReports>();
+        doc("List the consumer groups of one lane queue").query(&[ONE_QUEUE, LIMIT, OFFSET]).json::<GroupReports>();
     get "/v1/overview/history" => inspect::history::queue, QueuesList, "inspect",
-        doc("Get the last hour of one queue or realm").query(&[KIND, QUEUE]).json::<QueueHistory>();
+        doc("Get the last hour of one queue or realm").query(&[KIND, ONE_QUEUE]).json::<QueueHistory>();
     get "/v1/overview/subscriptions" => inspect::realms::subscriptions, QueuesList, "inspect",
-        doc("List the durable subscriptions of one realm").query(&[QUEUE, LIMIT, OFFSET]).json::<RealmSubscriptions>();
+        doc("List the durable subscriptions of one realm").query(&[ONE_QUEUE, LIMIT, OFFSET]).json::<RealmSubscriptions>();
     get "/v1/overview/workers" => inspect::workers::list, QueuesList, "inspect",
-        doc("List the live workers of one queue or realm").query(&[KIND, QUEUE, LIMIT, OFFSET]).json::<QueueWorkers>();
+        doc("List the live workers of one queue or realm").query(&[KIND, ONE_QUEUE, LIMIT, OFFSET]).json::<QueueWorkers>();
     get "/v1/overview/nodes" => inspect::overview::nodes, Monitor, "inspect",
         doc("Get the disk and memory usage of every node").json::<NodeUsages>();
 
@@ -58,23 +60,23 @@ macro_rules! inspect_routes { ($expand:ident) => { $expand! {
             .query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, OFFSET]).json::<ErrorGroups>();
     get "/v1/dead-letters/messages" => inspect::dead_letters::list, Peek, "dead_letters",
         doc("List the dead letters of one queue or realm")
-            .query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, CURSOR]).json::<LetterDetailsPage>();
+            .query(&[ONE_KIND, ONE_QUEUE, SEARCH, GROUP, LIMIT, CURSOR]).json::<LetterDetailsPage>();
     post "/v1/dead-letters/replay" => inspect::dead_letters::replay, RedrivesStart, "replay",
         doc("Return dead letters of one queue or realm to their source")
-            .query(&[KIND, QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
+            .query(&[ONE_KIND, ONE_QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
     post "/v1/dead-letters/discard" => inspect::dead_letters::discard, Purge, "dead_letters",
         doc("Delete dead letters of one queue or realm")
-            .query(&[KIND, QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
+            .query(&[ONE_KIND, ONE_QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
     post "/v1/dead-letters/messages/{letter}/replay" => inspect::dead_letters::replay_one, RedrivesStart, "replay",
         doc("Replay one dead letter, by its id or its message's, perhaps with a new payload")
-            .query(&[KIND, QUEUE]).body::<LetterReplay>().json::<ReplayedLetter>();
+            .query(&[KIND, ONE_QUEUE]).body::<LetterReplay>().json::<ReplayedLetter>();
 
     post "/v1/dead-letters/tasks/replay" => inspect::tasks::replay, RedrivesStart, "replay",
         doc("Start a bulk replay on a queue of any kind; a dry run gets 200")
-            .query(&[KIND, QUEUE]).body::<BulkRequest>().created::<BulkTask>();
+            .query(&[KIND, ONE_QUEUE]).body::<BulkRequest>().created::<BulkTask>();
     post "/v1/dead-letters/tasks/discard" => inspect::tasks::discard, Purge, "dead_letters",
         doc("Start a bulk discard on a queue of any kind; a dry run gets 200")
-            .query(&[KIND, QUEUE]).body::<BulkRequest>().created::<BulkTask>();
+            .query(&[KIND, ONE_QUEUE]).body::<BulkRequest>().created::<BulkTask>();
     get "/v1/dead-letters/tasks" => inspect::tasks::list, RedrivesList, "dead_letters",
         doc("List bulk tasks of every kind, newest first").query(&[KIND, QUEUE]).json::<BulkTasks>();
     get "/v1/dead-letters/tasks/{task}" => inspect::tasks::get, RedrivesList, "dead_letters",

@@ -60,7 +60,7 @@ macro_rules! state_routes { ($expand:ident) => { $expand! {
         doc("List the keys of a namespace, like getPrefix but with any prefix").body::<KvOperation>().json::<Page<KvRow>>();
     get "/api/v1/resources/kv/list" => queen::state::resources::keys, StateRead, "state",
         doc("List the keys of a namespace, for display")
-            .query(&[("ns", Text, "The namespace."), ("prefix", Text, "What the keys start with."), AFTER, LIMIT]).json::<Page<KvRow>>();
+            .query(&[("ns", Text, "Required. The namespace."), ("prefix", Text, "What the keys start with."), AFTER, LIMIT]).json::<Page<KvRow>>();
     get "/api/v1/resources/timers" => queen::state::resources::timer_queues, QueuesList, "state",
         doc("List the queues that have pending timers").query(PAGE).json::<Page<StateScope>>();
     get "/api/v1/resources/streams" => queen::state::resources::queries, StateRead, "state",

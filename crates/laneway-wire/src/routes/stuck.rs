@@ -16,6 +16,7 @@ const KIND: Parameter = (
     "lane or message. Needed only if queues of both kinds have the name.",
 );
 const QUEUE: Parameter = ("queue", Text, "Exact name of the queue.");
+const ONE_QUEUE: Parameter = ("queue", Text, "Required. Exact name of the queue.");
 const SEARCH: Parameter = (
     "search",
     Text,
@@ -29,7 +30,7 @@ const STATE: Parameter = (
 );
 const SKIP: Parameter = ("offset", Number, "Number of rows to skip, at most 10,000.");
 const UNTIL: Parameter = ("until", Text, "Only lanes that parked at or before this time.");
-const LANE: Parameter = ("lane", Text, "The lane or FIFO group.");
+const LANE: Parameter = ("lane", Text, "The lane or FIFO group. Required in a lane queue.");
 const CONSUMER_GROUP: Parameter = ("consumerGroup", Text, "Needed if a lane queue has several.");
 const OFFSET: Parameter = ("offset", Number, "The message's offset, or seq.");
 const MESSAGE_ID: Parameter = (
@@ -43,7 +44,7 @@ const WITH_EARLIER: Parameter = (
     Boolean,
     "Lane queue: also deletes the lane's earlier messages.",
 );
-const ACTION: &[Parameter] = &[KIND, QUEUE, LANE, CONSUMER_GROUP, OFFSET, MESSAGE_ID, DRY_RUN];
+const ACTION: &[Parameter] = &[KIND, ONE_QUEUE, LANE, CONSUMER_GROUP, OFFSET, MESSAGE_ID, DRY_RUN];
 
 #[doc(hidden)]
 #[macro_export]
@@ -58,7 +59,7 @@ macro_rules! stuck_routes { ($expand:ident) => { $expand! {
             .query(&[KIND, QUEUE, SEARCH, GROUP, UNTIL, DRY_RUN]).json::<ResumedLanes>();
     get "/v1/lanes/head" => inspect::stuck::head, Peek, "peek",
         doc("Get the head of a lane with its payload")
-            .query(&[KIND, QUEUE, LANE, CONSUMER_GROUP, OFFSET, MESSAGE_ID]).json::<LaneHead>();
+            .query(&[KIND, ONE_QUEUE, LANE, CONSUMER_GROUP, OFFSET, MESSAGE_ID]).json::<LaneHead>();
 
     post "/v1/lanes/retry" => inspect::stuck::retry, RedrivesStart, "replay",
         doc("End the backoff of a lane's head").query(ACTION).json::<HeadResult>();
@@ -75,8 +76,8 @@ macro_rules! stuck_routes { ($expand:ident) => { $expand! {
             .query(ACTION).body::<CorrectedPayload>().json::<HeadResult>();
 
     post "/v1/messages/delete" => inspect::stuck::delete, Purge, "dead_letters",
-        doc("Delete one message of a queue of either kind")
-            .query(&[KIND, QUEUE, LANE, OFFSET, MESSAGE_ID, WITH_EARLIER, DRY_RUN]).json::<DeletedMessages>();
+        doc("Delete one message of a queue of either kind, by its messageId or offset")
+            .query(&[KIND, ONE_QUEUE, LANE, OFFSET, MESSAGE_ID, WITH_EARLIER, DRY_RUN]).json::<DeletedMessages>();
     post "/v1/queues/{id}/subscriptions/{subscription}/retry" => inspect::stuck::retry_subscription, RedrivesStart, "subscriptions",
         doc("End a failing subscription's pause and the backoff of its messages").json::<SubscriptionRetry>();
 } } }

@@ -1386,7 +1386,7 @@ def post_v1_messages_delete(
     with_earlier: bool | None = None,
     dry_run: bool | None = None,
 ) -> Request[DeletedMessages]:
-    """Delete one message of a queue of either kind"""
+    """Delete one message of a queue of either kind, by its messageId or offset"""
     return Request(
         "POST",
         "/v1/messages/delete",
