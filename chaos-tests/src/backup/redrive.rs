@@ -29,6 +29,10 @@ impl Redrive {
             broker.create_queue("again", true, Some((&dlq, 1000))).await.ok()
         })
         .await?;
+        let source = until("a queue", async || {
+            broker.create_queue("failing", true, Some((&dlq, 1))).await.ok()
+        })
+        .await?;
         let messages: Vec<_> = (0..MESSAGES)
             .map(|n| Outgoing {
                 body: n.to_string(),
@@ -37,10 +41,19 @@ impl Redrive {
             .collect();
         for batch in messages.chunks(BATCH as usize) {
             until("a send", async || {
-                broker.send_messages(&dlq, batch, &batch[0].body).await.ok()
+                broker.send_messages(&source, batch, &batch[0].body).await.ok()
             })
             .await?;
         }
+        // A redrive skips messages that were sent straight to the dead-letter queue.
+        until("the dead letters", async || {
+            for message in broker.receive(&source, BATCH, 5, None).await.ok()? {
+                let receipts = [message.receipt.as_str()];
+                broker.settle(&source, &receipts, Action::Nack, None).await.ok()?;
+            }
+            (broker.count(&dlq).await.ok()? == MESSAGES).then_some(())
+        })
+        .await?;
         Ok(Self {
             dlq,
             destination,
