@@ -56,6 +56,9 @@ pub struct Options {
     /// Jobs a second through each client.
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u32).range(1..=1000))]
     rate: u32,
+    /// The handlers of each worker of our libraries. With more than one, a worker polls several nodes.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=1000))]
+    concurrency: u32,
     /// Also run NATS JetStream through the kill and the freeze, with this binary.
     #[arg(long, value_name = "PATH")]
     nats_server: Option<PathBuf>,
@@ -187,6 +190,9 @@ async fn run_cluster(options: &Options, faults: &[Fault], binary: &Path, dir: &P
         load.add(client, options.rate, dir, |role| {
             let mut command = options.libraries.command(client, &urls)?;
             command.arg(role);
+            if matches!(client, Client::Python | Client::TypeScript | Client::Rust) {
+                command.args(["--concurrency", &options.concurrency.to_string()]);
+            }
             Ok(command)
         })?;
     }
