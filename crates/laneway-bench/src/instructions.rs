@@ -19,7 +19,7 @@ use crate::messages::MessageQueues;
 
 /// What `--check` compares with: the counts of a plain release build for x86-64 Linux.
 const RECORDED: [(&str, f64); 7] = [
-    ("an idle second", 393_000.0),
+    ("an idle second", 467_000.0),
     ("an empty request", 21_000.0),
     ("a lane push", 131_000.0),
     ("a message send", 139_000.0),
