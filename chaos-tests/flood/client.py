@@ -45,6 +45,8 @@ class Response:
     @property
     def is_refusal(self) -> bool:
         """Whether the node asks for a retry. Amazon's protocols have statuses of their own for that."""
+        if self.status == 403 and b"OverLimit" in self.body:
+            return b"stored state is full" in self.body
         return self.status == 429 or self.status in (400, 403) and b"Throttl" in self.body
 
     @property
