@@ -20,9 +20,13 @@ const ACCOUNT_FIFTHS: u64 = 3;
 /// A small account does not make the program smaller, so its watermark is still this high.
 const WATERMARK_BYTES_MIN: u64 = 192 << 20;
 
+/// Room for the copies that large responses make and the freed pages that threads still hold. They depend on
+/// the size of messages, so they do not shrink with the node.
+const MARGIN_BYTES: u64 = 48 << 20;
+
 /// Starts to measure the process and to return its free memory.
-pub(crate) fn watch(node: &Node, available: Option<u64>) {
-    let watermark = watermark(node.memory().total_bytes(), available);
+pub(crate) fn watch(node: &Node, http: &HttpConfig) {
+    let watermark = watermark(node.memory().total_bytes(), planned_bytes(http));
     tokio::spawn(runtime::sample_memory(node.memory().clone(), watermark));
     tokio::spawn(runtime::release_memory_after_loads());
 }
@@ -33,9 +37,15 @@ fn watermark(total: u64, available: Option<u64>) -> u64 {
     available.map_or(wanted, |available| wanted.min(available / 3 * 2).max(total))
 }
 
+/// The process's limit less the margin. A margin lowers what a node stores, so it takes `process_bytes_max`.
+fn planned_bytes(http: &HttpConfig) -> Option<u64> {
+    let margin = if http.is_size_configured { MARGIN_BYTES } else { 0 };
+    http.process_bytes_max.map(|limit| limit - margin.min(limit / 4))
+}
+
 pub(crate) fn fit_defaults(setup: &mut Setup) {
-    let available = available_bytes(setup.http.process_bytes_max);
-    setup.http.process_bytes_max = available;
+    setup.http.process_bytes_max = available_bytes(setup.http.process_bytes_max);
+    let available = planned_bytes(&setup.http);
     let Some(limit) = fit_account(&mut setup.node.settings, available) else {
         return;
     };
@@ -200,6 +210,23 @@ mod tests {
             settings.memory_bytes_max = chosen;
             assert_eq!(fit_account(&mut settings, available), process);
             assert_eq!(settings.memory_bytes_max, total);
+        }
+    }
+
+    #[test]
+    fn only_a_configured_size_keeps_a_margin() {
+        for (limit, is_size_configured, expected) in [
+            (256, false, 256),
+            (256, true, 208),
+            (1024, true, 976),
+            (64, true, 48),
+        ] {
+            let http = HttpConfig {
+                process_bytes_max: Some(limit << 20),
+                is_size_configured,
+                ..HttpConfig::default()
+            };
+            assert_eq!(planned_bytes(&http), Some(expected << 20));
         }
     }
 

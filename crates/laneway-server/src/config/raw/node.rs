@@ -74,8 +74,8 @@ pub(crate) struct RawNodeFile {
     ///
     /// Unit: bytes, 0 or from 4194304. Default: `0`.
     pub memory_bytes_max: u64,
-    /// The node plans as if its container had this memory limit, and refuses a request that could not fit. A
-    /// lower limit of the system still applies. 0 uses only that.
+    /// The node plans as if its container had this memory limit, keeps a margin below it, and refuses a
+    /// request that could not fit. A lower limit of the system still applies. 0 uses only that.
     ///
     /// Unit: bytes, 0 or from 67108864. Default: `0`.
     pub process_bytes_max: u64,
