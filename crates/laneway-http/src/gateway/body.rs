@@ -242,7 +242,10 @@ impl BodyReader {
                 turn_ends = None;
                 held.turn = None;
                 capacity = SMALL_BYTES_MAX;
-                all.set_capacity(0);
+                // Shrinking copies the body, which is worth it only while most of the buffer is unused.
+                if all.room() > length {
+                    all.set_capacity(0);
+                }
                 held.memory.resize(self.room.cost(length as u64));
                 continue;
             };
@@ -273,7 +276,7 @@ impl BodyReader {
                     all.set_capacity(capacity.max(length));
                     all.extend(&first);
                 }
-                all.extend(&data);
+                append(&mut all, &data);
             }
         }
         let bytes = if all.as_ref().is_empty() {
@@ -369,6 +372,15 @@ impl BodyReader {
     }
 }
 
+/// A body is in memory twice while its buffer grows. With powers of two, both copies together stay within
+/// the default limit of one body.
+fn append(body: &mut Buffer, data: &[u8]) {
+    if data.len() > body.room() {
+        body.set_capacity((body.as_ref().len() + data.len()).next_power_of_two());
+    }
+    body.extend(data);
+}
+
 /// The magic number is checked too, because some proxies decompress a body and leave the header.
 fn is_gzip(headers: &HeaderMap, body: &[u8]) -> bool {
     let encoding = headers
@@ -435,6 +447,21 @@ mod tests {
             }
         }
         Body::new(Frames(frames.into_iter()))
+    }
+
+    #[test]
+    fn body_of_unknown_size_is_not_copied_in_its_second_half() {
+        for chunk in [1_000, 7_000, 60_000] {
+            let mut body = Buffer::with_capacity(2 * chunk);
+            for count in 0..LARGE / chunk {
+                assert!(
+                    count * chunk <= LARGE / 2 || body.room() >= chunk,
+                    "{count} x {chunk}"
+                );
+                append(&mut body, &vec![7; chunk]);
+            }
+            assert_eq!(body.as_ref(), vec![7; LARGE / chunk * chunk]);
+        }
     }
 
     #[tokio::test]
