@@ -7,6 +7,8 @@ use std::collections::HashSet;
 
 use laneway_node::{AckItem, Node, PushItem};
 
+use super::Gateway;
+
 /// An item of a list, while the body is parsed.
 pub(super) const PARSED_ITEM_BYTES: u64 = 460;
 
@@ -59,10 +61,17 @@ pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem], is_size_c
 }
 
 /// A transaction keeps its body, and a prepared one is stored until it commits.
-pub(crate) fn transaction(node: &Node, body_bytes: usize, pushes: &[PushItem], others: usize) -> u64 {
+pub(crate) fn transaction(gateway: &Gateway, body_bytes: usize, pushes: &[PushItem], others: usize) -> u64 {
     let content = content_bytes(pushes).max(body_bytes as u64);
-    let messages = beside_content(node, pushes, count_lanes(pushes)) * 9 / 8;
-    5 * content + messages + others as u64 * KEY_WRITE_BYTES
+    let messages = beside_content(&gateway.node, pushes, count_lanes(pushes)) * 9 / 8;
+    let peak = 5 * content + messages + others as u64 * KEY_WRITE_BYTES;
+    // The real peak varies with timing, so a configured size gets a margin.
+    let margin = if gateway.config.is_size_configured {
+        peak / 5
+    } else {
+        0
+    };
+    peak + margin
 }
 
 pub(crate) fn acks(body_bytes: usize, items: &[AckItem]) -> u64 {

@@ -142,11 +142,12 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
 impl Parsed {
     fn peak(&self, gateway: &Gateway, body_bytes: usize) -> u64 {
         let others = self.request.acks.len() + self.messages.len();
-        let peak = peak::transaction(&gateway.node, body_bytes, &self.request.pushes, others);
-        // The real peak varies with timing, so a configured size gets a margin. Without one, keeping 15% free
-        // would refuse some transactions that 0.6 served.
-        let fifths = if gateway.config.is_size_configured { 6 } else { 4 };
-        peak / 5 * fifths
+        let peak = peak::transaction(gateway, body_bytes, &self.request.pushes, others);
+        if gateway.config.is_size_configured {
+            return peak;
+        }
+        // A transaction took little more in 0.6, so keeping 15% free would refuse some that were served.
+        peak / 5 * 4
     }
 
     /// Sends pushes to message queues if the request asks for that, and checks the caller's rights to acks

@@ -53,7 +53,7 @@ pub(crate) async fn cycle(gateway: Gateway, request: Request) -> Result<Response
     let body = received.bytes.clone();
     let reading = gateway.bodies.parse_reserved(&mut received, |_| {
         let (given, pushes) = parse(&body, producer(&gateway))?;
-        let peak = peak::transaction(&gateway.node, body.len(), &pushes, given.state_ops.len());
+        let peak = peak::transaction(&gateway, body.len(), &pushes, given.state_ops.len());
         Ok::<_, ApiError>(((given, pushes), peak))
     });
     let (given, pushes) = reading.await?;
