@@ -64,6 +64,24 @@ def test_only_the_bad_messages_use_an_attempt(client, kind, name):
     assert errors == {5: "ValueError: raised", 12: "RuntimeError: marked"}
 
 
+@each_kind
+def test_each_call_gets_the_data_as_sent_and_sees_its_own_changes(client, kind, name):
+    queue, stored = Queue(client, kind, name, attempts=1), []
+    queue.fill({"id": n, "row": {"price": 5}} for n in range(8))
+
+    def store(messages):
+        for message in messages:
+            assert "seen" not in message.attributes and '"price":5}' in message.body
+            message.attributes["seen"] = "1"
+            message.data["row"]["price"] *= 100
+        assert all(each["id"] != 7 for each in values(messages))
+        stored.extend(each["row"]["price"] for each in values(messages))
+
+    with batches(queue, store, size=8, wait=WAIT):
+        wait_until(lambda: len(stored) + len(queue.api.dead_letters()) >= 8)
+    assert stored == [500] * 7
+
+
 def test_a_gathering_batch_is_renewed_and_a_stop_releases_it(proxy, proxied, name):
     queue, seen = Queue(proxied, "standard", name, attempts=1), []
     queue.fill([1])

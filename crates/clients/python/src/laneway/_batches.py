@@ -148,8 +148,7 @@ class BatchDispatcher(Dispatcher):
         _sentry.fork_scopes(call)
         for batch, message in part:
             message._lost, message._sentry_scopes = batch.lost, call._sentry_scopes
-            message.failure = message._failure = None
-            message._awaits_commit = False
+            message._reset()
         future = self._start(call)
         self._calls[future] = {batch for batch, _ in part}
         await asyncio.wait([future], timeout=self._timeout)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import marshal
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -63,6 +64,8 @@ class Message:
     # By the broker's clock, and only in a message queue.
     _first_received_at: str | None = None
     _sentry_scopes: tuple[Any, Any] | None = None
+    # Its payload and attributes before the first call of a batch handler.
+    _original: tuple[str | bytes, Mapping[str, str]] | None = None
 
     def __init__(
         self,
@@ -108,6 +111,26 @@ class Message:
                 self._data, ensure_ascii=False, separators=(",", ":"), default=_json.plain
             )
         return self._body
+
+    def _serialized(self) -> str | bytes:
+        """A lane's payload arrives parsed, and `marshal` writes it much faster than `json`."""
+        try:
+            return marshal.dumps(self._data) if self._body is None else self._body
+        except ValueError:
+            # It is nested too deeply.
+            return self.body
+
+    def _reset(self) -> None:
+        """Undoes what handlers have changed since the first call of this method."""
+        if self._original:
+            payload, attributes = self._original
+            self._body = payload if isinstance(payload, str) else None
+            self._data = UNPARSED if isinstance(payload, str) else marshal.loads(payload)
+            self.attributes = dict(attributes)
+        else:
+            self._original = self._serialized(), dict(self.attributes)
+        self.failure = self._failure = None
+        self._awaits_commit = False
 
     @property
     def _starts(self) -> int:
