@@ -73,7 +73,7 @@ from asgiref.sync import sync_to_async
 from django.conf import settings
 from laneway import Message
 from laneway._django import fresh_connections
-from laneway._worker import start_as_task
+from laneway._tasks import start_as_task
 
 database = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": %d}
 database |= {"NAME": "postgres", "USER": "postgres", "TIME_ZONE": "Asia/Tokyo"}

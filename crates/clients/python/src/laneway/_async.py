@@ -23,8 +23,6 @@ from . import (
     _tracing,
     _workflows,
 )
-from ._batches import AsyncBatchHandler, Batched
-from ._dispatcher import StartHandler, check_handler
 from ._errors import LanewayError, NotFoundError
 from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
 from ._job_queues import RETENTION_MAX
@@ -48,12 +46,18 @@ from ._send import (
     push_item,
 )
 from ._signals import stop_on_signals
-from ._sources import LaneSource, MessageSource, Source
+from ._tasks import AsyncHandler, start_as_task
 from ._timers import AsyncTimers
 from ._topics import AsyncTopic
 from ._transaction import AsyncTransaction
 from ._transport import Settings, Transport, escape, new_id
-from ._worker import AsyncHandler, AsyncWorker, WorkerOptions, start_as_task
+from ._worker import AsyncWorker, WorkerOptions
+from ._worker.batcher import AsyncBatchHandler, Batched
+from ._worker.dispatcher import StartHandler
+from ._worker.lane_source import LaneSource
+from ._worker.message_source import MessageSource
+from ._worker.outcomes import check_handler
+from ._worker.source import Source
 from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, JobState, WorkflowOptions
 
 if TYPE_CHECKING:

@@ -13,7 +13,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 from . import _handlers, _reload
 from ._async import AsyncClient
-from ._batches import NO_JOBS, Batched
 from ._discovery import UsageError, find_jobs, imported_jobs
 from ._errors import LanewayError
 from ._handlers import DeclaredHandler
@@ -24,6 +23,7 @@ from ._processes import ProcessOptions, ProcessRunner
 from ._signals import stop_on_signals
 from ._transport import Settings
 from ._worker import LEASE_SECONDS_MAX, AsyncWorker, WorkerOptions
+from ._worker.batcher import NO_JOBS, Batched
 
 _log = logging.getLogger("laneway")
 

@@ -7,14 +7,15 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._batches import Batched
-from ._dispatcher import check_handler
 from ._middleware import around_async_handler, around_handler
 from ._send import check_names
-from ._sources import Source
+from ._tasks import start_as_task
 from ._threads import HandlerPool, check_blocking_handler
 from ._transport import Transport
-from ._worker import AsyncWorker, WorkerOptions, start_as_task
+from ._worker import AsyncWorker, WorkerOptions
+from ._worker.batcher import Batched
+from ._worker.outcomes import check_handler
+from ._worker.source import Source
 
 if TYPE_CHECKING:
     from ._async import AsyncClient

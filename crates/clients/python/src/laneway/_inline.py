@@ -18,8 +18,6 @@ from typing import Any, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
 from . import _django, _handlers
-from ._batches import Batched
-from ._dispatcher import fail
 from ._errors import InvalidRequestError, LanewayError, NotFoundError
 from ._inline_jobs import UNFINISHED, Job, SentMessage, Step, Workflow, now
 from ._job_functions import Declared, with_handlers
@@ -27,6 +25,8 @@ from ._job_queues import JOB_ATTEMPTS
 from ._message import Message
 from ._sync_jobs import run_coroutine
 from ._transport import Settings, StandIn, Transport
+from ._worker.batcher import Batched
+from ._worker.outcomes import fail
 
 # A job that sends itself again and again would never end without its delay.
 _ATTEMPTS_MAX = 10_000

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, c
 
 from . import _durations, _middleware, _retries, _workflows
 from ._arguments import Signature, encode_progress
-from ._dispatcher import Failed, check_handler, check_result
 from ._errors import DeadLetter, JobCancelled, Postpone, RetryAfter, Sleep
 from ._message import Message
 from ._retries import Backoff
 from ._send import MessageSendOptions, check_names
+from ._worker.outcomes import Failed, check_handler, check_result
 from ._workflows import AsyncJobHandle, JobCall
 
 if TYPE_CHECKING:

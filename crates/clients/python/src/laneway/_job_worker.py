@@ -14,15 +14,18 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from . import _job_queues, _job_schedules, _json
-from ._dispatcher import Failed, StartHandler
 from ._errors import LanewayError, Postpone
 from ._job_functions import Declared, function_for
 from ._message import Message
-from ._sources import MessageSource, Rejections, Settlement
 from ._starts import Starts
+from ._tasks import start_as_task
 from ._threads import HandlerPool
 from ._transport import in_halves
-from ._worker import AsyncWorker, WorkerOptions, start_as_task
+from ._worker import AsyncWorker, WorkerOptions
+from ._worker.dispatcher import StartHandler
+from ._worker.message_source import MessageSource
+from ._worker.outcomes import Failed
+from ._worker.source import Rejections, Settlement
 
 if TYPE_CHECKING:
     from ._async import AsyncClient

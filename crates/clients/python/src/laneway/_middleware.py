@@ -9,9 +9,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ._batches import Batched
-from ._dispatcher import check_handler, check_result
 from ._message import Message
+from ._worker.batcher import Batched
+from ._worker.outcomes import check_handler, check_result
 
 T = TypeVar("T")
 

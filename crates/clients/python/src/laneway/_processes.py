@@ -27,13 +27,13 @@ from typing import TYPE_CHECKING, Any
 
 from . import _django, _guard, _sentry, _tracing
 from ._discovery import find_jobs
-from ._dispatcher import Failed, fail
 from ._errors import JobCancelled, Postpone
 from ._failures import ErrorDetails
 from ._job_functions import AsyncJobFunction, Declared, Report, function_for
 from ._job_worker import JobRunner
 from ._logs import set_up_logging
 from ._message import Message
+from ._worker.outcomes import Failed, fail
 
 if TYPE_CHECKING:
     from ._async import AsyncClient

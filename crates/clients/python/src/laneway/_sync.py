@@ -22,7 +22,6 @@ from ._async import (
     MessageQueueSettings,
     Start,
 )
-from ._batches import Batched, BatchHandler
 from ._errors import LanewayError
 from ._job_functions import Declared, JobOptions, RetryOptions
 from ._job_worker import JobRunner
@@ -32,13 +31,16 @@ from ._middleware import Middleware
 from ._request import Request
 from ._send import BaseLaneQueue, BaseMessageQueue, LaneSendOptions, MessageSendOptions, check_names
 from ._signals import stop_on_signals
-from ._sources import LaneSource, MessageSource, Source
 from ._sync_jobs import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Kv, Lock, Schedule, Timers, Topic
 from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler, run_here
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed, run_test_jobs
 from ._worker import WorkerOptions, check_concurrency
+from ._worker.batcher import Batched, BatchHandler
+from ._worker.lane_source import LaneSource
+from ._worker.message_source import MessageSource
+from ._worker.source import Source
 from ._workflows import JobState, WorkflowOptions
 
 if TYPE_CHECKING:

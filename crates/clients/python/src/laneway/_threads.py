@@ -15,11 +15,11 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from . import _django, _tracing, _uwsgi
-from ._batches import Batched
-from ._dispatcher import check_handler, check_result
 from ._greenlets import own_running_loop
 from ._message import Message
 from ._transport import closed
+from ._worker.batcher import Batched
+from ._worker.outcomes import check_handler, check_result
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack

@@ -24,8 +24,8 @@ from kombu.transport import base, virtual
 
 from .._errors import LanewayError, OutcomeUnknownError, UnavailableError
 from .._message import Message
-from .._sources import Verb
 from .._transport import new_id
+from .._worker.source import Verb
 from . import _envelope, _urls
 from ._consumer import Consumer, Window, explain
 from ._exchanges import RETENTION_MAX, Exchanges, Queue, is_full

@@ -10,10 +10,11 @@ from collections.abc import Callable, Sequence
 from time import monotonic
 
 from .._errors import AuthError, LanewayError, NotFoundError
-from .._leases import Lease
 from .._message import Message
-from .._sources import BatchLimit, MessageSource, Rejections, Settlement, Verb
 from .._transport import Retries, backoff
+from .._worker.leases import Lease
+from .._worker.message_source import MessageSource
+from .._worker.source import BatchLimit, Rejections, Settlement, Verb
 from ._exchanges import BINDING_SECONDS, Exchanges, Queue
 from ._options import Options
 from ._session import WAIT, Session, queue_reference

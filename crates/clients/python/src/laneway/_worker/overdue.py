@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from ._errors import LanewayError
-from ._sources import Rejections, Settlement
-from ._transport import backoff, in_halves
+from .._errors import LanewayError
+from .._transport import backoff, in_halves
+from .source import Rejections, Settlement
 
 
 class OverdueSettlements:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
-import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -13,21 +11,19 @@ from functools import partial
 from time import monotonic
 from typing import TypedDict
 
-from . import _django, _durations, _tracing
-from ._batches import BatchDispatcher, Batched
-from ._dispatcher import Dispatcher, Failed, StartHandler, check_handler, check_result, fail
-from ._errors import RETRY_DELAY_MAX, LanewayError
-from ._leases import Lease
-from ._message import Message
-from ._overdue import OverdueSettlements
-from ._polls import Polls
-from ._signals import is_from_signal_handler
-from ._sources import BatchLimit, Rejections, Settlement, Source
-from ._transport import backoff
+from .. import _durations
+from .._errors import RETRY_DELAY_MAX, LanewayError
+from .._message import Message
+from .._transport import backoff
+from .batcher import BatchDispatcher, Batched
+from .dispatcher import Dispatcher, StartHandler
+from .leases import Lease
+from .outcomes import Failed, fail
+from .overdue import OverdueSettlements
+from .planner import Polls
+from .source import BatchLimit, Rejections, Settlement, Source
 
 _log = logging.getLogger("laneway")
-
-AsyncHandler = Callable[[Message], Awaitable[object] | None]
 
 LEASE_SECONDS_MAX = 3600
 _PREFETCH_MAX = 10_000
@@ -68,25 +64,6 @@ class WorkerOptions(TypedDict, total=False):
 def check_concurrency(concurrency: int) -> None:
     if not isinstance(concurrency, int) or concurrency < 1:
         raise ValueError("concurrency must be an integer of at least 1")
-
-
-def start_as_task(handler: AsyncHandler) -> StartHandler:
-    check_handler(handler)
-
-    async def handle(message: Message) -> None:
-        pid = os.getpid()
-        try:
-            async with _django.async_connections():
-                with _tracing.processing(message):
-                    result = handler(message)
-                    check_result(await result if inspect.isawaitable(result) else result)
-        except SystemExit as error:
-            if os.getpid() != pid or is_from_signal_handler(error):
-                raise
-            # asyncio would let it end the event loop.
-            raise RuntimeError(f"the handler raised {error!r}") from error
-
-    return lambda message: asyncio.create_task(handle(message))
 
 
 class AsyncWorker:

@@ -12,12 +12,13 @@ from datetime import timedelta
 from time import monotonic
 from typing import Any
 
-from . import _durations, _sentry
-from ._dispatcher import UNCOMMITTED, Dispatcher, check_handler, fail
-from ._errors import Postpone
-from ._leases import Batch
-from ._message import Message
-from ._sources import Settlement
+from .. import _durations, _sentry
+from .._errors import Postpone
+from .._message import Message
+from .dispatcher import Dispatcher
+from .leases import Batch
+from .outcomes import UNCOMMITTED, check_handler, fail
+from .source import Settlement
 
 _log = logging.getLogger("laneway")
 

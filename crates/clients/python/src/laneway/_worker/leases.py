@@ -10,10 +10,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
 
-from ._errors import LanewayError
-from ._message import Message
-from ._sources import Source
-from ._transport import backoff
+from .._errors import LanewayError
+from .._message import Message
+from .._transport import backoff
+from .source import Source
 
 _log = logging.getLogger("laneway")
 

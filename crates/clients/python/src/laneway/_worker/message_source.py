@@ -1,0 +1,127 @@
+"""A worker's requests to a message queue."""
+
+from __future__ import annotations
+
+import math
+import secrets
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from .. import _errors, _json
+from .._errors import LanewayError
+from .._message import Message
+from .._receives import Receives
+from .._transport import Transport, escape, in_halves
+from .source import NO_HINTS, WANT_HINTS, Rejections, Settlement, identity
+
+if TYPE_CHECKING:
+    from .. import _wire as wire
+
+
+class MessageSource:
+    batch_max = 100
+    mixes_verbs = False
+    delays_retries = True
+    hints = NO_HINTS
+
+    def __init__(self, transport: Transport, queue: str) -> None:
+        self.queue, self._transport = queue, transport
+        self._path = f"/v1/queues/{escape(queue)}"
+        self._headers = WANT_HINTS
+        self._receives = Receives()
+        self._id = secrets.token_hex(8)
+
+    def identify(self, concurrency: int) -> None:
+        self._headers = WANT_HINTS | identity(self._id, concurrency)
+
+    def is_retried_at_once(self) -> bool:
+        return False
+
+    async def exchange(
+        self,
+        settlements: Sequence[Settlement],
+        count: int,
+        lease: int,
+        wait: int,
+        one_per_group: bool,
+        offset: int = 0,
+    ) -> tuple[Rejections, list[Message]]:
+        if settlements and settlements[0].verb == "sleep":
+            return await self._sleep(settlements), []
+        if settlements and (not count or settlements[0].verb != "ack"):
+            return await self._settle(settlements[0].verb, [_entry(each) for each in settlements]), []
+        body: wire.ReceiveRequest = {"maxMessages": count, "visibilityTimeout": lease}
+        if one_per_group:
+            body["onePerGroup"] = True
+        if settlements:
+            body["ack"] = [settlement.message._receipt for settlement in settlements]
+        else:
+            body["waitTime"] = wait
+        seconds = wait + self._transport.settings.timeout
+        with self._receives.attempt() as ids:
+            response: wire.ReceiveResponse = await self._transport.request(
+                "POST",
+                f"{self._path}/receive",
+                _json.encode(body),
+                headers=self._headers | ids,
+                seconds=seconds,
+                is_poll=wait > 0,
+                node=self._transport.nodes.after_current(offset),
+            )
+        if response["messages"]:
+            self.hints = response.get("hints") or NO_HINTS
+        return _rejections(response.get("acks") or []), [self._message(item) for item in response["messages"]]
+
+    async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
+        changes: list[wire.VisibilityChange] = [
+            {"receipt": message._receipt, "visibilityTimeout": lease} for message in messages
+        ]
+        return await in_halves(changes, lambda part: self._settle("visibility", part, seconds))
+
+    async def _sleep(self, settlements: Sequence[Settlement]) -> Rejections:
+        try:
+            return await self._settle("sleep", [_entry(each) for each in settlements])
+        except LanewayError as error:
+            # A broker before 0.7 lacks the route, which must not end the worker.
+            if error.status != 404:
+                raise
+            return [LanewayError("it needs release 0.7 of the broker", error.code)] * len(settlements)
+
+    async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
+        return await self._post(verb, _json.encode({"receipts": entries}), seconds)
+
+    async def _post(self, verb: str, body: bytes, seconds: float | None = None) -> Rejections:
+        response: wire.SettleResponse = await self._transport.request(
+            "POST", f"{self._path}/{verb}", body, headers=self._headers, seconds=seconds
+        )
+        return _rejections(response["results"])
+
+    def _message(self, item: wire.ReceivedMessage) -> Message:
+        message = Message(
+            body=item["body"],
+            id=item["messageId"],
+            queue=self.queue,
+            lane=item["groupId"],
+            attempt=item["receiveCount"],
+            attributes=item["attributes"],
+        )
+        message._receipt, message._job = item["receipt"], item.get("job")
+        message._first_received_at = item.get("firstReceivedAt")
+        return message
+
+
+def _entry(settlement: Settlement) -> str | wire.Nack:
+    if settlement.verb == "sleep":
+        return {"receipt": settlement.message._receipt, "delay": math.ceil(settlement.delay or 0)}
+    if settlement.error is None:
+        return settlement.message._receipt
+    nack: wire.Nack = {"receipt": settlement.message._receipt, "error": settlement.error}
+    if settlement.delay is not None:
+        nack["delay"] = math.ceil(settlement.delay)
+    if details := settlement.details:
+        nack["errorClass"], nack["stack"] = details.error_class, details.stack
+    return nack
+
+
+def _rejections(results: Sequence[wire.SettleResult]) -> Rejections:
+    return [_errors.of_detail(error) if (error := result.get("error")) else None for result in results]

@@ -1,0 +1,92 @@
+"""What a worker needs from either kind of queue. Every method makes one attempt."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal, Protocol
+from urllib.parse import urlencode
+
+from .._errors import LanewayError
+from .._failures import ErrorDetails
+from .._message import Message
+
+if TYPE_CHECKING:
+    from .. import _wire as wire
+
+Verb = Literal["ack", "release", "nack", "dead-letter", "sleep"]
+# For each item of a request, why it was rejected.
+Rejections = Sequence[LanewayError | None]
+
+WANT_HINTS = {"x-laneway-want-hints": "1"}
+# For a broker before 0.4, which sends none. These are safe for every queue.
+NO_HINTS: wire.WorkerHints = {"mayPrefetch": False, "needsBackoff": False}
+
+
+@dataclass(slots=True, eq=False)
+class Settlement:
+    message: Message
+    verb: Verb
+    error: str | None = None
+    delay: float | None = None
+    details: ErrorDetails | None = None
+
+    @property
+    def has_result(self) -> bool:
+        return self.verb == "ack" and bool(self.message._result)
+
+
+class BatchLimit:
+    """The most settlements in a request. It halves when one was too large, as for a proxy, and grows back."""
+
+    def __init__(self, most: int) -> None:
+        self.count = self._most = most
+
+    def on_too_large(self, count: int) -> None:
+        self.count = max(1, count // 2)
+
+    def on_success(self) -> None:
+        self.count = min(self.count + 1, self._most)
+
+
+class Source(Protocol):
+    queue: str
+    # The most messages or settlements in one request.
+    batch_max: int
+    # Whether one request can have several verbs.
+    mixes_verbs: bool
+    # Whether the broker can delay a retry.
+    delays_retries: bool
+    # From the last response with messages.
+    hints: wire.WorkerHints
+
+    def identify(self, concurrency: int) -> None:
+        """Makes receives and renewals name the worker, so that the console and `ctl` can list it."""
+
+    def is_retried_at_once(self) -> bool:
+        """Whether the program has set the queue's retry delay to 0, which the hints do not show."""
+
+    async def exchange(
+        self,
+        settlements: Sequence[Settlement],
+        count: int,
+        lease: int,
+        wait: int,
+        one_per_group: bool,
+        offset: int = 0,
+    ) -> tuple[Rejections, list[Message]]:
+        """Settles, then receives up to `count` messages. Only without settlements can it `wait`.
+
+        A long poll goes to the node at `offset` from the current one.
+        """
+
+    async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
+        """Extends the lease of messages of one receive, in a request of at most `seconds`."""
+
+
+def identity(id: str, concurrency: int, **lanes: str) -> dict[str, str]:
+    fields = {"id": id, "host": socket.gethostname(), "pid": os.getpid()}
+    value = urlencode({**fields, "concurrency": concurrency, **lanes}, errors="replace")
+    return {"x-laneway-worker": value}
