@@ -88,7 +88,7 @@ export class Delivery<R> implements Message {
   /** What a batch handler has passed to `fail`. */
   failed: { readonly thrown: unknown } | undefined;
   readonly #receipt: R;
-  readonly #body: Fields['body'];
+  readonly #fields: Fields;
   // Created on demand, because it costs more than the rest of a delivery.
   #controller: AbortController | undefined;
 
@@ -98,9 +98,9 @@ export class Delivery<R> implements Message {
     this.lane = fields.lane;
     this.data = fields.data;
     this.attempt = fields.attempt;
-    this.attributes = fields.attributes;
+    this.attributes = { ...fields.attributes };
     this.job = fields.job;
-    this.#body = fields.body;
+    this.#fields = fields;
     this.#receipt = receipt;
   }
 
@@ -109,16 +109,18 @@ export class Delivery<R> implements Message {
   }
 
   get body(): string {
-    return typeof this.#body === 'string' ? this.#body : this.#body();
+    const { body } = this.#fields;
+    return typeof body === 'string' ? body : body();
   }
 
   get signal(): AbortSignal {
     return (this.#controller ??= new AbortController()).signal;
   }
 
-  /** For another call of a batch handler. It keeps only a transaction's outcome. */
-  copy(): Delivery<R> {
-    return Object.assign(new Delivery({ ...this, body: this.#body }, this.#receipt), { transaction: this.transaction });
+  /** The message as it was sent, for another call of a batch handler. It keeps only a transaction's outcome. */
+  copy(decode: (body: string) => unknown): Delivery<R> {
+    const data = typeof this.#fields.data === 'object' ? decode(this.body) : this.#fields.data;
+    return Object.assign(new Delivery({ ...this.#fields, data }, this.#receipt), { transaction: this.transaction });
   }
 
   throwIfCancelled(): void {

@@ -337,6 +337,7 @@ export class QueueWorker<R> implements Worker {
   #batcherHost(): BatcherHost<R> {
     return {
       ready: this.#ready,
+      decode: (body) => this.#transport.codec.decode(body),
       claim: () => this.#claim(),
       mustStop: (batch) => this.#mustStop(batch, performance.now()),
       call: async (deliveries, handle) => {

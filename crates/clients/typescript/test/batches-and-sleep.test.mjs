@@ -59,6 +59,22 @@ for (const kind of ['lane', 'fifo', 'standard']) {
     assert.deepEqual(errors, { 5: 'thrown', 12: 'marked', 17: 'the handler timed out after 20 ms' });
   });
 
+  test(`${kind}: each call gets the messages as they were sent, and sees its own changes`, async (t) => {
+    const { queue, send } = await createQueue(connect(t, { bigints: true }), kind, 1);
+    await Promise.all(range(8).map((n) => send({ n, price: 5, id: 2n ** 60n })));
+    const stored = [];
+    const store = (batch) => {
+      for (const { data, attributes } of batch) {
+        data.price *= 100;
+        attributes.calls = `${attributes.calls ?? ''}x`;
+      }
+      if (batch.some(({ data }) => data.n === 7)) throw new Error('bad row');
+      stored.push(...batch.map(({ data, attributes }) => [data.price, data.id, attributes.calls]));
+    };
+    await runBatches(queue, store, { size: 8, waitMs: HOUR });
+    assert.deepEqual(stored, Array(7).fill([500, 2n ** 60n, 'x']));
+  });
+
   test(`${kind}: messages that a transaction acknowledged do not run again`, async (t) => {
     const client = connect(t);
     const { queue, send } = await createQueue(client, kind, 1);
@@ -86,6 +102,19 @@ test('the test helpers run a batch handler', async (t) => {
   store(batch);
   assert.deepEqual([sent[0].state, batch[0].failure], ['succeeded', error]);
   assert.throws(() => queue.batchWorker(store), /size must be/);
+});
+
+test('inline: each group and attempt gets the message as it was sent', async (t) => {
+  const queue = connect(t).laneQueue('inline-changes');
+  const prices = [];
+  const store = ([{ data, attempt, fail }]) => {
+    prices.push((data.rows[0].price *= 100));
+    if (attempt === 1) fail('again');
+  };
+  for (const group of ['a', 'b']) queue.batchHandler(store, { group, size: 5 });
+  t.after(inline().stop);
+  await queue.send({ rows: [{ price: 5 }] });
+  assert.deepEqual(prices, [500, 500, 500, 500]);
 });
 
 test('one tenant uses a raised concurrency, and lowering it interrupts nothing', async (t) => {

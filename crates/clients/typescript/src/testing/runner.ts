@@ -8,7 +8,7 @@ import { ATTEMPTS } from '../job/defaults.js';
 import type { Declared, JobQueue } from '../job/queue.js';
 import { inThisProcess } from '../job/worker.js';
 import { Delivery } from '../message.js';
-import { failable } from '../worker/batcher.js';
+import { type Failed, failable } from '../worker/batcher.js';
 import { originalOf } from '../worker/details.js';
 import { type Entry, type Flow, type Step, type Store, hasEnded, stepOf } from './store.js';
 import { batchHandlers } from './switches.js';
@@ -118,14 +118,26 @@ export class Runner {
 }
 
 async function attemptBatch({ sent, body }: Entry): Promise<void> {
-  const delivery = new Delivery({ ...sent, body, attempt: ++sent.attempts }, '');
+  const attempt = ++sent.attempts;
+  let failed: Failed;
   try {
-    for (const handler of batchHandlers.get(sent.queue)?.values() ?? []) await handler([failable(delivery)]);
-    if (delivery.failed) throw delivery.failed.thrown;
+    for (const handler of batchHandlers.get(sent.queue)?.values() ?? []) {
+      const delivery = new Delivery({ ...sent, body, data: copyOf(sent.data), attempt }, '');
+      await handler([failable(delivery)]);
+      failed = delivery.failed ?? failed;
+    }
+    if (failed) throw failed.thrown;
     sent.state = 'succeeded';
   } catch (error) {
     sent.state = noteFailure(sent, error, ATTEMPTS);
   }
+}
+
+/** Under Jest, `structuredClone` returns objects of another context, which strict comparisons reject. */
+function copyOf(data: unknown): unknown {
+  if (typeof data !== 'object' || data === null) return data;
+  if (Array.isArray(data)) return data.map(copyOf);
+  return Object.fromEntries(Object.entries(data).map(([key, value]) => [key, copyOf(value)]));
 }
 
 function noteFailure(sent: Entry['sent'], error: unknown, maxAttempts: number): 'failed' | 'ready' {

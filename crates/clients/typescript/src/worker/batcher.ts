@@ -18,6 +18,7 @@ export type Failed = { readonly thrown: unknown } | undefined;
 /** The worker's side. As there, a `Batch` is one lane's messages from one receive. */
 export interface BatcherHost<R> {
   readonly ready: ReadonlySet<Batch<R>>;
+  readonly decode: (body: string) => unknown;
   claim(): Batch<R> | undefined;
   mustStop(batch: Batch<R>): boolean;
   /** Runs the handler within the timeout. */
@@ -81,20 +82,25 @@ export class Batcher<R> {
       if (failed && part.length > 1 && !(failed.thrown instanceof Postpone)) {
         if (next === whole)
           this.#host.warn(`a batch of ${part.length} messages failed, so its halves run: ${textOf(failed.thrown)}`);
-        // A handler that has timed out may run on, and must not touch the messages of later calls.
-        for (const item of part) item.batch.deliveries[item.index] = deliveryOf(item).copy();
+        for (const item of part) this.#restore(item);
         parts.push(part.slice(part.length >> 1), part.slice(0, part.length >> 1));
         continue;
       }
       for (const item of part) {
+        if (!isOpen(item)) continue;
         // A renewal can revive a lease after earlier messages were left out.
-        if (isOpen(item) && item.index === item.batch.completed)
-          this.#host.conclude(item.batch, failed ?? deliveryOf(item).failed);
+        if (item.index !== item.batch.completed) this.#restore(item);
+        else this.#host.conclude(item.batch, failed ?? deliveryOf(item).failed);
       }
     }
     for (const batch of new Set(whole.map(({ batch }) => batch))) this.#host.leave(batch);
     this.#busy--;
     this.#host.wake();
+  }
+
+  /** The last call may have changed the message, and may still do so if it has timed out. */
+  #restore(item: Item<R>): void {
+    item.batch.deliveries[item.index] = deliveryOf(item).copy(this.#host.decode);
   }
 
   async #call(part: Item<R>[]): Promise<Failed> {
