@@ -26,15 +26,12 @@ import { awaitCommit, withTimeout } from './worker/calls.js';
 import { detailsOf, originalOf } from './worker/details.js';
 import { reidentify } from './worker/identity.js';
 import { Leases, TICK_MS } from './worker/leases.js';
-import { Polls } from './worker/polls.js';
+import { Planner, type ReceiveRequest, type Request } from './worker/planner.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
 import { type Batch, type Ending, type Received, type Source, toBatches } from './worker/source.js';
+import { TUNING } from './worker/tuning.js';
 
-const LONG_POLL_MS = 10_000;
-const RECEIVES_MAX = 4;
-/** The same while each free handler receives for itself. */
-const PROMPT_RECEIVES_MAX = 12;
 /** The worker receives no more while this many batches wait for an ack or a `RetryAfter`. */
 const UNSETTLED_MAX = 10_000;
 /** A prefetched message that has not started after this time goes back, so that another worker can take it. */
@@ -104,10 +101,9 @@ export class QueueWorker<R> implements Worker {
   readonly #unacked = new Map<Delivery<R>, number>();
   /** The messages of ready and running batches that are not finished. */
   #unfinished = 0;
-  /** The sizes of the receives in flight. */
-  readonly #requested: number[] = [];
-  #lastReceive: 'full' | 'short' | 'empty' = 'short';
-  readonly #polls = new Polls();
+  readonly #planner: Planner;
+  /** The requests in flight. A stop aborts the polls among them. */
+  readonly #open = new Map<Request, AbortController | undefined>();
   /** Counts the calls of the handler that have ended. */
   #handled = 0;
   #stallTimer: NodeJS.Timeout | undefined;
@@ -135,6 +131,7 @@ export class QueueWorker<R> implements Worker {
     this.#settings = settings;
     const batchSize = typeof handler === 'function' ? undefined : handler.size;
     this.#prefetch = new Prefetch(settings.concurrency, source.receiveMax, settings.prefetch, batchSize);
+    this.#planner = new Planner(this.#prefetch);
     const lost = (batch: Batch<R>): void => this.#cancel(batch, 'lease_lost', 'the lease has ended');
     const failed = (error: unknown): boolean => this.#noteError(error);
     this.#leases = new Leases(transport, source, { lost, failed });
@@ -191,9 +188,8 @@ export class QueueWorker<R> implements Worker {
   #pump(): void {
     this.#turnAt = performance.now();
     this.#startHandlers();
-    for (let limit = this.#nextReceive(); limit > 0; limit = this.#nextReceive()) void this.#receive(limit);
-    this.#settler.flush(!this.#polls.hasBacklog);
-    if (this.#stoppedAt === undefined || this.#requested.length > 0) return;
+    for (let request = this.#plan(); request; request = this.#plan()) void this.#start(request);
+    if (this.#stoppedAt === undefined || [...this.#open.keys()].some(({ kind }) => kind !== 'settle')) return;
     if (this.#source.hasLostReceives && !this.#fatal && this.#turnAt < this.#reportUntil) this.#reportLostReceives();
     else if (this.#leases.size + this.#running.size === 0) this.#finish?.();
   }
@@ -202,7 +198,7 @@ export class QueueWorker<R> implements Worker {
   #reportLostReceives(): void {
     const isFirst = this.#reportUntil === Infinity;
     if (isFirst) this.#reportUntil = this.#turnAt + REPORT_MS;
-    if (isFirst || this.#turnAt >= this.#receiveAt) void this.#receive(1);
+    if (isFirst || this.#turnAt >= this.#receiveAt) void this.#start({ kind: 'receive', size: 1 });
   }
 
   #tick(): void {
@@ -227,7 +223,7 @@ export class QueueWorker<R> implements Worker {
   }
 
   #tickShutdown(now: number, elapsedMs: number): void {
-    if (elapsedMs >= POLL_GRACE_MS) this.#polls.abort();
+    if (elapsedMs >= POLL_GRACE_MS) for (const poll of this.#open.values()) poll?.abort();
     if (this.#running.size === 0 || elapsedMs >= this.#settings.shutdownTimeoutMs || this.#fatal instanceof AuthError) {
       for (const batch of this.#running) this.#cancel(batch, 'shutdown', 'the worker is stopping');
       this.#flushUntil = Math.min(this.#flushUntil, now + FLUSH_MS);
@@ -238,64 +234,48 @@ export class QueueWorker<R> implements Worker {
     }
   }
 
-  /** Whether spare handlers receive beside the requests in flight, instead of sharing the next one. */
-  #isPrompt(): boolean {
-    const isBatching = this.#polls.hasBacklog && this.#prefetch.isOn;
-    return this.#prefetch.isDivisible && this.#polls.allowsSeveral(this.#turnAt) && !isBatching;
+  #plan(): Request | undefined {
+    const runs = this.#ready.size + this.#running.size;
+    const mayReceive =
+      this.#stoppedAt === undefined && this.#turnAt >= this.#receiveAt && this.#leases.size - runs < UNSETTLED_MAX;
+    const { outcomes } = this.#settler;
+    const load = { messages: this.#unfinished, runs, open: [...this.#open.keys()], outcomes, mayReceive };
+    return this.#planner.next(load, this.#turnAt);
   }
 
-  #nextReceive(): number {
-    const batches = this.#ready.size + this.#running.size;
-    if (this.#stoppedAt !== undefined || this.#turnAt < this.#receiveAt) return 0;
-    if (this.#leases.size - batches >= UNSETTLED_MAX) return 0;
-    let parts = 1;
-    if (this.#isPrompt()) {
-      const missing = this.#polls.missing(this.#prefetch.concurrency - batches);
-      if (missing <= 0 || this.#requested.length >= PROMPT_RECEIVES_MAX) return 0;
-      if (!this.#polls.hasBacklog) parts = missing;
-    } else {
-      // Reporting a lost receive must not wait for the other polls.
-      const open = this.#requested.length - (this.#lastReceive === 'empty' ? 0 : this.#polls.count);
-      if (open >= (this.#lastReceive === 'full' ? RECEIVES_MAX : 1)) return 0;
-    }
-    return this.#prefetch.next(this.#unfinished, batches, this.#requested, this.#wantsOnePerGroup(), parts);
+  async #start(request: Request): Promise<void> {
+    const poll = request.kind === 'poll' ? new AbortController() : undefined;
+    this.#open.set(request, poll);
+    await (request.kind === 'settle' ? this.#settler.sendNext() : this.#receive(request, poll?.signal));
+    this.#open.delete(request);
+    this.#schedule();
   }
 
-  #wantsOnePerGroup(): boolean {
-    return this.#hints?.onePerGroup === true && this.#prefetch.takesOnePerLane;
-  }
-
-  async #receive(limit: number): Promise<void> {
-    const isPrompt = this.#isPrompt();
-    const acks = isPrompt && !this.#polls.expectsMessages ? [] : this.#settler.takeAcks();
+  async #receive(request: ReceiveRequest, signal: AbortSignal | undefined): Promise<void> {
+    const acks = request.kind === 'ackAndReceive' ? this.#settler.takeAcks() : [];
+    const poll = request.kind === 'poll' ? request : undefined;
     const isReport = this.#stoppedAt !== undefined;
-    const mayWait = !isReport && acks.length === 0;
-    const poll = mayWait && (isPrompt || this.#lastReceive === 'empty') ? this.#polls.open() : undefined;
-    const signal = poll?.controller.signal;
     const failures = this.#receiveFailures;
     const requestedAt = performance.now();
-    this.#requested.push(limit);
     try {
       const received = await this.#source.receive({
-        limit,
-        onePerGroup: this.#wantsOnePerGroup(),
+        limit: request.size,
+        onePerGroup: this.#prefetch.wantsOnePerGroup,
         acks,
-        waitMs: poll ? LONG_POLL_MS : 0,
-        node: poll && this.#transport.pick(this.#transport.pick() + poll.offset),
+        waitMs: poll ? TUNING.longPollMs : 0,
+        node: poll && this.#transport.pick(this.#transport.pick() + poll.node),
         signal,
       });
       const { deliveries, verdicts } = received;
       this.#settler.apply(acks, verdicts);
       this.#receiveFailures = 0;
-      this.#polls.noteResponse(limit, deliveries.length, performance.now());
-      this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < limit ? 'short' : 'full';
+      this.#planner.noteResponse(request.size, deliveries.length, performance.now());
       // A node that is shutting down ends polls at once.
       if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
       if (deliveries.length > 0) this.#accept(received, requestedAt);
     } catch (error) {
       this.#settler.apply(acks, []);
-      this.#lastReceive = 'short';
-      this.#polls.noteFailure(error, performance.now());
+      this.#planner.noteFailure((error as Partial<LanewayError>).code, performance.now());
       // Receives that fail together count once.
       this.#receiveFailures = failures + 1;
       this.#receiveAt = performance.now() + backoffMs(failures);
@@ -307,15 +287,13 @@ export class QueueWorker<R> implements Worker {
       if (isReport && !isTransient(error)) this.#reportUntil = -Infinity;
       else if (!isHandled && !this.#noteError(error)) this.#fail(error);
     }
-    if (poll) this.#polls.close(poll);
-    this.#requested.splice(this.#requested.indexOf(limit), 1);
-    this.#schedule();
   }
 
   #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number): void {
     const batches = toBatches(deliveries, !hints?.unorderedGroups);
     this.#hints = hints;
-    this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined, hints?.mayPrefetch ?? false);
+    const isOrdered = batches[0]?.lane !== undefined;
+    this.#prefetch.noteReceived(deliveries.length, bytes, isOrdered, hints?.mayPrefetch ?? false, hints?.onePerGroup);
     this.#prefetch.noteReceiveTime(performance.now() - requestedAt);
     this.#leases.add(batches, requestedAt);
     this.#unfinished += deliveries.length;

@@ -11,6 +11,7 @@ import { identify } from './identity.js';
 import { LostReceives } from './lost-receives.js';
 import {
   type Batch,
+  REQUEST_WEIGHT_MAX,
   type Receive,
   type Received,
   type Settlement,
@@ -19,12 +20,13 @@ import {
   WANT_HINTS,
   mergeVerdicts,
 } from './source.js';
+import { TUNING } from './tuning.js';
 
 const DELAY_SECONDS_MAX = 12 * 3600;
 /** For a job whose result or sleep was refused, in a queue without a dead-letter queue. */
 const REFUSED_DELAY_SECONDS = 60;
 /** Keeps the results in one request to a few megabytes. */
-const RESULT_CHARS_PER_WEIGHT = 10_000;
+const RESULT_CHARS_PER_WEIGHT = TUNING.resultBytesMax / REQUEST_WEIGHT_MAX;
 /** How long a job's failure waits for a renewal with earlier progress, whose node may hang. */
 const STALE_PROGRESS_WAIT_MS = 5_000;
 
@@ -348,17 +350,27 @@ function encode(settlements: readonly Settlement<string>[]): {
       if (delivery.transaction !== 'committed') items.ack.add(owner, delivery);
     }
     if (!ending) continue;
-    for (const [at, { receipt }] of batch.deliveries.slice(to).entries()) {
-      if (at > 0 || ending.action === 'release') {
+    const [receipt, ...later] = batch.deliveries.slice(to).map((delivery) => delivery.receipt);
+    if (receipt === undefined) continue;
+    switch (ending.action) {
+      case 'release':
         items.release.add(owner, receipt);
-      } else if (ending.action === 'sleep') {
+        break;
+      case 'sleep':
         items.sleep.add(owner, { receipt, delay: Math.ceil(ending.delayMs / 1000) });
-      } else {
-        const delayMs = ending.action === 'fail' ? ending.delayMs : undefined;
-        const delay = delayMs === undefined ? undefined : Math.min(Math.ceil(delayMs / 1000), DELAY_SECONDS_MAX);
-        items[ending.action].add(owner, { receipt, error: ending.error, delay, ...ending.details });
+        break;
+      case 'fail': {
+        const delay = ending.delayMs && Math.min(Math.ceil(ending.delayMs / 1000), DELAY_SECONDS_MAX);
+        items.fail.add(owner, { receipt, error: ending.error, delay, ...ending.details });
+        break;
       }
+      case 'deadLetter':
+        items.deadLetter.add(owner, { receipt, error: ending.error, ...ending.details });
+        break;
+      default:
+        ending satisfies never;
     }
+    for (const other of later) items.release.add(owner, other);
   }
   return items;
 }

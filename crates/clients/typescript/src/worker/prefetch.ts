@@ -1,12 +1,11 @@
 /** Decides how many messages a worker asks for, from the broker's hints and the measured time of its handler. */
 
+import { TUNING } from './tuning.js';
+
 /** A worker holds about as many messages as it can finish in this time. It is short, because an urgent one may arrive. */
 const HORIZON_MS = 25;
-/** The same for lanes and FIFO groups, which have no priorities. */
-const ORDERED_HORIZON_MS = 1_000;
 /** Handlers have stalled if none finishes in this time plus twice their usual time. */
 const STALL_MS = 25;
-const HELD_MAX = 2_000;
 const HELD_BYTES_MAX = 64 << 20;
 /** The weight of a new measurement in the moving average. */
 const SMOOTHING = 0.2;
@@ -18,7 +17,9 @@ export class Prefetch {
   readonly #receiveMax: number;
   /** The user's setting, which overrides hints and measurements. */
   readonly #fixed: number | undefined;
+  readonly #tuning: typeof TUNING;
   #mayPrefetch = false;
+  #offersOnePerGroup = false;
   #handlerMs = 0;
   #samples = 0;
   /** The shortest of the recent receives that returned messages. */
@@ -27,7 +28,8 @@ export class Prefetch {
   /** Whether a receive can return one lane only, which a single handler must work through. */
   #ordered = true;
 
-  constructor(concurrency: number, receiveMax: number, fixed: number | undefined, batchSize?: number) {
+  constructor(concurrency: number, receiveMax: number, fixed: number | undefined, batchSize?: number, tuning = TUNING) {
+    this.#tuning = tuning;
     this.concurrency = concurrency;
     this.#receiveMax = receiveMax;
     this.#fixed = fixed;
@@ -53,16 +55,18 @@ export class Prefetch {
     return STALL_MS + 2 * this.#handlerMs;
   }
 
-  /** Whether a second message of a lane or FIFO group would be a prefetch that is not allowed. */
-  get takesOnePerLane(): boolean {
-    return !this.#batchSize && this.#ordered && (this.#fixed === undefined ? !this.#mayPrefetch : this.#fixed === 0);
+  /** Whether a second message of a FIFO group would be a prefetch that is not allowed, and the broker can leave it out. */
+  get wantsOnePerGroup(): boolean {
+    if (!this.#offersOnePerGroup || this.#batchSize || !this.#ordered) return false;
+    return this.#fixed === undefined ? !this.#mayPrefetch : this.#fixed === 0;
   }
 
   noteHandled(ms: number): void {
     this.#handlerMs += (ms - this.#handlerMs) * (this.#samples++ === 0 ? 1 : SMOOTHING);
   }
 
-  noteReceived(messages: number, bytes: number, ordered: boolean, mayPrefetch: boolean): void {
+  noteReceived(messages: number, bytes: number, ordered: boolean, mayPrefetch: boolean, onePerGroup = false): void {
+    this.#offersOnePerGroup = onePerGroup;
     this.#mayPrefetch = mayPrefetch;
     this.#messageBytes = bytes / messages;
     this.#ordered = ordered;
@@ -80,28 +84,31 @@ export class Prefetch {
 
   /**
    * The size of the next receive, or 0 for none. The worker holds `messages` that are not finished, in `batches` that each
-   * need a handler. `requested` has the sizes of the receives in flight. With `fillsGroups`, one receive can bring a FIFO group
-   * for each idle handler. The room is divided among `parts` receives, of which this is the first.
+   * need a handler. `requested` has the sizes of the receives in flight. The room is divided among `parts` receives,
+   * of which this is the first.
    */
-  next(messages: number, batches: number, requested: readonly number[], fillsGroups = false, parts = 1): number {
+  next(messages: number, batches: number, requested: readonly number[], parts = 1): number {
     const expected = requested.reduce((sum, size) => sum + size, 0);
     if (this.#batchSize) return this.#nextForBatches(this.#batchSize, messages + expected);
     // Responses can overtake each other, and a single handler should get the oldest message first.
     if (this.concurrency === 1 && !this.#ordered && requested.length > 0) return 0;
+    const { heldMax, fillsIdleLane, refillShare } = this.#tuning;
     const perHandler = this.#perHandler();
     const capacity = Math.min(
-      this.#fixed === undefined ? Math.min(this.concurrency * perHandler, HELD_MAX) : this.concurrency + this.#fixed,
+      this.#fixed === undefined ? Math.min(this.concurrency * perHandler, heldMax) : this.concurrency + this.#fixed,
       Math.floor(HELD_BYTES_MAX / this.#messageBytes),
     );
     const share = (count: number): number => Math.ceil(count / parts);
-    if (fillsGroups) return Math.max(0, Math.min(this.#receiveMax, share(this.concurrency - batches - expected)));
+    if (this.wantsOnePerGroup)
+      return Math.max(0, Math.min(this.#receiveMax, share(this.concurrency - batches - expected)));
     const room = capacity - messages - expected;
     const most = Math.min(this.#receiveMax, this.#ordered ? perHandler : Infinity);
     const idle = this.concurrency - batches - (this.#ordered ? requested.length : expected);
     if (this.#staggers()) return idle > 0 && requested.length === 0 ? 1 : 0;
     // An idle handler gets work even if a slow lane has filled the capacity.
+    if (idle > 0 && fillsIdleLane && this.#ordered && this.adapts) return Math.max(1, Math.min(most, capacity));
     if (idle > 0) return Math.min(most, share(Math.max(room, this.#ordered ? 1 : idle)));
-    return room > 0 && room >= Math.min(most, capacity / 2) ? Math.min(most, room) : 0;
+    return room > 0 && room >= Math.min(most * refillShare, capacity / 2) ? Math.min(most, room) : 0;
   }
 
   #nextForBatches(size: number, held: number): number {
@@ -116,7 +123,7 @@ export class Prefetch {
    * one message at a time spreads them out, and is worth it if all handlers can still be kept busy.
    */
   #staggers(): boolean {
-    if (this.#mayPrefetch || this.#ordered || this.#fixed !== undefined) return false;
+    if (!this.#tuning.staggers || this.#mayPrefetch || this.#ordered || this.#fixed !== undefined) return false;
     return this.concurrency * this.#receiveMs < Math.min(this.#handlerMs, HORIZON_MS);
   }
 
@@ -124,7 +131,7 @@ export class Prefetch {
   #perHandler(): number {
     if (this.#fixed !== undefined) return this.#fixed + 1;
     if (!this.#mayPrefetch) return 1;
-    const byTime = (this.#ordered ? ORDERED_HORIZON_MS : HORIZON_MS) / Math.max(this.#handlerMs, 0.001);
+    const byTime = (this.#ordered ? this.#tuning.orderedHorizonMs : HORIZON_MS) / Math.max(this.#handlerMs, 0.001);
     // A few quick messages prove little, so the estimate grows no faster than the evidence.
     return Math.max(1, Math.min(Math.floor(byTime), this.#samples));
   }

@@ -3,12 +3,8 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { backoffMs } from '../transport.js';
+import type { Load } from './planner.js';
 import { type Batch, REQUEST_WEIGHT_MAX, type Settlement, type Source, type Verdict } from './source.js';
-
-/** Messages that finish while this many requests are in flight share the next one. */
-const REQUESTS_MAX = 2;
-/** The same without a backlog, when a lane's next message may be waiting for the ack. */
-const PROMPT_REQUESTS_MAX = 8;
 
 export interface SettlerEvents<R> {
   /** The broker needs to hear no more about the batch. */
@@ -25,7 +21,6 @@ export class Settler<R> {
   readonly #fresh = new Set<Batch<R>>();
   /** These are retried in requests of their own, so that a partition that is down does not delay the other acks. */
   readonly #failed = new Set<Batch<R>>();
-  #requests = 0;
   #retrying = false;
   #closed = false;
 
@@ -45,20 +40,19 @@ export class Settler<R> {
     }
   }
 
-  /** Takes the acks for a receive to carry. Its caller must pass them to `apply`. */
-  takeAcks(): Settlement<R>[] {
-    return this.#take(this.#fresh, (batch) => !batch.ending && !batch.hasReport);
+  get outcomes(): Load['outcomes'] {
+    for (const batch of this.#fresh) if (isPlainAck(batch)) return 'acks';
+    return this.#fresh.size > 0 ? 'other' : undefined;
   }
 
-  /** Sends what no receive has taken. */
-  flush(isPrompt: boolean): void {
-    while (this.#fresh.size > 0 && this.#requests < (isPrompt ? PROMPT_REQUESTS_MAX : REQUESTS_MAX)) {
-      this.#requests++;
-      void this.#send(this.#take(this.#fresh)).then(() => {
-        this.#requests--;
-        this.#events.wake();
-      });
-    }
+  /** Takes the acks for a receive to carry. Its caller must pass them to `apply`. */
+  takeAcks(): Settlement<R>[] {
+    return this.#take(this.#fresh, isPlainAck);
+  }
+
+  /** Makes the first attempt for as many outcomes as fit in a request. */
+  async sendNext(): Promise<void> {
+    await this.#send(this.#take(this.#fresh));
   }
 
   /** A settlement without a verdict is retried. */
@@ -122,4 +116,8 @@ export class Settler<R> {
     }
     this.#retrying = false;
   }
+}
+
+function isPlainAck<R>(batch: Batch<R>): boolean {
+  return !batch.ending && !batch.hasReport;
 }

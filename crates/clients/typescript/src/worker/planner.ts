@@ -1,0 +1,114 @@
+/**
+ * Decides which requests a worker starts, without I/O or a clock. `docs/api/efficient-clients.md` states the rules.
+ *
+ * A poll that waits at a partition's leader shares the commit of the send. So a worker that keeps up spreads its spare
+ * handlers over polls at several nodes. Under a backlog, few large requests cost less.
+ */
+
+import type { Prefetch } from './prefetch.js';
+import { TUNING } from './tuning.js';
+
+const NODES_MAX = 3;
+/** Two for each node, so that one waits while the other leases. */
+const POLLS_MAX = 2 * NODES_MAX;
+const SPREAD_RECEIVES_MAX = 12;
+/** A worker keeps one poll after this long without a message, and for this long after a failure. */
+const RECENT_MS = 10_000;
+/** A response of this size suggests a backlog, as a full one does. */
+const LARGE_RESPONSE = 8;
+/** So many such responses show a backlog. Any other response cancels two. */
+const BACKLOG_SCORE = 3;
+
+/** Only a poll waits for messages. Its node is counted from the client's current one. */
+export type ReceiveRequest =
+  | { readonly kind: 'poll'; readonly size: number; readonly node: number }
+  | { readonly kind: 'receive' | 'ackAndReceive'; readonly size: number };
+
+export type Request = ReceiveRequest | { readonly kind: 'settle' };
+
+export interface Load {
+  /** The unfinished messages, and the runs that they form. A run needs one handler. */
+  readonly messages: number;
+  readonly runs: number;
+  readonly open: readonly Request[];
+  /** What waits to be sent. A receive can carry only `acks`. */
+  readonly outcomes: 'acks' | 'other' | undefined;
+  readonly mayReceive: boolean;
+}
+
+export class Planner {
+  readonly #prefetch: Prefetch;
+  readonly #tuning: typeof TUNING;
+  #nodes = NODES_MAX;
+  #score = BACKLOG_SCORE;
+  #lastReceive: 'full' | 'short' | 'empty' | 'failed' = 'short';
+  #deliveredAt = -Infinity;
+  #failedAt = -Infinity;
+
+  constructor(prefetch: Prefetch, tuning = TUNING) {
+    this.#prefetch = prefetch;
+    this.#tuning = tuning;
+  }
+
+  /** Takes the result of any receive. */
+  noteResponse(asked: number, received: number, now: number): void {
+    const change = received >= Math.min(asked, LARGE_RESPONSE) ? 1 : -2;
+    this.#score = Math.min(Math.max(this.#score + change, 0), 2 * BACKLOG_SCORE);
+    this.#lastReceive = received === 0 ? 'empty' : received < asked ? 'short' : 'full';
+    if (received > 0) this.#deliveredAt = now;
+  }
+
+  noteFailure(code: string | undefined, now: number): void {
+    // The addresses include a site that does not serve, which its probes do not show.
+    if (code === 'standby' || code === 'superseded') this.#nodes = 1;
+    this.#lastReceive = 'failed';
+    this.#failedAt = now;
+  }
+
+  /** The worker starts the request, and asks again until there is none. */
+  next(load: Load, now: number): Request | undefined {
+    const tuning = this.#tuning;
+    const isActive = now < this.#deliveredAt + RECENT_MS && now >= this.#failedAt + RECENT_MS;
+    const spreads = isActive && this.#prefetch.isDivisible && !(this.#hasBacklog && this.#prefetch.isOn);
+    const isSettle = ({ kind }: Request): boolean =>
+      kind === 'settle' || (kind === 'ackAndReceive' && tuning.receivesCountAsSettles);
+    const spreadMax = this.#hasBacklog ? tuning.spreadBacklogSettlesMax : tuning.spreadSettlesMax;
+    const maySettle = load.open.filter(isSettle).length < (spreads ? spreadMax : tuning.settlesMax);
+    const receive = load.mayReceive ? this.#nextReceive(load, spreads) : undefined;
+    if (receive?.size && (maySettle || !isSettle(receive))) return receive;
+    return load.outcomes && maySettle ? { kind: 'settle' } : undefined;
+  }
+
+  get #hasBacklog(): boolean {
+    return this.#score >= BACKLOG_SCORE;
+  }
+
+  #nextReceive({ messages, runs, open, outcomes }: Load, spreads: boolean): ReceiveRequest | undefined {
+    const tuning = this.#tuning;
+    const sizes = open.filter((request) => request.kind !== 'settle').map(({ size }) => size);
+    const polls = open.filter((request) => request.kind === 'poll').map(({ node }) => node);
+    const size = (parts = 1): number => this.#prefetch.next(messages, runs, sizes, parts);
+    if (spreads) {
+      if (sizes.length >= SPREAD_RECEIVES_MAX) return undefined;
+      // A receive with acks cannot wait, so it is of use only under a backlog.
+      const expectsMessages = this.#score >= (polls.length > 0 ? tuning.ackBesidePollScore : BACKLOG_SCORE);
+      if (outcomes === 'acks' && expectsMessages) return { kind: 'ackAndReceive', size: size() };
+      const missing = Math.min(Math.max(this.#prefetch.concurrency - runs, 1), POLLS_MAX) - polls.length;
+      return missing > 0 ? this.#poll(size(this.#hasBacklog ? 1 : missing), polls) : undefined;
+    }
+    const last = this.#lastReceive;
+    const waits = last === 'empty' || (tuning.pollsAtOnce && last !== 'failed');
+    // Reporting a lost receive must not wait for the polls.
+    const receives = sizes.length - (waits ? 0 : polls.length);
+    const receivesMax = last === 'failed' ? 1 : last === 'full' ? tuning.receivesAfterFullMax : tuning.receivesMax;
+    if (receives >= receivesMax) return undefined;
+    if (outcomes === 'acks') return { kind: 'ackAndReceive', size: size() };
+    if (!waits) return { kind: 'receive', size: size() };
+    return polls.length === 0 ? this.#poll(size(), polls) : undefined;
+  }
+
+  #poll(size: number, polls: readonly number[]): ReceiveRequest {
+    const counts = Array.from({ length: this.#nodes }, (_, at) => polls.filter((node) => node === at).length);
+    return { kind: 'poll', size, node: counts.indexOf(Math.min(...counts)) };
+  }
+}
