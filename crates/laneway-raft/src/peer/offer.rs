@@ -37,8 +37,11 @@ impl FeatureLevel {
     /// Every stored form and peer call that release 0.7 adds.
     #[doc(hidden)]
     pub const RELEASE_0_7: Self = Self(7);
+    /// Every stored form and peer call that release 0.8 adds.
+    #[doc(hidden)]
+    pub const RELEASE_0_8: Self = Self(8);
     /// The highest level of this build.
-    pub const LATEST: Self = Self::RELEASE_0_7;
+    pub const LATEST: Self = Self::RELEASE_0_8;
 }
 
 impl fmt::Display for FeatureLevel {
