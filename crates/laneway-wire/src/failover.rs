@@ -25,3 +25,10 @@ pub const CLUSTER_HEADER: &str = "x-laneway-cluster";
 
 /// In a response of `/livez`: another node has just stopped responding, and a balancer may still lead to it.
 pub const SILENT_NODE: &str = "silent-node";
+
+/// In a receive that confirms starts: the attempt limits that the worker declares, as a form of job names and
+/// numbers. The broker reads the first [`JOB_ATTEMPTS_MAX`].
+pub const JOB_ATTEMPTS_HEADER: &str = "x-laneway-job-attempts";
+
+/// The most names in [`JOB_ATTEMPTS_HEADER`].
+pub const JOB_ATTEMPTS_MAX: usize = 32;

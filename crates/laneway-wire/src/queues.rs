@@ -74,7 +74,7 @@ pub use results::{
 };
 pub use settle::{
     DeadLetterRequest, DetailedNack, DetailedNackRequest, Nack, NackRequest, ReceiptsRequest, Rejection,
-    SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
+    Release, ReleaseRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
 };
 pub use subscription::{
     Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,

@@ -98,6 +98,13 @@ pub struct ReceivedJob {
     /// shows. A worker adds them to a limit that only it knows. Absent if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unstarted: Option<u32>,
+    /// How many of its latest attempts in a row ended because their lease expired, up to 4. Such a job may be
+    /// crashing its workers. Absent if there were none, and below feature level 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expiries: Option<u32>,
+    /// Whether it has a unique key. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unique: bool,
     /// How often the job has slept. Absent if it never has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sleeps: Option<u32>,

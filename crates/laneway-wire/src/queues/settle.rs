@@ -20,6 +20,40 @@ pub struct ReceiptsRequest {
     pub receipts: Vec<String>,
 }
 
+/// Body of a release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReleaseRequest {
+    /// 1 to 100 deliveries.
+    #[serde(deserialize_with = "entries")]
+    #[schemars(with = "Vec<ReleaseEntry>")]
+    pub receipts: Vec<Release>,
+}
+
+/// A receipt, alone or with a delay.
+#[derive(JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+#[expect(dead_code, reason = "only its schema is used")]
+enum ReleaseEntry {
+    Receipt(String),
+    WithDelay(Release),
+}
+
+/// A delivery that does not count as an attempt.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Release {
+    /// The receipt of the delivery.
+    pub receipt: String,
+    /// Seconds until the message is visible again. Default 0. More needs feature level 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub delay: Option<u32>,
+}
+
 /// Body of a nack, with the fields that release 0.3 had.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
