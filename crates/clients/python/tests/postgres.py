@@ -1,6 +1,7 @@
 """A throwaway PostgreSQL."""
 
 import os
+import shutil
 import signal
 import subprocess
 import tempfile
@@ -30,6 +31,26 @@ class Postgres:
     def stop(self):
         self._process.send_signal(signal.SIGINT)
         self._process.wait(WAIT)
+
+    @contextmanager
+    def pgbouncer(self, **databases):
+        """Takes the options of each database, and gives the port. Each has one server connection."""
+        program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+        if not program:
+            assert "REQUIRE_POSTGRES" not in os.environ, "PgBouncer is not installed"
+            pytest.skip("PgBouncer is not installed")
+        port, target = free_port(), f"host=127.0.0.1 port={self.port} dbname=postgres user=postgres"
+        lines = ["[databases]", *(f"{name} = {target} {more}" for name, more in databases.items())]
+        lines += ["[pgbouncer]", "listen_addr = 127.0.0.1", f"listen_port = {port}", "unix_socket_dir ="]
+        lines += ["auth_type = any", "default_pool_size = 1"]
+        Path(self._options["cwd"], "pgbouncer.ini").write_text("\n".join(lines))
+        with subprocess.Popen([program, "pgbouncer.ini"], **self._options) as process:
+            try:
+                ready = [self._programs / "pg_isready", "-qh127.0.0.1", f"-p{port}"]
+                wait_until(lambda: subprocess.call(ready) == 0)
+                yield port
+            finally:
+                process.kill()
 
 
 @contextmanager

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import sys
 import threading
-import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, TypeVar
+
+from . import _django_postgres
 
 if TYPE_CHECKING:
     from ._sync_jobs import JobFunction
@@ -23,55 +25,87 @@ T = TypeVar("T")
 # How long a handler's thread or process keeps its connections without work, if `CONN_MAX_AGE` is 0.
 IDLE_SECONDS = 5.0
 
-# Another package's backend may cache session state, as that of django-tenants does with the search path.
-_RESETTABLE_ENGINES = ("django.db.backends.postgresql", "django.contrib.gis.db.backends.postgis")
-# The driver's connections that no handler has had since their reset.
-_clean: weakref.WeakSet[Any] = weakref.WeakSet()
 
+class _OwnThread(threading.local):
+    """A thread in which only handlers query, so that its connections are the worker's own."""
 
-class _Sharing(threading.local):
     def __init__(self) -> None:
         # For each recent async handler whose queries go to this thread, whether it has ended.
         self.handlers: list[threading.Event] = []
+        # By alias. `None` for a connection that is never reset.
+        self.drivers: dict[str, _django_postgres.ReusingDriver | None] = {}
 
 
-_sharing = _Sharing()
+_thread = _OwnThread()
 
 
 @contextmanager
 def fresh_connections() -> Iterator[None]:
     """For a blocking handler, which has its thread's connections to itself."""
+    _install_drivers()
     _for_each_connection(_close_if_obsolete, _close_if_broken)
     try:
         yield
     finally:
-        _for_each_connection(_reset_or_close)
+        _for_each_connection(_close_unless_persistent, _close_if_obsolete)
 
 
 def close_idle_connections() -> None:
-    _for_each_connection(lambda connection: connection.close_if_unusable_or_obsolete())
+    _for_each_connection(_close_if_obsolete)
+    for driver in filter(None, _thread.drivers.values()):
+        driver.close_if_idle()
 
 
 def async_connections() -> AbstractAsyncContextManager[None]:
-    """For an async handler, whose queries run in another thread."""
-    if not _is_loaded():
-        return nullcontext()
-    settings = getattr(sys.modules["django.conf"].settings, "LANEWAY", None)
-    is_isolated = isinstance(settings, Mapping) and settings.get("ISOLATE_ASYNC_JOBS")
-    return _own_connections() if is_isolated else _shared_connections()
+    """For an async handler in a task of its own. Its queries run in another thread."""
+    return _async_connections() if _is_loaded() else nullcontext()
 
 
 @asynccontextmanager
-async def _own_connections() -> AsyncIterator[None]:
-    """Gives the handler a thread of its own, as Django does for an ASGI request."""
+async def _async_connections() -> AsyncIterator[None]:
     # Django depends on it.
-    from asgiref.sync import ThreadSensitiveContext, sync_to_async
+    from asgiref.sync import AsyncToSync, sync_to_async
 
-    async with ThreadSensitiveContext():
+    settings = getattr(sys.modules["django.conf"].settings, "LANEWAY", None)
+    is_isolated = isinstance(settings, Mapping) and settings.get("ISOLATE_ASYNC_JOBS")
+    if (_test_executor() or not is_isolated) and await sync_to_async(_needs_callers_connections)():
+        await sync_to_async(_for_each_connection)(_close_if_broken)
+        yield
+        return
+    # Under `async_to_sync`, queries would go to the application's thread whatever the context.
+    with suppress(AttributeError):
+        del AsyncToSync.executors.current
+    async with _isolated_connections() if is_isolated else _shared_connections():
+        yield
+
+
+def _needs_callers_connections() -> bool:
+    """Another thread would miss this one's data, or keep a test's database from being dropped."""
+    test_state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(test_state, "saved_data") or any(
+        each.in_atomic_block or (each.vendor == "sqlite" and each.connection and each.is_in_memory_db())
+        for each in _connections()
+    )
+
+
+@asynccontextmanager
+async def _isolated_connections() -> AsyncIterator[None]:
+    """Gives the handler a thread of its own, as Django does for an ASGI request."""
+    from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
+
+    async with ThreadSensitiveContext() as context:
+        # Inside a request's context, a new one has no effect by itself.
+        context.token = context.token or SyncToAsync.thread_sensitive_context.set(context)
         try:
             yield
         finally:
-            await sync_to_async(_for_each_connection)(_close)
+            await sync_to_async(_for_each_connection)(_django_postgres.close)
+
+
+@cache
+def _shared_context(pid: int) -> Any:
+    """asgiref keeps a thread for each context, which a forked child lacks."""
+    return sys.modules["asgiref.sync"].ThreadSensitiveContext()
 
 
 @asynccontextmanager
@@ -80,15 +114,17 @@ async def _shared_connections() -> AsyncIterator[None]:
 
     A reset at a handler's end would make its ack wait for the queries of the others.
     """
-    from asgiref.sync import sync_to_async
+    from asgiref.sync import SyncToAsync, sync_to_async
 
+    SyncToAsync.thread_sensitive_context.set(_shared_context(os.getpid()))
     ended = threading.Event()
 
     def enter() -> None:
-        running = [each for each in _sharing.handlers if not each.is_set()]
-        if _sharing.handlers and not running:
-            _for_each_connection(_reset_unless_persistent)
-        _sharing.handlers = [*running, ended]
+        _install_drivers()
+        running = [each for each in _thread.handlers if not each.is_set()]
+        if not running:
+            _for_each_connection(_close_unless_persistent)
+        _thread.handlers = [*running, ended]
         _for_each_connection(_close_if_broken)
 
     try:
@@ -155,11 +191,25 @@ def _is_loaded() -> bool:
     return is_imported and sys.modules["django.conf"].settings.configured
 
 
-def _for_each_connection(*checks: Callable[[Any], None]) -> None:
-    if not _is_loaded():
-        return
+def _install_drivers() -> None:
+    connections = sys.modules["django.db"].connections if _is_loaded() else {}
+    for alias in set(connections) - _thread.drivers.keys():
+        _thread.drivers[alias] = None
+        # An alias that no job uses may lack its engine.
+        with suppress(Exception):
+            each = connections[alias]
+            # An engine with its own `_close` may have a pool to return the session to.
+            if each.vendor == "postgresql" and each._close.__module__.startswith("django."):
+                each.Database = _thread.drivers[alias] = _django_postgres.ReusingDriver(each.Database)
+
+
+def _connections() -> Any:
     options = {"initialized_only": True} if sys.modules["django"].VERSION >= (4, 1) else {}
-    for connection in sys.modules["django.db"].connections.all(**options):
+    return sys.modules["django.db"].connections.all(**options)
+
+
+def _for_each_connection(*checks: Callable[[Any], None]) -> None:
+    for connection in _connections() if _is_loaded() else ():
         for check in checks:
             try:
                 # Closing would roll back an open transaction, such as that of a test.
@@ -171,73 +221,12 @@ def _for_each_connection(*checks: Callable[[Any], None]) -> None:
 
 
 def _close_if_obsolete(connection: Any) -> None:
-    if connection.connection in _clean:
-        _clean.remove(connection.connection)
-    else:
-        connection.close_if_unusable_or_obsolete()
-
-
-def _reset_unless_persistent(connection: Any) -> None:
-    if connection.settings_dict["CONN_MAX_AGE"] == 0:
-        _reset_or_close(connection)
-
-
-def _reset_or_close(connection: Any) -> None:
-    """Django's default age asks for a new session for each message, and a reset is the cheaper way to one."""
-    if _is_pooled(connection):
-        # Other threads may need it.
-        _close(connection)
-        return
-    if _can_reset(connection):
-        # It fails if the connection is broken, or if the handler has left a transaction open.
-        with suppress(Exception):
-            _reset(connection)
-            return
     connection.close_if_unusable_or_obsolete()
 
 
-def _is_pooled(connection: Any) -> bool:
-    return connection.vendor == "postgresql" and bool(getattr(connection.connection, "_pool", None))
-
-
-def _close(connection: Any) -> None:
-    """Django would return a connection to its pool with the session's state."""
-    if _is_pooled(connection) and not _reset_for_pool(connection):
-        # The pool replaces it.
-        connection.connection.pgconn.finish()
-    connection.close()
-
-
-def _reset_for_pool(connection: Any) -> bool:
-    session = connection.connection
-    # A subclass may have set the session up when it connected.
-    if _can_reset(connection) and type(session) is connection.Database.Connection:
-        with suppress(Exception):
-            session.execute("DISCARD ALL")
-            session._pool._configure(session)
-            return True
-    return False
-
-
-def _can_reset(connection: Any) -> bool:
-    settings = connection.settings_dict
-    return (
-        settings["CONN_MAX_AGE"] == 0
-        and settings["ENGINE"] in _RESETTABLE_ENGINES
-        and connection.get_autocommit() == settings["AUTOCOMMIT"]
-        # The driver could go on using the statements that it has prepared.
-        and settings["OPTIONS"].get("prepare_threshold") is None
-    )
-
-
-def _reset(connection: Any) -> None:
-    from django.db.backends.signals import connection_created
-
-    with connection.connection.cursor() as cursor:
-        cursor.execute("DISCARD ALL")
-    connection.init_connection_state()
-    connection_created.send(sender=type(connection), connection=connection)
-    _clean.add(connection.connection)
+def _close_unless_persistent(connection: Any) -> None:
+    if connection.settings_dict["CONN_MAX_AGE"] == 0 or _django_postgres.is_pooled(connection):
+        _django_postgres.close(connection)
 
 
 def _close_if_broken(connection: Any) -> None:

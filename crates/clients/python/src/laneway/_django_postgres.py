@@ -1,0 +1,102 @@
+"""Gives a job the session of a new PostgreSQL connection by a reset, which is cheaper than connecting."""
+
+from __future__ import annotations
+
+import weakref
+from contextlib import suppress
+from typing import Any
+
+# The driver's connections that are known to lead straight to PostgreSQL.
+_direct: weakref.WeakSet[Any] = weakref.WeakSet()
+
+
+class ReusingDriver:
+    """Takes the place of psycopg in one of the worker's Django connections, and keeps its last session.
+
+    Django closes and connects as usual, so a subclassed engine drops its caches and repeats its setup.
+    """
+
+    def __init__(self, driver: Any) -> None:
+        self._driver = driver
+        self._target: dict[str, object] = {}
+        self._cursor_factory: object = None
+        self.session: Any = None
+        self.is_idle = False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._driver, name)
+
+    def connect(self, *args: Any, **params: Any) -> Any:
+        # An engine may choose another database each time, or only a new password or cursor class.
+        target = {key: params[key] for key in params.keys() - {"password", "cursor_factory", "context"}}
+        if self.is_idle and not args and target == self._target:
+            with suppress(self._driver.Error):
+                _execute(self.session, "SELECT 1")
+                # An engine may wrap it after each connect.
+                self.session.cursor_factory = self._cursor_factory
+                self.is_idle = False
+                return self.session
+        self.close_if_idle()
+        self.session, self._target = self._driver.connect(*args, **params), target
+        self._cursor_factory = self.session.cursor_factory
+        return self.session
+
+    def close_if_idle(self) -> None:
+        if self.is_idle:
+            self.is_idle = False
+            self.session.close()
+
+
+def is_pooled(connection: Any) -> bool:
+    return connection.vendor == "postgresql" and bool(getattr(connection.connection, "_pool", None))
+
+
+def close(connection: Any) -> None:
+    """Closes Django's connection, so that its session is reused only without the job's state."""
+    session, driver = connection.connection, getattr(connection, "Database", None)
+    if is_pooled(connection):
+        if not _prepare_for_pool(connection):
+            # The pool replaces an expired connection without a warning.
+            session._expire_at = 0
+    elif isinstance(driver, ReusingDriver) and driver.session is session and _reset(connection):
+        connection.connection, driver.is_idle = None, True
+    connection.close()
+
+
+def _prepare_for_pool(connection: Any) -> bool:
+    session = connection.connection
+    with suppress(Exception):
+        if not _is_direct(session):
+            # It cannot be reset, and the next job must not run in this one's schema.
+            return not _execute(
+                session, "SELECT source = 'session' FROM pg_settings WHERE name = 'search_path'"
+            )
+        # A subclass may have set the session up when it connected.
+        if type(session) is connection.Database.Connection and _reset(connection):
+            session._pool._configure(session)
+            return True
+    return False
+
+
+def _reset(connection: Any) -> bool:
+    session = connection.connection
+    # It fails if the connection is broken, or if the handler has left a transaction open.
+    with suppress(Exception):
+        # The driver could go on using the statements that it has prepared.
+        if session.autocommit and getattr(session, "prepare_threshold", None) is None and _is_direct(session):
+            _execute(session, "DISCARD ALL")
+            return True
+    return False
+
+
+def _is_direct(session: Any) -> bool:
+    """A pooler such as PgBouncer shares its sessions with others, and gives its clients a made-up pid."""
+    if session not in _direct and _execute(session, "SELECT pg_backend_pid()") == session.info.backend_pid:
+        _direct.add(session)
+    return session in _direct
+
+
+def _execute(session: Any, sql: str) -> object:
+    with session.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone()[0] if cursor.description else None
