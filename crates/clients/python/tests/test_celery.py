@@ -10,7 +10,7 @@ import time
 import uuid
 
 import pytest
-from celery import chord, group
+from celery import chord, group, signals
 from celery.app.task import Context
 from celery.exceptions import ChordError, ImproperlyConfigured, TaskRevokedError, TimeoutError
 from celery_app import LEASE, make_app
@@ -72,6 +72,25 @@ def test_a_higher_priority_runs_first_and_the_broker_holds_a_task_for_a_year(alo
     alone.app.ResultSet(results).get(WAIT)
     assert alone.notes("order") == ["urgent", *["usual"] * 12]
     assert alone.queue().info()["jobs"]["scheduled"] == 1
+
+
+def test_the_manuals_receiver_puts_a_countdown_ahead_of_a_backlog(alone, request):
+    @signals.before_task_publish.connect
+    def run_on_time(headers, properties, **_):
+        if headers.get("eta") and not properties.get("priority"):
+            properties["priority"] = 5
+
+    request.addfinalizer(lambda: signals.before_task_publish.disconnect(run_on_time))
+    note = alone.task("note")
+    results = [note.delay("order", "usual") for _ in range(12)]
+    results.append(note.apply_async(["order", "own"], countdown=1, priority=1))
+    results.append(note.apply_async(["order", "due"], countdown=1))
+    results.append(note.apply_async(["order", "urgent"], priority=9))
+    wait_until(lambda: alone.counts()["visible"] == 15)
+    # Celery passes a task with an ETA through a timer, so a prefetched one could overtake it.
+    with alone.app.connection() as connection:
+        taken = [connection.default_channel.basic_get("celery", no_ack=True) for _ in results]
+    assert [each.decode()[0][1] for each in taken] == ["urgent", "due", "own", *["usual"] * 12]
 
 
 def test_commands_broadcasts_and_events_reach_everyone(site):
